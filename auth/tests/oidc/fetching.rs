@@ -11,8 +11,8 @@ use felix_auth::oidc::{
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use crate::idp::{Idp, Key, Mood};
-use crate::{HERE, NOW, World, read};
+use super::idp::{Idp, Key, Mood};
+use super::{HERE, NOW, World, read};
 
 #[tokio::test]
 async fn a_thousand_forged_tokens_with_random_key_ids_cause_at_most_two_key_fetches() {

@@ -8,8 +8,8 @@ use felix_model::TimeMs;
 use jsonwebtoken::Algorithm;
 use serde_json::{Value, json};
 
-use crate::idp::Key;
-use crate::{NOW, World, read};
+use super::idp::Key;
+use super::{NOW, World, read};
 
 #[tokio::test]
 async fn a_good_token_names_the_person_and_his_groups() {

@@ -8,7 +8,7 @@
 //! keeps OFFSET      what compaction does with a record      state
 //! ```
 //!
-//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test cache_scripts` rewrites the transcripts.
+//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine cache_scripts` rewrites the transcripts.
 
 #[cfg(test)]
 mod tests {

@@ -8,11 +8,12 @@
     reason = "a test stops at what it did not expect"
 )]
 
-mod model;
-
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use crate::model::journal::{Disk, Report};
+use crate::model::ops::{Op, op, options};
+use crate::model::{Asked, Event, Model};
 use bytes::Bytes;
 use felix_engine::{
     AckWhen, Append, Appended, Batch, CloseReason, CommitWhen, Draft, Effect, Input, Page,
@@ -20,9 +21,6 @@ use felix_engine::{
     payload_digest,
 };
 use felix_model::{InternalHeaders, Offset, Payloads, ProducerId, TimeMs, records_from_payloads};
-use model::journal::{Disk, Report};
-use model::ops::{Op, op, options};
-use model::{Asked, Event, Model};
 use proptest::prelude::*;
 
 /// As many batches of one producer as are remembered, so that the model may forget none.

@@ -1,6 +1,6 @@
 //! Runs the scripts in `testdata/`: commands, and below `----` what the shard did.
 //!
-//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test scripts` rewrites the transcripts; the diff
+//! `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine scripts` rewrites the transcripts; the diff
 //! is then what is reviewed.
 
 #![expect(
@@ -10,12 +10,10 @@
     reason = "a test stops at what it did not expect"
 )]
 
-mod script;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use script::Interpreter;
+use crate::script::Interpreter;
 
 #[test]
 fn every_script_gives_its_transcript() {

@@ -2,12 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{batch, dir, expected, open, segments, small, values};
+use crate::common::{batch, dir, expected, open, segments, small, values};
 use felix_journal::backup::{self, Copied, CopyRefused};
 use felix_journal::inspect::{Verdict, inspect};
 use felix_journal::{Disk, Log, RetentionPolicy, SimDisk};

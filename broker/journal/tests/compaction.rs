@@ -2,14 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use common::keyed::{Written, compact, filled, read, upto};
-use common::{Dice, open, small};
+use crate::common::keyed::{Written, compact, filled, read, upto};
+use crate::common::{Dice, open, small};
 use felix_journal::compact::{NewestByKey, Remembered};
 use felix_journal::{Keep, Log, ReadRefused, SimDisk};
 use felix_model::forms::schedule_record;

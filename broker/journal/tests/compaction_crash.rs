@@ -2,13 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use common::keyed::{Written, compact, try_compact, upto};
-use common::{dir, open, small};
+use crate::common::keyed::{Written, compact, try_compact, upto};
+use crate::common::{dir, open, small};
 use felix_journal::disk::Fault;
 use felix_journal::{Disk, Keep, Log, RetentionPolicy, SimDisk, Verdict, inspect};
 use felix_model::{BatchHeader, Offset, Record, TimeMs};

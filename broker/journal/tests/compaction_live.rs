@@ -2,15 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 
-use common::keyed::{Written, upto};
+use crate::common::keyed::{Written, upto};
 use felix_journal::compact::{NewestByKey, is_due};
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::{

@@ -1,13 +1,11 @@
 //! What retention, copies, inspections and repairs make of a compacted log.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use common::keyed::{compact, filled};
-use common::{dir, open, segments, small};
+use crate::common::keyed::{compact, filled};
+use crate::common::{dir, open, segments, small};
 use felix_journal::{
     Disk, Log, RetentionPolicy, SimDisk, TruncateRefused, Verdict, backup, inspect, repair,
 };

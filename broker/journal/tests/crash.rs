@@ -2,11 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::sync::Arc;
 
-use common::{batch, batch_at, dir, expected, open, segments, small, values};
+use crate::common::{batch, batch_at, dir, expected, open, segments, small, values};
 use felix_journal::disk::Fault;
 use felix_journal::{AppendFailed, Disk, Log, LogOptions, RetentionPolicy, SimDisk};
 use felix_model::{Offset, TimeMs};

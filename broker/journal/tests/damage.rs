@@ -2,12 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use common::{batch, batch_at, dir, expected, open, segments, small, values};
+use crate::common::{batch, batch_at, dir, expected, open, segments, small, values};
 use felix_journal::inspect::{Derived, Verdict, inspect};
 use felix_journal::repair::{self, RepairRefused};
 use felix_journal::{

@@ -2,13 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 
+use crate::common::{batch, expected, values};
 use bytes::Bytes;
-use common::{batch, expected, values};
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::{
     Completions, Journal, JournalOptions, Log, LogHandle, LogOptions, OpenRefused, RetentionPolicy,

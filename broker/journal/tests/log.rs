@@ -2,11 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-mod common;
-
 use std::sync::Arc;
 
-use common::{Dice, batch, batch_at, dir, expected, open, segments, small, values};
+use crate::common::{Dice, batch, batch_at, dir, expected, open, segments, small, values};
 use felix_journal::disk::CallKind;
 use felix_journal::{
     AppendFailed, Disk, Log, LogOptions, OpenFiles, ReadRefused, RealDisk, RetentionPolicy,

@@ -1,8 +1,7 @@
 //! Replays the committed corpus of the fuzz target `batch` on stable Rust, and walks a little further
 //! from each input. `tests/fuzz` runs the same function under a fuzzer.
 
-#[cfg(test)]
-mod common;
+use crate::common;
 #[cfg(test)]
 #[path = "entry/batch.rs"]
 mod entry;

@@ -1,7 +1,6 @@
 //! Batches made to do harm.
 
-#[cfg(test)]
-mod common;
+use crate::common;
 
 #[cfg(test)]
 mod tests {

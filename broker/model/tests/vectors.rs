@@ -1,7 +1,6 @@
 //! What foreign encoders wrote reads as what they were given, and ours writes the same bytes.
 
-#[cfg(test)]
-mod common;
+use crate::common;
 
 #[cfg(test)]
 mod tests {

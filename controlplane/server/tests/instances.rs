@@ -8,11 +8,6 @@
     reason = "a test that cannot go on has failed"
 )]
 
-#[expect(
-    dead_code,
-    reason = "programs of tests share it, and none uses all of it"
-)]
-mod support;
 #[expect(dead_code, reason = "fail-over to a standby is tested below the API")]
 #[path = "../src/ledger/postgres/test_server.rs"]
 mod test_server;
@@ -22,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use support::{Process, bootstrap, command, create, http, made, names};
+use crate::support::{Process, bootstrap, command, create, http, made, names};
 use test_server::TestServer;
 
 /// Stands in the URL; the server trusts everybody, so only whether it is shown matters.

@@ -9,15 +9,9 @@
     reason = "a test that cannot go on has failed"
 )]
 
-#[expect(
-    dead_code,
-    reason = "programs of tests share it, and none uses all of it"
-)]
-mod support;
-
 use std::process::Command;
 
-use support::{Process, bootstrap, create, http, names, settled};
+use crate::support::{Process, bootstrap, create, http, names, settled};
 
 /// How often the process is killed.
 const KILLS: u64 = 12;

@@ -9,22 +9,16 @@
     reason = "a test that cannot go on has failed"
 )]
 
-#[expect(
-    dead_code,
-    reason = "programs of tests share it, and none uses all of it"
-)]
-mod support;
-
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::support::cluster::Cluster;
+use crate::support::{http, made, names, tenant_with_operator};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
-use support::cluster::Cluster;
-use support::{http, made, names, tenant_with_operator};
 
 /// Who signs the certificates of members.
 struct Authority {

@@ -9,20 +9,14 @@
     reason = "a test that cannot go on has failed"
 )]
 
-#[expect(
-    dead_code,
-    reason = "programs of tests share it, and none uses all of it"
-)]
-mod support;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::support::cluster::{Cluster, ready};
+use crate::support::{Process, command, create, http, made, names, settled, tenant_with_operator};
 use serde_json::{Value, json};
-use support::cluster::{Cluster, ready};
-use support::{Process, command, create, http, made, names, settled, tenant_with_operator};
 
 /// Members that know each other by a token.
 async fn formed(http: &reqwest::Client) -> Cluster {

@@ -6,13 +6,11 @@
     reason = "a test that meets anything else has failed"
 )]
 
-mod kafka_wire;
-
 use std::path::{Path, PathBuf};
 
+use crate::kafka_wire::Wire;
 use felix_client::Builder;
 use felix_e2e::{Home, Node, NodeFailed};
-use kafka_wire::Wire;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -6,8 +6,7 @@
     reason = "a test that meets anything else has failed"
 )]
 
-mod kafka_wire;
-
+use crate::kafka_wire::Wire;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -18,7 +17,6 @@ use kafka_protocol::messages::{
     SaslHandshakeRequest, SaslHandshakeResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use kafka_wire::Wire;
 use serde_json::json;
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;

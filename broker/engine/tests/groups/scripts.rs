@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The lane commits at once, but for what comes between `hold` and `commit`. A settlement names an attempt behind a
-//! slash; with `from` it must be the holder's. `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test groups scripts`
+//! slash; with `from` it must be the holder's. `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine groups::scripts`
 //! rewrites the transcripts.
 
 use std::fs;

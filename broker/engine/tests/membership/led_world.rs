@@ -11,7 +11,7 @@ use felix_engine::membership::{
 use felix_model::TimeMs;
 use proptest::prelude::*;
 
-use crate::led::{OPTIONS, Outcome, again, id};
+use super::led::{OPTIONS, Outcome, again, id};
 
 const SHARDS: u8 = 7;
 

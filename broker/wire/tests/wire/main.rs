@@ -7,6 +7,7 @@ mod edges;
 #[cfg(test)]
 mod extension;
 #[cfg(test)]
+mod fuzz_replay;
 mod hostile;
 #[cfg(test)]
 mod messages;

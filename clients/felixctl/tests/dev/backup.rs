@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::node::Node;
+use super::node::Node;
 
 #[test]
 fn a_backup_of_a_running_node_is_restored_and_serves() {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::node::Node;
+use super::node::Node;
 
 /// Replaces what differs from run to run, at any depth.
 fn redacted(mut value: Value) -> Value {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::node::{Node, felixctl, text};
+use super::node::{Node, felixctl, text};
 
 #[test]
 fn a_token_without_the_permission_exits_with_4() {

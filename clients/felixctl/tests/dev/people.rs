@@ -6,7 +6,7 @@ use reqwest::{Client, Url};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::node::Node;
+use super::node::Node;
 
 const VERIFIER: &str = "a-verifier-of-more-than-forty-three-characters-~";
 const BACK: &str = "http://127.0.0.1:1/callback";

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::node::{Node, felixctl, text};
+use super::node::{Node, felixctl, text};
 
 /// What a refused command says in JSON.
 fn refused(node: &Node, args: &[&str]) -> (i32, Value) {

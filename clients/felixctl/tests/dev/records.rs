@@ -6,7 +6,7 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::node::{Node, felixctl, text};
+use super::node::{Node, felixctl, text};
 
 #[test]
 fn a_newcomer_publishes_and_reads_back_key_headers_and_value() {

@@ -5,8 +5,8 @@ use felix_meta::{Command, ServiceKey, SessionAsk, SessionRecord};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
 
-use crate::common::{self, Answer, World};
-use crate::login::{Login, now};
+use super::common::{self, Answer, World};
+use super::login::{Login, now};
 
 const ACCOUNTS: &str = "/v1/tenants/acme/service-accounts";
 

@@ -6,8 +6,8 @@ use felix_meta::{Command, SessionRecord};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
 
-use crate::common::{config, tenant, token};
-use crate::login::{Login, now};
+use super::common::{config, tenant, token};
+use super::login::{Login, now};
 
 const HOUR_MS: u64 = 3_600_000;
 

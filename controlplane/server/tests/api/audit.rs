@@ -4,7 +4,7 @@ use felix_meta::audit::{AuditItem, ChainHead, verify};
 use felix_meta::http::AuditPage;
 use serde_json::json;
 
-use crate::common::{BOOTSTRAP, World, answer, stream};
+use super::common::{BOOTSTRAP, World, answer, stream};
 
 const AUDIT: &str = "/v1/tenants/acme/audit";
 
@@ -252,7 +252,7 @@ async fn auditor(world: &World) -> String {
         .bootstrap("auditors/initialize", BOOTSTRAP, &rules)
         .await;
     assert_eq!(made.status, 200, "{made:?}");
-    crate::common::token(&world.plane, "auditors", "p:auditor")
+    super::common::token(&world.plane, "auditors", "p:auditor")
 }
 
 async fn read(world: &World, path: &str) -> AuditPage {

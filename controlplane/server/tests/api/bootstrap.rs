@@ -1,6 +1,6 @@
 //! Day zero: the bootstrap listener.
 
-use crate::common::{self, BOOTSTRAP, World};
+use super::common::{self, BOOTSTRAP, World};
 use felix_auth::{Action, Audience, KeySet, PublicKey, Resource, verify};
 use felix_model::TimeMs;
 use serde_json::json;

@@ -4,8 +4,8 @@ use felix_auth::oidc::principal_id;
 use felix_auth::{Audience, Revocation, Revocations, RevokedKind};
 use serde_json::{Value, json};
 
-use crate::common::{self, Answer};
-use crate::login::Login;
+use super::common::{self, Answer};
+use super::login::Login;
 
 const GRANT: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
 

@@ -1,6 +1,6 @@
 //! What was answered survives a restart.
 
-use crate::common;
+use super::common;
 use felix_controlplane::{ControlPlane, RunFailed};
 
 #[tokio::test]

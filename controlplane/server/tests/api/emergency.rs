@@ -4,7 +4,7 @@ use felix_meta::{Command, SessionAsk, SessionRecord};
 use felix_model::TimeMs;
 use serde_json::json;
 
-use crate::common::{Answer, World, tenant, token};
+use super::common::{Answer, World, tenant, token};
 
 const KEYS: &str = "/v1/tenants/acme/signing-keys";
 const REVOCATIONS: &str = "/v1/tenants/acme/revocations";

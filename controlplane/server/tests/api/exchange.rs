@@ -7,9 +7,9 @@ use felix_auth::{Audience, issuer_digest};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::common::{self, World};
-use crate::idp::{Key, Mood};
-use crate::login::{Login, now};
+use super::common::{self, World};
+use super::idp::{Key, Mood};
+use super::login::{Login, now};
 
 #[tokio::test]
 async fn a_persons_token_becomes_a_felix_token_with_exactly_his_rights() {
@@ -305,7 +305,7 @@ async fn a_token_names_the_actor_whose_token_was_brought() {
 async fn a_tenant_can_begin_with_providers_it_trusts() {
     let world = World::new().await;
     let key = Key::ec("k1");
-    let idp = crate::idp::Idp::start(&[&key]).await;
+    let idp = super::idp::Idp::start(&[&key]).await;
     let id = principal_id(&idp.issuer, "alice");
     let spec = json!({
         "display_name": "New",

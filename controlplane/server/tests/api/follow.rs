@@ -1,6 +1,6 @@
 //! The catalogue as a broker follows it.
 
-use crate::common::{self, World, stream};
+use super::common::{self, World, stream};
 use felix_controlplane_client::{Api, Follower, FollowerState, TokenSource};
 use felix_meta::{NamespaceSpec, Revision, StreamSpec, TenantRecord};
 use serde_json::{Value, json};

@@ -7,8 +7,8 @@ use felix_controlplane::Config;
 use felix_model::TimeMs;
 use serde_json::{Value, json};
 
-use crate::common::{Answer, World, answer, config};
-use crate::idp::{Idp, Key};
+use super::common::{Answer, World, answer, config};
+use super::idp::{Idp, Key};
 
 pub(crate) struct Login {
     pub(crate) world: World,

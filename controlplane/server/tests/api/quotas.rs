@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::common::{BOOTSTRAP, World, token};
+use super::common::{BOOTSTRAP, World, token};
 
 const QUOTAS: &str = "/v1/tenants/acme/quotas";
 

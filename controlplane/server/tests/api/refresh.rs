@@ -5,8 +5,8 @@ use felix_meta::{Command, RevokedKind};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
 
-use crate::common::{Answer, tenant};
-use crate::login::{Login, now};
+use super::common::{Answer, tenant};
+use super::login::{Login, now};
 
 #[tokio::test]
 async fn a_refresh_token_is_good_once_and_using_it_twice_ends_the_session_for_both() {

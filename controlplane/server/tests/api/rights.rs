@@ -1,6 +1,6 @@
 //! Keys, rules and roles of a tenant.
 
-use crate::common::{self, World};
+use super::common::{self, World};
 use serde_json::{Value, json};
 
 #[tokio::test]

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::common;
-use crate::idp::Key;
-use crate::login::{Ask, Login, now, seen};
+use super::common;
+use super::idp::Key;
+use super::login::{Ask, Login, now, seen};
 
 #[tokio::test]
 async fn every_route_answers_a_stranger_alike_whether_or_not_the_tenant_exists() {

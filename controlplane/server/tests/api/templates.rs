@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::common::World;
+use super::common::World;
 
 const SPACE: &str = "/v1/tenants/acme/namespaces/ns";
 

@@ -2,6 +2,7 @@
 //! functions under a fuzzer.
 
 #[cfg(test)]
+#[path = "../entry/mod.rs"]
 mod entry;
 
 #[cfg(test)]

@@ -1,0 +1,13 @@
+//! The crate's integration tests, linked as one program.
+
+mod backup;
+mod common;
+mod compaction;
+mod compaction_crash;
+mod compaction_live;
+mod compaction_tools;
+mod crash;
+mod damage;
+mod fixtures;
+mod journal;
+mod log;

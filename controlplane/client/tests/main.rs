@@ -1,0 +1,4 @@
+//! The crate's integration tests, linked as one program.
+
+mod bounds;
+mod https;

@@ -1,0 +1,8 @@
+//! The crate's integration tests, linked as one program.
+
+mod api;
+mod instances;
+mod kill;
+mod member_certificates;
+mod members;
+mod support;
