@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -78,6 +79,19 @@ pub struct Running {
 /// # Errors
 /// [`StartRefused`] says what to change.
 pub async fn start(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
+    start_boxed(config, embedding).await
+}
+
+/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+#[inline(never)]
+fn start_boxed(
+    config: Config,
+    embedding: Embedding,
+) -> Pin<Box<dyn Future<Output = Result<Running, StartRefused>> + Send>> {
+    Box::pin(launch(config, embedding))
+}
+
+async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check(embedding.scope.is_some())?;
     let scope = Arc::new(read_scope(&config, embedding.scope)?);
     let door = Door::open(&config, scope.limits.trusted_proxies)?;

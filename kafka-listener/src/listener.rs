@@ -1,6 +1,7 @@
 //! The life of a listener: start, serve, drain, stop.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -124,6 +125,19 @@ pub struct Running {
 /// # Errors
 /// [`StartRefused`] says what to change.
 pub async fn start(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
+    start_boxed(config, embedding).await
+}
+
+/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+#[inline(never)]
+fn start_boxed(
+    config: Config,
+    embedding: Embedding,
+) -> Pin<Box<dyn Future<Output = Result<Running, StartRefused>> + Send>> {
+    Box::pin(launch(config, embedding))
+}
+
+async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check()?;
     let tls = match (&config.tls_cert, &config.tls_key) {
         (Some(cert), Some(key)) => Some(Arc::new(Tls::read(cert, key)?)),

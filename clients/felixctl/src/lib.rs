@@ -33,6 +33,7 @@ pub mod trust;
 
 use std::ffi::OsString;
 use std::io::Write as _;
+use std::pin::Pin;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 
@@ -44,6 +45,19 @@ use surroundings::Surroundings;
 /// Carries out one command line and says how the process should end. Results go to standard
 /// output, everything else to standard error.
 pub async fn run(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
+    run_boxed(args, surroundings).await
+}
+
+/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+#[inline(never)]
+fn run_boxed(
+    args: Vec<OsString>,
+    surroundings: Surroundings,
+) -> Pin<Box<dyn Future<Output = Exit>>> {
+    Box::pin(execute(args, surroundings))
+}
+
+async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     let wants_json = args
         .iter()
         .any(|arg| arg == "--json" || arg == "json" || arg == "ndjson");

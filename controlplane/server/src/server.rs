@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -153,7 +154,7 @@ impl ControlPlane {
         })
         .await
         .map_err(|error| StartFailed::Thread(error.to_string()))??;
-        Self::serve(config, authority, member).await
+        Self::serve_boxed(config, authority, member).await
     }
 
     /// As [`ControlPlane::start`], but keeps nothing: everything is forgotten when it ends, and `data_dir` is not used.
@@ -163,7 +164,17 @@ impl ControlPlane {
     pub async fn start_ephemeral(config: Config) -> Result<Self, RunFailed> {
         config.check()?;
         let authority = Authority::start(Box::new(MemoryLedger::new()))?;
-        Self::serve(config, authority, None).await
+        Self::serve_boxed(config, authority, None).await
+    }
+
+    /// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+    #[inline(never)]
+    fn serve_boxed(
+        config: Config,
+        authority: Authority,
+        member: Option<Arc<Core>>,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, RunFailed>> + Send>> {
+        Box::pin(Self::serve(config, authority, member))
     }
 
     async fn serve(
