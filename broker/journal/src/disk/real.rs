@@ -121,6 +121,13 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 struct RealFile(File);
 
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        // Closing alone keeps a lock alive while a child process that is starting holds a copy of the descriptor.
+        let _ = self.0.unlock();
+    }
+}
+
 impl DiskFile for RealFile {
     fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<usize> {
         self.0.read_at(into, position)
@@ -187,4 +194,20 @@ fn write_group(file: &File, group: &[IoSlice<'_>], position: u64) -> io::Result<
         }
     }
     Ok(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_lock_is_free_even_if_its_descriptor_was_copied() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let file = path.reopen().unwrap();
+        file.try_lock().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        assert!(path.as_file().try_lock().is_err());
+        drop(RealFile(file));
+        assert!(path.as_file().try_lock().is_ok());
+    }
 }
