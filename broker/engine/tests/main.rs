@@ -5,8 +5,10 @@ mod cache_random;
 mod cache_scripts;
 mod groups;
 mod membership;
+#[cfg(test)]
 mod model;
 mod random;
+#[cfg(test)]
 mod script;
 mod scripts;
 mod state;

@@ -1,6 +1,4 @@
 //! Control planes as processes over one PostgreSQL server, and metadata that moves between kinds of ledgers.
-//!
-//! A program of its own for the same reason as `kill`.
 
 #![expect(
     clippy::unwrap_used,
@@ -57,7 +55,7 @@ async fn two_instances_both_serve_writes_and_nothing_answered_is_lost_by_kills_o
             (0..2).all(|writer| of(format!("r{round}w{writer}n")) >= 5)
         };
         while !both_wrote(&names(&http, &one.api, &token).await) {
-            tokio::task::yield_now().await;
+            crate::support::pause().await;
         }
         match round {
             0 | 2 => {
@@ -231,7 +229,7 @@ async fn write(
         match create(http, api, token, &name).await {
             Some(201) => answered.push(name),
             // The server is away: it may be there or not.
-            Some(503) => {}
+            Some(503) => crate::support::pause().await,
             Some(status) => panic!("{name}: {status}"),
             None => break,
         }
@@ -242,7 +240,7 @@ async fn write(
 async fn ready(http: &reqwest::Client, process: &Process, wanted: bool) {
     let url = format!("http://{}/ready", process.metrics);
     while http.get(&url).send().await.unwrap().status().is_success() != wanted {
-        tokio::task::yield_now().await;
+        crate::support::pause().await;
     }
 }
 

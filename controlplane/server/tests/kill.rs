@@ -1,13 +1,6 @@
 //! What was answered survives a kill at any moment.
-//!
-//! This is a program of its own, because a process that is being started holds for a moment what its parent has open, the
-//! locks of other tests' data directories included.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a test that cannot go on has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use std::process::Command;
 

@@ -5,4 +5,5 @@ mod instances;
 mod kill;
 mod member_certificates;
 mod members;
+#[cfg(test)]
 mod support;

@@ -1,13 +1,7 @@
 //! Members that know each other by certificates: three that have them keep a ledger, and whoever has none, or another
 //! authority's, or another member's, is no member.
-//!
-//! A program of its own for the same reason as `kill`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a test that cannot go on has failed"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,7 +1,5 @@
 //! Three control planes as processes over one raft ledger: the leader is killed under writes, a member loses its disk, a
 //! member is let go and taken in again, and nothing that was answered is lost.
-//!
-//! A program of its own for the same reason as `kill`.
 
 #![expect(
     clippy::unwrap_used,

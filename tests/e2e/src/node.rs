@@ -295,20 +295,24 @@ const PORTS_OF_A_NODE: u16 = 9;
 /// Ports below those that the system gives out by itself, so that nobody takes one while its node is away.
 const FIXED_PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// The first of the ports of a node, all free for TCP and UDP. Processes with neighbouring numbers begin to look in
-/// places that do not overlap.
+/// Reserves the ports of a node until this process ends, and returns the first. One more port stays bound as the
+/// reservation, so that no other test takes them before the node starts or while it restarts.
 fn free_ports() -> std::io::Result<u16> {
     use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-    let places = u32::from((FIXED_PORTS.end - FIXED_PORTS.start) / PORTS_OF_A_NODE);
     let is_free = |port| {
         let address = (Ipv4Addr::LOCALHOST, port);
         UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
     };
-    (0..places)
-        .filter_map(|tries| u16::try_from((std::process::id() + tries) % places).ok())
-        .map(|place| FIXED_PORTS.start + place * PORTS_OF_A_NODE)
-        .find(|base| (*base..base + PORTS_OF_A_NODE).all(is_free))
-        .ok_or_else(|| std::io::Error::other("no free ports in a row for a node"))
+    for base in FIXED_PORTS.step_by(usize::from(PORTS_OF_A_NODE) + 1) {
+        let end = base + PORTS_OF_A_NODE;
+        if let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, end))
+            && (base..end).all(is_free)
+        {
+            std::mem::forget(reservation);
+            return Ok(base);
+        }
+    }
+    Err(std::io::Error::other("no free ports in a row for a node"))
 }
 
 /// A running node. Dropping it kills it.

@@ -8,6 +8,7 @@ mod edges;
 mod extension;
 #[cfg(test)]
 mod fuzz_replay;
+#[cfg(test)]
 mod hostile;
 #[cfg(test)]
 mod messages;

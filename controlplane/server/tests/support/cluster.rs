@@ -1,6 +1,6 @@
 //! Three members of a raft ledger, each a process with a directory.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use super::Process;
@@ -17,20 +17,13 @@ pub(crate) struct Cluster {
     /// What each is started with beside what all have.
     pub(crate) settings: Vec<Settings>,
     running: Vec<Option<Process>>,
+    _reservations: Vec<UdpSocket>,
 }
 
 impl Cluster {
     /// Chooses addresses and directories. `settings` says how a member and the others know each other.
     pub(crate) fn prepared(settings: impl Fn(usize, &Path) -> Settings) -> Self {
-        // Ports that were free just now: members must know each other's before they start.
-        let held: Vec<TcpListener> = (0..3)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        let binds: Vec<String> = held
-            .iter()
-            .map(|listener| listener.local_addr().unwrap().to_string())
-            .collect();
-        drop(held);
+        let (reservations, binds): (Vec<_>, Vec<_>) = (0..3).map(|_| reserve_address()).unzip();
         let peers: Vec<String> = (1..)
             .zip(&binds)
             .map(|(n, bind)| format!("{n}={bind}"))
@@ -44,6 +37,7 @@ impl Cluster {
             peers: peers.join(","),
             binds,
             running: vec![None, None, None],
+            _reservations: reservations,
         }
     }
 
@@ -90,6 +84,19 @@ impl Cluster {
     }
 }
 
+/// Picks a TCP address that stays free while its member is down. The kernel never hands out these ports by itself, and
+/// holding the UDP port of the same number keeps other tests off it.
+fn reserve_address() -> (UdpSocket, String) {
+    let reserve = |port| {
+        let address = format!("127.0.0.1:{port}");
+        let reservation = UdpSocket::bind(&address).ok()?;
+        TcpListener::bind(&address)
+            .is_ok()
+            .then_some((reservation, address))
+    };
+    (15_000..20_000).find_map(reserve).unwrap()
+}
+
 /// Waits until a process says that it is ready.
 pub(crate) async fn ready(http: &reqwest::Client, process: &Process) {
     loop {
@@ -100,6 +107,6 @@ pub(crate) async fn ready(http: &reqwest::Client, process: &Process) {
         if asked.is_ok_and(|answer| answer.status() == 200) {
             return;
         }
-        tokio::task::yield_now().await;
+        super::pause().await;
     }
 }

@@ -173,8 +173,13 @@ pub(crate) async fn settled(request: impl Fn() -> reqwest::RequestBuilder) -> Se
             };
         }
         again = true;
-        tokio::task::yield_now().await;
+        pause().await;
     }
+}
+
+/// Waits between two polls. Polling without a pause takes the CPU from the servers that the test waits for.
+pub(crate) async fn pause() {
+    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
 }
 
 /// Creates a plain durable stream; the status of the answer, `None` when there was none.

@@ -95,14 +95,16 @@ impl TestServer {
         // Who serves a connection would go on for a moment without it, and answer. It is stopped first, so that it starts
         // nobody anew.
         signal("-STOP", &[server]);
+        // Until the signal takes effect, the server still starts and reaps children.
+        wait_until(|| state(server) == Some('T'));
         let children = format!("/proc/{server}/task/{server}/children");
         let children = std::fs::read_to_string(children).unwrap();
         let children: Vec<&str> = children.split_whitespace().collect();
         signal("-KILL", &children);
         signal("-KILL", &[server]);
         self.gone();
-        while children.iter().any(|child| is_running(child)) {
-            std::thread::yield_now();
+        for child in children {
+            wait_until(|| matches!(state(child), None | Some('Z' | 'X')));
         }
     }
 
@@ -118,6 +120,9 @@ impl TestServer {
             .arg(self.dir.path());
         keeper.args(["-c", &format!("listen_addresses={}", self.address)]);
         keeper.args(["-c", "wal_level=replica"]);
+        // Tests kill processes, not the machine, so written data survives without fsync. With it, recovery syncs every
+        // file first, which on a busy disk takes longer than the ledger waits.
+        keeper.args(["-c", "fsync=off"]);
         keeper.args(["-c", "max_connections=50", "-c", "shared_buffers=16MB"]);
         let log = std::fs::File::options()
             .create(true)
@@ -186,6 +191,10 @@ impl TestServer {
             "ALTER SYSTEM SET synchronous_standby_names = '*'",
         );
         self.sql("postgres", "SELECT pg_reload_conf()");
+        // The reload is asynchronous, and commits wait only once the checkpointer has seen it. The checkpointer reads
+        // new settings between checkpoints.
+        wait_until(|| self.sql("postgres", "SHOW synchronous_standby_names") == "*");
+        self.sql("postgres", "CHECKPOINT; CHECKPOINT");
     }
 
     /// Makes a standby the server that takes writes.
@@ -236,11 +245,15 @@ fn signal(name: &str, processes: &[&str]) {
     }
 }
 
-/// Whether a process is more than a name that nobody has asked for.
-fn is_running(process: &str) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    let state = stat.rsplit(") ").next().unwrap_or_default();
-    !state.is_empty() && !state.starts_with(['Z', 'X'])
+/// The state letter of a process, as `ps` shows it.
+fn state(process: &str) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    stat.rsplit(") ").next()?.chars().next()
+}
+
+#[track_caller]
+fn wait_until(condition: impl Fn() -> bool) {
+    assert!((0..ASKS).any(|_| condition() || pause()), "timed out");
 }
 
 /// Runs a server until it ends or the input does, and ends only when the server has.
