@@ -1,7 +1,7 @@
 //! Measures what a token costs: verifying it beside the bare signature check of the same library, and one permission
 //! check of a token with 1,000 grants.
 //!
-//! `cargo run --release -p felix-auth --example token_bench [-- <rounds>]`
+//! `cargo run --profile dist -p felix-auth --example token_bench [-- <rounds>]`
 //!
 //! Both sides of the ratio run turn by turn in one process, in samples so short that the best of each is one that nothing
 //! interrupted, also on a busy machine. Prints the best, and ends with 1 when a bound is missed: 1.3 times the bare check,

@@ -1,6 +1,6 @@
 //! Measures the journal alone: records a second by sync mode, and the longest time a group waited around a roll.
 //!
-//! `cargo run --release -p felix-journal --example journal_bench [-- <directory> [<seconds> [none|periodic|commit|idle [<logs>]]]]`
+//! `cargo run --profile dist -p felix-journal --example journal_bench [-- <directory> [<seconds> [none|periodic|commit|idle [<logs>]]]]`
 
 #![expect(
     clippy::unwrap_used,
