@@ -1,0 +1,83 @@
+"""Compares the public Rust API with the released one, whatever the version numbers say.
+
+felix-client and everything it re-exports allow no breaking change. The crates under it may also gain variants and
+fields. cargo-semver-checks does most of the work. It neither compares types nor follows re-exports into other crates,
+so rust_signatures.py adds that.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from release import COMMIT, ROOT, check_out, missing, report
+from rust_signatures import Api
+
+CLIENT = "felix_client"
+CRATES = (CLIENT, "felix_wire", "felix_model", "felix_auth", "felix_controlplane_client")
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "api"
+# The lints that a new variant or field sets off.
+ADDITIONS = {
+    "constructible_struct_adds_field",
+    "enum_no_repr_variant_discriminant_changed",
+    "enum_struct_variant_field_added",
+    "enum_variant_added",
+}
+
+
+def document(source: Path, into: Path) -> None:
+    """Writes rustdoc's JSON for each crate."""
+    packages = [f"--package={crate.replace('_', '-')}" for crate in CRATES]
+    environment = {**os.environ, "RUSTDOC": str(ROOT / "tests/compat/rustdoc-json"), "CARGO_TARGET_DIR": str(TARGET)}
+    subprocess.run(
+        ["cargo", "doc", "--quiet", "--no-deps", "--lib", *packages], cwd=source, env=environment, check=True
+    )
+    shutil.rmtree(into, ignore_errors=True)
+    (TARGET / "doc").rename(into)
+
+
+def document_release(into: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        source = Path(directory)
+        check_out(source)
+        # The same dependencies, so that they are compiled once. Another version, so that cargo keeps our crates apart.
+        shutil.copy(ROOT / "Cargo.lock", source)
+        current, released = ((tree / "Cargo.toml").read_text().partition("[profile.") for tree in (ROOT, source))
+        manifest = released[0] + current[1] + current[2]
+        (source / "Cargo.toml").write_text(re.sub(r'^version = ".*"', 'version = "0.0.0"', manifest, flags=re.M))
+        document(source, into)
+
+
+def semver_breaks(crate: str, released: Path, current: Path) -> list[str]:
+    command = ["cargo", "semver-checks", "--release-type=minor", "--color=never"]
+    command += [f"--baseline-rustdoc={released / crate}.json", f"--current-rustdoc={current / crate}.json"]
+    checked = subprocess.run(command, capture_output=True, text=True)
+    failures = re.findall(r"^(--- failure (\w+):.*?)(?=^--- |\Z)", checked.stdout, re.M | re.S)
+    if checked.returncode != 0 and not failures:
+        return [checked.stdout + checked.stderr]
+    return [text for text, lint in failures if crate == CLIENT or lint not in ADDITIONS]
+
+
+def main() -> int:
+    compiler = subprocess.check_output(["rustc", "--version"], text=True).split()[1]
+    released, current = TARGET / f"{COMMIT}-{compiler}", TARGET / "current"
+    if not released.exists():
+        document_release(released)
+    document(ROOT, current)
+    old, new = (
+        {crate: json.loads((side / f"{crate}.json").read_text()) for crate in CRATES} for side in (released, current)
+    )
+    problems = {}
+    for crate in CRATES:
+        before, after = (set(Api(side, crate, may_grow=crate != CLIENT).lines()) for side in (old, new))
+        problems[f"{crate}: signatures"] = missing(before, after)
+        problems[f"{crate}: cargo semver-checks"] = semver_breaks(crate, released, current)
+    return report(problems)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
