@@ -42,7 +42,7 @@ def base_archive(directory):
     command = ["timeout", str(FETCH_WAIT), "debootstrap", "--variant=minbase", f"--include={INCLUDED}", suite(), str(root)]
     with open(log, "w") as output:
         if apart(command, network=False, stdout=output, stderr=output) != 0:
-            raise NoEngine("debootstrap fetches no Debian: " + " / ".join(log.read_text().splitlines()[-3:]))
+            raise SystemExit("debootstrap fetches no Debian: " + " / ".join(log.read_text().splitlines()[-3:]))
     excluded = [f"--exclude=./{path}" for path in LEFT_OUT]
     subprocess.run(["tar", "-C", str(root), *excluded, "-cf", str(partial), "."], check=True)
     subprocess.run(["rm", "-rf", str(root)], check=True)

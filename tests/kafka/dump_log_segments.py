@@ -2,7 +2,9 @@
 """Lets Kafka's own DumpLogSegments read segments that our journal wrote, and compares every batch and record: of a log
 as it was written, and of one that was compacted.
 
-Needs cargo, and what tests/kafka/install puts into the directory that $FELIX_KAFKA_CLIENTS names. Exits with 0 when Kafka and
+    python tests/kafka/dump_log_segments.py DIRECTORY_OF_OUR_PROGRAMS
+
+Needs what tests/kafka/install puts into the directory that $FELIX_KAFKA_CLIENTS names. Exits with 0 when Kafka and
 our inspection agree on every offset, count, size, position, time, checksum, key, value and header, and when Kafka finds
 nothing wrong with our indexes.
 """
@@ -15,9 +17,6 @@ import sys
 import tempfile
 
 import jvm
-
-HERE = pathlib.Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
 
 BATCH = re.compile(
     r"^baseOffset: (?P<base>\d+) lastOffset: (?P<last>\d+) count: (?P<count>\d+) .*?partitionLeaderEpoch: (?P<epoch>\d+)"
@@ -32,9 +31,8 @@ RECORD = re.compile(
 
 def write_segments(directory, *how):
     """Our own view of what we wrote: every record, and the inspection of the files."""
-    example = ["cargo", "run", "--quiet", "-p", "felix-journal", "--example", "kafka_segments"]
-    command = [*example, "--", str(directory), *how]
-    written = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
+    command = [pathlib.Path(sys.argv[1], "examples", "kafka_segments"), directory, *how]
+    written = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
     return json.loads(written.stdout)
 
 

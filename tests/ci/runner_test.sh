@@ -1,0 +1,36 @@
+#!/usr/bin/env bash
+# Tests that the runner never reports a broken or skipped step as passed.
+cd "$(dirname "$0")" || exit 2
+passed=0 failed=0
+
+# expect PROMISE STATUS LAST_LINE STEPS
+expect() {
+  local output status
+  output=$(bash -uc "source runner.sh; tool_absent() { false; }; tool_programs() { false; }; $4
+    select_suites quick; install_tools; run_steps; summarize")
+  status=$?
+  if [ "$status" = "$2" ] && [ "${output##*$'\n'}" = "$3" ]; then
+    passed=$((passed + 1))
+  else
+    failed=$((failed + 1))
+    echo "FAILED  $1: status $status, ${output##*$'\n'}"
+  fi
+}
+
+expect 'the totals of all lanes add up' 0 '4 passed, 0 failed, 0 skipped' \
+  'step a quick first 1 "" true; step b quick web 1 "" echo "3 passed, 0 failed"; step c full web 1 "" false'
+expect 'a lane goes on after a failure' 1 '1 passed, 1 failed, 0 skipped' \
+  'step a quick web 1 "" false; step b quick web 1 "" true'
+expect 'a crash after good totals fails' 1 '3 passed, 1 failed, 0 skipped' \
+  'step a quick web 1 "" sh -c "echo 3 passed, 0 failed; exit 3"'
+expect 'a step that hangs fails' 1 '0 passed, 1 failed, 0 skipped' 'step a quick web 0.001 "" sleep 600'
+expect 'a missing tool fails' 1 '0 passed, 1 failed, 0 skipped' 'step a quick web 1 absent true'
+expect 'the quick run skips for a missing tool' 0 '0 passed, 0 failed, 1 skipped' \
+  'missing_tools=skip; step a quick web 1 absent true'
+expect 'a broken build fails the quick run' 1 '0 passed, 1 failed, 0 skipped' \
+  'missing_tools=skip; step a quick web 1 programs true'
+expect 'skips are counted' 0 '0 passed, 0 failed, 2 skipped' \
+  'step a quick web 1 "" exit 77; step b quick cpu 1 "" echo "SKIPPED: no engine"'
+
+echo "$passed passed, $failed failed"
+[ "$failed" -eq 0 ]

@@ -1,0 +1,93 @@
+# Lists the steps of tests/run.
+#
+# Steps of one lane run in order. The lane 'first' runs alone, then the others run side by side: 'clients' and 'web'
+# mostly wait for servers, and 'cpu' uses the time they leave. TOOLS names functions in tools.sh.
+# shellcheck shell=bash
+
+bin=${FELIX_PROGRAMS:?}
+python=${cache:?}/venv/bin/python
+kafka_python=$cache/kafka-venv/bin/python
+
+#    NAME               SUITE LANE    MIN TOOLS and COMMAND
+step format             quick first     5 rustfmt with_pinned_rust cargo fmt --all --check
+step tidy               quick first     5 programs "$bin/xtask" tidy
+step rust               quick first    40 'programs postgresql nextest' rust_tests
+# Rewrites the compiled files that other steps read.
+step typescript-build   full  first    10 typescript typescript_is_compiled
+
+step runner             quick cpu       5 '' tests/ci/runner_test.sh
+step doctests           quick cpu      30 programs cargo test --workspace --doc --locked --quiet
+step clippy             quick cpu      60 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
+step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOCFLAGS=-Dwarnings \
+  cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
+step dashboards         quick cpu       5 'python promtool' "$python" tests/compose/catalogue.py
+step linters            full  cpu      15 'linters go' tests/lint/run
+step licences           full  cpu      10 deny cargo deny --locked --log-level error check licenses bans sources
+step compat-rust        full  cpu      40 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
+step compat-typescript  full  cpu       5 'python typescript' "$python" tests/compat/typescript_api.py
+step instructions       full  cpu      40 'cc valgrind' with_pinned_rust tests/bench/counts
+step sim-crashes        full  cpu      30 programs "$bin/felix-sim" campaign --crashes 300
+step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --seeds 50
+step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --seeds 150
+
+step compat-data        quick clients   5 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
+step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
+step python-client      quick clients  15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
+step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
+step kafka-clients      full  clients  25 'programs python kafka' "$kafka_python" tests/kafka/matrix.py "$bin"
+step kafka-interop      full  clients  10 'programs python kafka' "$python" tests/kafka/interop.py "$bin"
+step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"
+step kafka-connect      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/connect.py "$bin"
+step kafka-segments     full  clients  10 'programs python kafka' "$python" tests/kafka/dump_log_segments.py "$bin"
+step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
+step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
+
+step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
+step typescript         quick web      10 typescript npm --prefix clients/typescript test
+step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
+step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
+step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
+
+# Optimised for speed, but with debug assertions and overflow checks.
+optimised=(--config profile.dev.opt-level=1 --locked --quiet)
+step long-crashes       long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- campaign --crashes 10000
+step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- readings --seeds 5000
+step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
+step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
+step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
+step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
+  cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
+
+# Shows the output of passing tests only where one says that it skipped its work.
+rust_tests() {
+  set -o pipefail
+  if command -v cargo-nextest >/dev/null; then
+    local status report=target/nextest/default/junit.xml
+    rm -f "$report"
+    # Many tests wait for timers, so more of them run at once than there are cores.
+    cargo nextest run --workspace --locked --test-threads $(($(nproc) * 2))
+    status=$?
+    grep -so 'SKIPPED: [^<]*' "$report"
+    return "$status"
+  fi
+  cargo test --workspace --tests --locked --no-fail-fast --quiet -- --show-output |
+    awk '/^successes:/ { hide = 1 } /^(failures|test result):/ { hide = 0 } !hide || /^SKIPPED/'
+}
+
+# Formatting, warnings, rustdoc's JSON and instruction counts all change with the compiler.
+with_pinned_rust() {
+  local pinned
+  pinned=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+  [[ $(rustc --version) == *" $pinned."* ]] && exec "$@"
+  echo "SKIPPED: this step needs Rust $pinned, and this is $(rustc --version)."
+  return 77
+}
+
+# The compiled browser code is committed, so that building Felix needs no Node.js.
+typescript_is_compiled() {
+  local compiled=(clients/typescript/dist clients/typescript/examples/whiteboard/dist gateway/console/dist)
+  npm --prefix clients/typescript run build && git diff --exit-code --stat -- "${compiled[@]}" &&
+    ! git ls-files --others --exclude-standard -- "${compiled[@]}" | grep .
+}
+
+export -f rust_tests with_pinned_rust typescript_is_compiled

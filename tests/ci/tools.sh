@@ -1,0 +1,133 @@
+# Installs the tools that steps need. Each tool_NAME does nothing if the tool is already there.
+# shellcheck shell=bash
+: "${cache:?}"
+
+export FELIX_KAFKA_CLIENTS=$cache/kafka-clients FELIX_ZITADEL=$cache/identity/zitadel
+
+# Builds the tests too: without them cargo picks other features and compiles many dependencies twice.
+tool_programs() {
+  [ -z "${prebuilt:-}" ] || return 0
+  tool_cc || return
+  echo 'building the programs and tests'
+  timeout --foreground 60m cargo build --workspace --bins --tests --examples --locked --quiet
+}
+
+tool_cc() { debian cc build-essential; }
+tool_rustfmt() { cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt; }
+tool_clippy() { cargo clippy --version >/dev/null 2>&1 || rustup component add clippy; }
+tool_go() { debian go golang-go; }
+tool_chromium() { debian /usr/bin/chromium chromium; }
+tool_firefox() { debian /usr/bin/firefox-esr firefox-esr; }
+tool_nginx() { debian nginx nginx-light; }
+tool_valgrind() { debian valgrind valgrind; }
+tool_faketime() { debian faketime faketime; }
+tool_python() { debian openssl openssl && virtualenv venv tests/requirements.txt; }
+tool_typescript() { tool_node && npm_install clients/typescript; }
+
+# Optional in the quick run, where only the tests that need them are skipped.
+optional() { [ "${missing_tools:?}" = skip ]; }
+tool_postgresql() { compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || apt_install postgresql || optional; }
+
+# Compiling nextest takes longer than it saves. Without it, `cargo test` runs the same tests.
+tool_nextest() { conda_forge cargo-nextest 0.9.132 || true; }
+tool_deny() { conda_forge cargo-deny 0.19.0 || crates_io cargo-deny 0.19.0; }
+tool_semver() { crates_io cargo-semver-checks 0.51.0; }
+
+# Unpacked rather than installed, because the package would start a Prometheus server.
+tool_promtool() {
+  command -v promtool >/dev/null || optional && return
+  apt_update
+  local package=prometheus
+  apt-cache show promtool 2>/dev/null | grep -q . && package=promtool
+  (cd "${results:?}" && apt-get -qq download "$package" && dpkg-deb -x "$package"_*.deb deb && mv deb/usr/bin/promtool "$cache/bin/")
+}
+
+tool_node() {
+  debian node nodejs && debian npm npm || return
+  node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' && return
+  echo "Node.js 20 or later is needed; this is $(node --version)."
+  return 1
+}
+
+tool_linters() {
+  debian shellcheck shellcheck && virtualenv lint-venv tests/lint/requirements.txt && npm_cached lint &&
+    ln -sf "$cache/lint-venv/bin/ruff" "$cache/lint/node_modules/.bin/biome" "$cache/bin/"
+}
+
+tool_kafka() {
+  debian kcat kcat && debian javac default-jdk-headless && debian mvn maven && tool_node && tool_go &&
+    virtualenv kafka-venv tests/kafka/requirements.txt && tests/kafka/install "$FELIX_KAFKA_CLIENTS" &&
+    ls -d "$FELIX_KAFKA_CLIENTS"/{kafkajs,go,java} >/dev/null
+}
+
+# Identity providers and browser drivers.
+tool_identity() {
+  npm_cached identity && tool_go && (cd tests/identity/zitadel && go build -o "$FELIX_ZITADEL" .) &&
+    ln -sfn "$cache/identity/node_modules" tests/identity/node_modules &&
+    ln -sfn "$cache/identity/node_modules" tests/browser/node_modules
+}
+
+tool_docker() {
+  debian dockerd docker.io && debian docker docker-cli && debian debootstrap debootstrap &&
+    debian iptables iptables && debian kcat kcat &&
+    { docker compose version >/dev/null 2>&1 || debian docker-compose docker-compose; }
+}
+
+# debian PROGRAM PACKAGE
+debian() { PATH=$PATH:/usr/sbin command -v "$1" >/dev/null || apt_install "$2"; }
+
+apt_install() {
+  echo "installing $*"
+  apt_update
+  as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq -y -o DPkg::Lock::Timeout=300 --no-install-recommends install "$@" >/dev/null
+}
+
+apt_update() {
+  [ -n "${apt_updated:-}" ] || as_root apt-get -qq update
+  apt_updated=yes
+}
+
+as_root() { if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo -n "$@"; fi; }
+
+# conda_forge PROGRAM VERSION
+conda_forge() {
+  local prefix=$cache/$1-$2
+  if [ ! -x "$prefix/bin/$1" ]; then
+    command -v micromamba >/dev/null || return
+    micromamba create --yes --quiet --prefix "$prefix" --override-channels -c conda-forge "$1=$2" || return
+  fi
+  ln -sf "$prefix/bin/$1" "$cache/bin/"
+}
+
+# crates_io PROGRAM VERSION: builds unoptimised, because these tools compile for much longer than they run.
+crates_io() {
+  local prefix=$cache/$1-$2
+  if [ ! -x "$prefix/bin/$1" ]; then
+    echo "compiling $1 $2; later runs reuse it"
+    tool_cc && CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_DEBUG=false \
+      cargo install --quiet --locked --root "$prefix" --target-dir "$prefix/target" "$1@$2" || return
+    rm -rf "$prefix/target"
+  fi
+  ln -sf "$prefix/bin/$1" "$cache/bin/"
+}
+
+# virtualenv NAME REQUIREMENTS
+virtualenv() {
+  local venv=$cache/$1
+  cmp -s "$2" "$venv/requirements.txt" && return
+  python3 -c 'import ensurepip, venv' 2>/dev/null || apt_install python3 python3-venv || return
+  python3 -m venv --clear "$venv" &&
+    "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r "$2" &&
+    cp "$2" "$venv/requirements.txt"
+}
+
+# npm_cached NAME: installs the packages of tests/NAME into the cache.
+npm_cached() {
+  tool_node && mkdir -p "$cache/$1" && cp "tests/$1"/package{,-lock}.json "$cache/$1" && npm_install "$cache/$1"
+}
+
+npm_install() {
+  cmp -s "$1/package-lock.json" "$1/node_modules/.installed" && return
+  npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund --loglevel error &&
+    cp "$1/package-lock.json" "$1/node_modules/.installed"
+}
