@@ -53,7 +53,7 @@ struct Shared {
 }
 
 #[derive(Debug)]
-struct Task(JoinHandle<()>);
+pub(crate) struct Task(pub(crate) JoinHandle<()>);
 
 impl Drop for Task {
     fn drop(&mut self) {

@@ -18,6 +18,7 @@ mod exchange;
 mod follower;
 mod held;
 pub mod limits;
+mod membership;
 mod renew;
 mod templates;
 mod token;
@@ -30,6 +31,7 @@ pub use credential::{Credential, CredentialEvent, CredentialFiles, Given, NoCred
 pub use exchange::Exchanger;
 pub use follower::{Follower, FollowerState};
 pub use held::Held;
+pub use membership::Membership;
 pub use renew::{Renewal, Renewed};
 pub use token::TokenSource;
 pub use trust::Trust;

@@ -50,3 +50,15 @@ pub const UNDATED_LIFE: Duration = Duration::from_secs(60);
 /// First and longest pause before a token is replaced that was refused soon after the last one. Long enough that an
 /// account that is refused for good is no load, short enough for a rotation right after another.
 pub const REFUSED_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// Time for the answer to a heartbeat, which is held for 300 ms. A second attempt still fits before the verdict.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause after a failed heartbeat. A broker whose connection closed has half a second to send the next.
+pub const HEARTBEAT_RETRY: Duration = Duration::from_millis(100);
+
+/// Pause between attempts to register.
+pub const REGISTER_RETRY: Duration = Duration::from_millis(500);
+
+/// Attempts to register at start. They outlast the slowest verdict on a broker that had the same name.
+pub const REGISTER_ATTEMPTS: u32 = 70;

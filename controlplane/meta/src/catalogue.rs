@@ -1,6 +1,6 @@
 //! The state, and how events change it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -9,13 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::ChainHead;
 use crate::change::{Changed, changes};
-use crate::event::{Entry, Event};
+use crate::cluster::Cluster;
+use crate::event::{ENTRY_VERSION, Entry, Event, STANDALONE_VERSION};
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, Quotas, Revocations, ServiceAccounts,
     Sessions,
 };
 use crate::lookup::{Kind, Missing};
 use crate::record::{CacheRecord, Grouping, Policy, StreamRecord, VerifyingKey};
+use crate::shared::{SharedMap, SharedSet};
 use crate::shelf::Shelf;
 use crate::template::{TemplateEntry, Templates};
 
@@ -42,16 +44,18 @@ impl fmt::Display for Revision {
 
 /// Everything that exists, at one revision.
 ///
-/// A clone shares everything below the tenants; a change copies only what is shared and on its path. It serialises
+/// A clone shares everything; a change copies only what is shared and on its path. It serialises
 /// whole, which is what a snapshot is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalogue {
     pub(crate) revision: Revision,
     pub(crate) sequences: Sequences,
-    pub(crate) tenants: BTreeMap<TenantId, Arc<TenantEntry>>,
+    pub(crate) tenants: SharedMap<TenantId, Arc<TenantEntry>>,
     /// The end of the audit chain of the whole cluster.
     #[serde(default, skip_serializing_if = "ChainHead::is_empty")]
     pub(crate) chain: ChainHead,
+    #[serde(default, skip_serializing_if = "Cluster::is_empty")]
+    pub(crate) cluster: Cluster,
 }
 
 /// How many changes each published feed has carried; the next change of a feed has its count as number.
@@ -91,11 +95,11 @@ pub struct TenantEntry {
     /// All keys that verify, oldest first.
     pub keys: Vec<VerifyingKey>,
     /// Its rules. Shared, so that a change elsewhere in the tenant does not copy them.
-    pub policies: Arc<BTreeSet<Policy>>,
+    pub policies: Arc<SharedSet<Policy>>,
     /// Its gifts of roles. Shared likewise.
-    pub groupings: Arc<BTreeSet<Grouping>>,
+    pub groupings: Arc<SharedSet<Grouping>>,
     /// Its namespaces.
-    pub namespaces: BTreeMap<Namespace, Arc<NamespaceEntry>>,
+    pub namespaces: SharedMap<Namespace, Arc<NamespaceEntry>>,
     /// The identity providers it trusts, by their `iss`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issuers: BTreeMap<String, IssuerRecord>,
@@ -125,9 +129,9 @@ pub struct NamespaceEntry {
     /// Its name for people.
     pub display_name: String,
     /// Its streams.
-    pub streams: BTreeMap<StreamName, Arc<StreamRecord>>,
+    pub streams: SharedMap<StreamName, Arc<StreamRecord>>,
     /// Its caches. A cache and a stream may have the same name.
-    pub caches: BTreeMap<CacheName, Arc<CacheRecord>>,
+    pub caches: SharedMap<CacheName, Arc<CacheRecord>>,
     /// What rooms are opened by.
     #[serde(default, skip_serializing_if = "Templates::is_empty")]
     pub templates: Templates,
@@ -144,6 +148,22 @@ impl Catalogue {
     #[must_use]
     pub const fn sequences(&self) -> Sequences {
         self.sequences
+    }
+
+    /// The brokers and their shards.
+    #[must_use]
+    pub const fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The form of a snapshot of this state; see [`ENTRY_VERSION`].
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        if self.cluster.is_empty() {
+            STANDALONE_VERSION
+        } else {
+            ENTRY_VERSION
+        }
     }
 
     /// All tenants, by name.
@@ -233,6 +253,7 @@ impl Catalogue {
             revision: self.revision,
             sequences: self.sequences,
             tenants: tenants.collect(),
+            cluster: self.cluster.clone(),
             chain: ChainHead::default(),
         }
     }
@@ -276,14 +297,16 @@ impl Catalogue {
     pub fn apply(&mut self, event: &Event) {
         for change in changes(self, event) {
             *self.sequences.of(&change.changed) += 1;
+            self.cluster.forget_deleted(change.changed);
         }
         self.revision = self.revision.next();
+        self.cluster.apply(event, self.revision);
         match event {
             Event::TenantCreated { tenant } => {
-                let entry = self.tenants.entry(tenant.tenant_id.clone()).or_default();
-                Arc::make_mut(entry)
-                    .display_name
-                    .clone_from(&tenant.display_name);
+                self.tenants.ensure(&tenant.tenant_id);
+                self.change_tenant(&tenant.tenant_id, |entry| {
+                    entry.display_name.clone_from(&tenant.display_name)
+                });
             }
             Event::TenantDeleted { tenant_id } => {
                 self.tenants.remove(tenant_id);
@@ -295,26 +318,24 @@ impl Catalogue {
                 groupings,
                 issuers,
             } => {
-                let entry = self.tenants.entry(tenant.tenant_id.clone()).or_default();
-                let entry = Arc::make_mut(entry);
-                entry.display_name.clone_from(&tenant.display_name);
-                entry.initialized = true;
-                entry.current_key.clone_from(&key.kid);
-                entry.keys = vec![key.clone()];
-                entry.policies = Arc::new(policies.iter().cloned().collect());
-                entry.groupings = Arc::new(groupings.iter().cloned().collect());
-                let named = |issuer: &IssuerRecord| (issuer.issuer.clone(), issuer.clone());
-                entry.issuers = issuers.iter().map(named).collect();
+                self.tenants.ensure(&tenant.tenant_id);
+                self.change_tenant(&tenant.tenant_id, |entry| {
+                    entry.display_name.clone_from(&tenant.display_name);
+                    entry.initialized = true;
+                    entry.current_key.clone_from(&key.kid);
+                    entry.keys = vec![key.clone()];
+                    entry.policies = Arc::new(policies.iter().cloned().collect());
+                    entry.groupings = Arc::new(groupings.iter().cloned().collect());
+                    let named = |issuer: &IssuerRecord| (issuer.issuer.clone(), issuer.clone());
+                    entry.issuers = issuers.iter().map(named).collect();
+                });
             }
             Event::NamespaceCreated { namespace } => {
                 self.change_tenant(&namespace.tenant_id, |tenant| {
-                    let entry = tenant
-                        .namespaces
-                        .entry(namespace.namespace.clone())
-                        .or_default();
-                    Arc::make_mut(entry)
-                        .display_name
-                        .clone_from(&namespace.display_name);
+                    tenant.namespaces.ensure(&namespace.namespace)
+                });
+                self.change_namespace(&namespace.tenant_id, &namespace.namespace, |space| {
+                    space.display_name.clone_from(&namespace.display_name)
                 });
             }
             Event::NamespaceDeleted {
@@ -328,15 +349,17 @@ impl Catalogue {
                         .remove(&QuotaScope::Namespace(namespace.clone()));
                 });
             }
-            Event::ResourcesCreated { streams, caches } => {
+            Event::ResourcesCreated {
+                streams, caches, ..
+            } => {
                 streams.iter().for_each(|stream| self.put_stream(stream));
                 caches.iter().for_each(|cache| self.put_cache(cache));
             }
             Event::TemplateSet { .. }
             | Event::TemplateRemoved { .. }
             | Event::RoomOpened { .. } => self.apply_template(event),
-            Event::StreamUpdated { stream } => self.put_stream(stream),
-            Event::CacheUpdated { cache } => self.put_cache(cache),
+            Event::StreamUpdated { stream, .. } => self.put_stream(stream),
+            Event::CacheUpdated { cache, .. } => self.put_cache(cache),
             Event::StreamDeleted {
                 tenant_id,
                 namespace,
@@ -418,7 +441,7 @@ impl Catalogue {
             Event::TemplateSet { template } => {
                 self.change_namespace(&template.tenant_id, &template.namespace, |space| {
                     let held = space.templates.get(&template.template);
-                    let rooms = held.map_or_else(BTreeSet::new, |held| held.rooms.clone());
+                    let rooms = held.map_or_else(SharedSet::default, |held| held.rooms.clone());
                     let record = template.clone();
                     let entry = Arc::new(TemplateEntry { record, rooms });
                     space.templates.insert(template.template.clone(), entry);
@@ -438,6 +461,7 @@ impl Catalogue {
                 scope,
                 streams,
                 caches,
+                ..
             } => {
                 streams.iter().for_each(|stream| self.put_stream(stream));
                 caches.iter().for_each(|cache| self.put_cache(cache));
@@ -451,11 +475,7 @@ impl Catalogue {
         }
     }
 
-    fn change_policies(
-        &mut self,
-        tenant: &TenantId,
-        change: impl FnOnce(&mut BTreeSet<Policy>) -> bool,
-    ) {
+    fn change_policies(&mut self, tenant: &TenantId, change: impl FnOnce(&mut SharedSet<Policy>)) {
         self.change_tenant(tenant, |entry| {
             change(Arc::make_mut(&mut entry.policies));
         });
@@ -464,7 +484,7 @@ impl Catalogue {
     fn change_groupings(
         &mut self,
         tenant: &TenantId,
-        change: impl FnOnce(&mut BTreeSet<Grouping>) -> bool,
+        change: impl FnOnce(&mut SharedSet<Grouping>),
     ) {
         self.change_tenant(tenant, |entry| {
             change(Arc::make_mut(&mut entry.groupings));

@@ -69,7 +69,9 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
             .map_or_else(Vec::new, |space| {
                 namespace_gone(tenant_id, namespace, space)
             }),
-        Event::ResourcesCreated { streams, caches }
+        Event::ResourcesCreated {
+            streams, caches, ..
+        }
         | Event::RoomOpened {
             streams, caches, ..
         } => streams
@@ -77,8 +79,8 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
             .map(|stream| stream_set(Op::Created, stream))
             .chain(caches.iter().map(|cache| cache_set(Op::Created, cache)))
             .collect(),
-        Event::StreamUpdated { stream } => vec![stream_set(Op::Updated, stream)],
-        Event::CacheUpdated { cache } => vec![cache_set(Op::Updated, cache)],
+        Event::StreamUpdated { stream, .. } => vec![stream_set(Op::Updated, stream)],
+        Event::CacheUpdated { cache, .. } => vec![cache_set(Op::Updated, cache)],
         Event::StreamDeleted {
             tenant_id,
             namespace,
@@ -121,6 +123,10 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::QuotaSet { .. }
         | Event::QuotaRemoved { .. }
         | Event::Audited { .. }
+        | Event::BrokerRegistered { .. }
+        | Event::BrokerDown { .. }
+        | Event::PromotedWithLoss { .. }
+        | Event::ShardsAssigned { .. }
         | Event::Withheld { .. } => Vec::new(),
     }
 }

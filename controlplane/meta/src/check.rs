@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use felix_model::limits::{RECORD_BYTES_MAX, RECORD_BYTES_MIN};
 
+use crate::cluster::BrokerSpec;
 use crate::limits::{DISPLAY_NAME_BYTES_MAX, REPLICATION_FACTOR_MAX, SHARDS_MAX, TEXT_BYTES_MAX};
 use crate::record::{CacheSpec, Grouping, Policy, Retention, StreamPatch, StreamSpec};
 
@@ -80,6 +81,22 @@ pub enum Invalid {
     /// Two settings do not go together.
     #[error("{0}")]
     Contradiction(&'static str),
+    /// Each copy needs a broker of its own.
+    #[error(
+        "`replication_factor` is {copies}, but the number of brokers is {brokers}; start more brokers or ask for fewer copies"
+    )]
+    TooFewBrokers {
+        /// Copies asked for.
+        copies: u32,
+        /// Brokers that can hold one.
+        brokers: u32,
+    },
+    /// Nobody could connect to an address.
+    #[error("`{field}` must be a host and port that others can connect to, such as broker-1:5000")]
+    NoAddress {
+        /// The field.
+        field: &'static str,
+    },
 }
 
 pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
@@ -93,6 +110,7 @@ pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
 }
 
 pub(crate) fn patch(patch: &StreamPatch) -> Result<(), Invalid> {
+    patch.replication_factor.map_or(Ok(()), replication)?;
     patch.retention.as_ref().map_or(Ok(()), retention)?;
     patch.max_record_bytes.map_or(Ok(()), record_bytes)
 }
@@ -116,6 +134,29 @@ pub(crate) fn cache(spec: &CacheSpec) -> Result<(), Invalid> {
         )
     })?;
     spec.display_name.as_deref().map_or(Ok(()), display_name)
+}
+
+pub(crate) fn broker(spec: &BrokerSpec) -> Result<(), Invalid> {
+    address("client_addr", &spec.client_addr)?;
+    address("advertise_addr", &spec.peer_addr)?;
+    spec.kafka_addr
+        .iter()
+        .try_for_each(|kafka| address("kafka_addr", kafka))?;
+    spec.zone
+        .iter()
+        .try_for_each(|zone| text("zone", zone, TEXT_BYTES_MAX))?;
+    text("disk_id", &spec.disk_id, TEXT_BYTES_MAX)?;
+    digest("fingerprint", &spec.fingerprint)
+}
+
+fn address(field: &'static str, address: &str) -> Result<(), Invalid> {
+    text(field, address, TEXT_BYTES_MAX)?;
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    let has_host = !matches!(host, "" | "0.0.0.0" | "[::]") && !host.contains([' ', '/']);
+    if has_host && port.parse::<std::num::NonZeroU16>().is_ok() {
+        return Ok(());
+    }
+    Err(Invalid::NoAddress { field })
 }
 
 pub(crate) fn display_name(name: &str) -> Result<(), Invalid> {
@@ -158,7 +199,7 @@ fn text(field: &'static str, text: &str, limit: usize) -> Result<(), Invalid> {
     Ok(())
 }
 
-fn replication(factor: u32) -> Result<(), Invalid> {
+pub(crate) fn replication(factor: u32) -> Result<(), Invalid> {
     range(
         "replication_factor",
         factor.into(),
@@ -188,7 +229,7 @@ fn record_bytes(bytes: u32) -> Result<(), Invalid> {
     )
 }
 
-fn range(field: &'static str, found: u64, from: u64, to: u64) -> Result<(), Invalid> {
+pub(crate) fn range(field: &'static str, found: u64, from: u64, to: u64) -> Result<(), Invalid> {
     if (from..=to).contains(&found) {
         return Ok(());
     }

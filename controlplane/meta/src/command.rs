@@ -3,6 +3,7 @@
 use felix_model::{CacheName, Namespace, StreamName, TenantId, TimeMs};
 
 use crate::audit::AuditRecord;
+use crate::cluster::ClusterCommand;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevokedKind, ServiceKey, SessionRecord,
 };
@@ -242,6 +243,8 @@ pub enum Command {
         /// For whom it is.
         scope: QuotaScope,
     },
+    /// Change brokers or assignments.
+    Cluster(ClusterCommand),
     /// Remember what happened without a change.
     Audited {
         /// Whom it concerns; the whole cluster when `None`.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId, TimeMs};
+use felix_model::{CacheName, Incarnation, Namespace, NodeId, StreamName, TenantId, TimeMs};
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
@@ -138,6 +138,29 @@ pub enum Conflict {
         /// How many are allowed.
         limit: usize,
     },
+    /// A live broker has the name, with another disk.
+    #[error("broker `{node_id}` is running with another disk; stop it or choose another name")]
+    BrokerNameInUse {
+        /// The name.
+        node_id: NodeId,
+    },
+    /// Another broker has the same disk id or certificate.
+    #[error(
+        "broker `{node_id}` has the same disk id or certificate; start a new broker with an empty data directory"
+    )]
+    BrokerCopied {
+        /// The other broker.
+        node_id: NodeId,
+    },
+    /// The shards that are older than the cluster went to another broker.
+    #[error("every shard already has a broker, so there is nothing to adopt")]
+    AlreadyAssigned,
+    /// There is no replica to give up.
+    #[error("every replica of the shard is on a live broker, so it needs no promotion")]
+    NothingLost,
+    /// No broker could lead.
+    #[error("every broker is down; start one first")]
+    NoLiveBroker,
 }
 
 impl Catalogue {
@@ -147,11 +170,19 @@ impl Catalogue {
     ///
     /// # Errors
     /// [`Refused`], in this order: what is invalid in itself, what is missing, what conflicts.
+    pub fn decide(&self, command: &Command) -> Result<Decision, Refused> {
+        let mut decision = self.decide_unassigned(command)?;
+        if let Decision::Change(event) = &mut decision {
+            self.assign(event)?;
+        }
+        Ok(decision)
+    }
+
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "what is not of names is of identity"
     )]
-    pub fn decide(&self, command: &Command) -> Result<Decision, Refused> {
+    fn decide_unassigned(&self, command: &Command) -> Result<Decision, Refused> {
         match command {
             Command::CreateTenant(tenant) => self.create_tenant(tenant),
             Command::DeleteTenant(tenant) => {
@@ -223,6 +254,7 @@ impl Catalogue {
                 template,
                 scope,
             } => self.open_room(tenant_id, namespace, template, scope),
+            Command::Cluster(command) => self.decide_cluster(command),
             other => self.decide_identity(other),
         }
     }
@@ -309,6 +341,7 @@ impl Catalogue {
         Ok(Decision::Change(Event::ResourcesCreated {
             streams,
             caches,
+            assigned: Vec::new(),
         }))
     }
 
@@ -322,6 +355,7 @@ impl Catalogue {
         check::patch(patch)?;
         let held = self.find_stream(tenant.as_ref(), namespace.as_ref(), stream.as_ref())?;
         let mut now = StreamRecord::clone(held);
+        set(&mut now.replication_factor, patch.replication_factor);
         set(&mut now.retention, patch.retention);
         set(&mut now.consistency, patch.consistency);
         set(&mut now.delivery, patch.delivery);
@@ -336,6 +370,7 @@ impl Catalogue {
         }
         Ok(Decision::Change(Event::StreamUpdated {
             stream: Arc::new(now),
+            assigned: Vec::new(),
         }))
     }
 
@@ -347,17 +382,23 @@ impl Catalogue {
         patch: &CachePatch,
     ) -> Result<Decision, Refused> {
         patch
+            .replication_factor
+            .map_or(Ok(()), check::replication)?;
+        patch
             .display_name
             .as_deref()
             .map_or(Ok(()), check::display_name)?;
         let held = self.find_cache(tenant.as_ref(), namespace.as_ref(), cache.as_ref())?;
         let mut now = CacheRecord::clone(held);
+        set(&mut now.replication_factor, patch.replication_factor);
+        set(&mut now.consistency, patch.consistency);
         set(&mut now.display_name, patch.display_name.clone());
         if now == **held {
             return Ok(Decision::Unchanged);
         }
         Ok(Decision::Change(Event::CacheUpdated {
             cache: Arc::new(now),
+            assigned: Vec::new(),
         }))
     }
 
@@ -518,7 +559,7 @@ fn has_key(entry: &TenantEntry, kid: &str) -> Result<(), Missing> {
 }
 
 /// Refuses one more of something when there are as many as allowed.
-fn room(what: &'static str, held: usize, limit: usize) -> Result<(), Refused> {
+pub(crate) fn room(what: &'static str, held: usize, limit: usize) -> Result<(), Refused> {
     if held < limit {
         return Ok(());
     }

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId, TimeMs};
+use felix_model::{
+    CacheName, Incarnation, Namespace, NodeId, ShardIndex, StreamName, TenantId, TimeMs,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{Audit, AuditRecord, By};
 use crate::catalogue::Revision;
+use crate::cluster::{Assigned, BrokerRecord, ResourceId};
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevocationRecord, ServiceAccountRecord,
     ServiceKey, SessionRecord,
@@ -18,8 +21,11 @@ use crate::template::TemplateRecord;
 
 /// The newest form of an entry that this build reads and writes.
 ///
-/// Form 1 has no identity and no audit; form 2 has no templates and no rooms.
-pub const ENTRY_VERSION: u16 = 3;
+/// Form 1 has no identity and no audit; form 2 has no templates and no rooms; form 3 has no brokers.
+pub const ENTRY_VERSION: u16 = 4;
+
+/// The form written when no broker is involved, so that older builds can still follow a standalone installation.
+pub(crate) const STANDALONE_VERSION: u16 = 3;
 
 /// One change that was decided. It says what is, not what was asked, and carries no secret.
 #[expect(
@@ -71,11 +77,17 @@ pub enum Event {
         streams: Vec<Arc<StreamRecord>>,
         /// The new caches.
         caches: Vec<Arc<CacheRecord>>,
+        /// The assignments that follow from it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        assigned: Vec<Assigned>,
     },
     /// A stream's settings changed.
     StreamUpdated {
         /// The stream as it is now.
         stream: Arc<StreamRecord>,
+        /// The assignments that follow from it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        assigned: Vec<Assigned>,
     },
     /// A stream is gone, and its records with it.
     StreamDeleted {
@@ -92,6 +104,9 @@ pub enum Event {
     CacheUpdated {
         /// The cache as it is now.
         cache: Arc<CacheRecord>,
+        /// The assignments that follow from it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        assigned: Vec<Assigned>,
     },
     /// A cache is gone, and its entries with it.
     CacheDeleted {
@@ -132,6 +147,9 @@ pub enum Event {
         streams: Vec<Arc<StreamRecord>>,
         /// The new caches.
         caches: Vec<Arc<CacheRecord>>,
+        /// The assignments that follow from it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        assigned: Vec<Assigned>,
     },
     /// A key verifies from now on, and does not sign yet.
     KeyStaged {
@@ -360,9 +378,72 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
+    /// A broker joined or came back. It replaces a broker of the same name with another disk.
+    BrokerRegistered {
+        /// The broker.
+        broker: BrokerRecord,
+        /// Whether it forms the cluster and gets every stream and cache created so far.
+        founder: bool,
+        /// The assignments that follow from it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        assigned: Vec<Assigned>,
+    },
+    /// A broker's heartbeats stopped.
+    BrokerDown {
+        /// The broker.
+        node_id: NodeId,
+        /// The assignments that follow from it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        assigned: Vec<Assigned>,
+    },
+    /// An operator gave up replicas of a shard, accepting the loss of records.
+    PromotedWithLoss {
+        /// The stream or cache.
+        resource: ResourceId,
+        /// The shard.
+        shard: ShardIndex,
+        /// The brokers whose replicas no longer count.
+        lost: Vec<NodeId>,
+        /// The shard's new assignment.
+        assigned: Vec<Assigned>,
+    },
+    /// Shards got new generations, leaders or replica sets.
+    ShardsAssigned {
+        /// The new assignments.
+        assigned: Vec<Assigned>,
+    },
 }
 
 impl Event {
+    /// The assignments that it changes.
+    #[must_use]
+    pub const fn assigned(&self) -> &[Assigned] {
+        if let Self::ResourcesCreated { assigned, .. }
+        | Self::RoomOpened { assigned, .. }
+        | Self::StreamUpdated { assigned, .. }
+        | Self::CacheUpdated { assigned, .. }
+        | Self::BrokerRegistered { assigned, .. }
+        | Self::BrokerDown { assigned, .. }
+        | Self::PromotedWithLoss { assigned, .. }
+        | Self::ShardsAssigned { assigned } = self
+        {
+            return assigned.as_slice();
+        }
+        &[]
+    }
+
+    const fn version(&self) -> u16 {
+        let of_broker = matches!(
+            self,
+            Self::BrokerRegistered { .. } | Self::BrokerDown { .. }
+        );
+        if of_broker || !self.assigned().is_empty() {
+            ENTRY_VERSION
+        } else {
+            STANDALONE_VERSION
+        }
+    }
+
     /// The tenant it is about; `None` when it concerns the cluster alone.
     #[must_use]
     pub fn tenant_id(&self) -> Option<&TenantId> {
@@ -371,13 +452,19 @@ impl Event {
                 Some(&tenant.tenant_id)
             }
             Self::NamespaceCreated { namespace } => Some(&namespace.tenant_id),
-            Self::ResourcesCreated { streams, caches } => streams
+            Self::ResourcesCreated {
+                streams, caches, ..
+            } => streams
                 .first()
                 .map(|stream| &stream.tenant_id)
                 .or_else(|| caches.first().map(|cache| &cache.tenant_id)),
+            Self::BrokerRegistered { .. }
+            | Self::BrokerDown { .. }
+            | Self::PromotedWithLoss { .. }
+            | Self::ShardsAssigned { .. } => None,
             Self::TemplateSet { template } => Some(&template.tenant_id),
-            Self::StreamUpdated { stream } => Some(&stream.tenant_id),
-            Self::CacheUpdated { cache } => Some(&cache.tenant_id),
+            Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),
+            Self::CacheUpdated { cache, .. } => Some(&cache.tenant_id),
             Self::Audited { tenant_id, .. } | Self::Withheld { tenant_id, .. } => {
                 tenant_id.as_ref()
             }
@@ -455,6 +542,10 @@ impl Event {
             | Self::Revoked { .. }
             | Self::QuotaSet { .. }
             | Self::QuotaRemoved { .. }
+            | Self::BrokerRegistered { .. }
+            | Self::BrokerDown { .. }
+            | Self::PromotedWithLoss { .. }
+            | Self::ShardsAssigned { .. }
             | Self::Withheld { .. } => self.clone(),
         }
     }
@@ -507,7 +598,7 @@ impl Entry {
     #[must_use]
     pub const fn new(revision: Revision, at_ms: TimeMs, event: Event) -> Self {
         Self {
-            version: ENTRY_VERSION,
+            version: event.version(),
             revision,
             at_ms,
             event,

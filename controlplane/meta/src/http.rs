@@ -1,5 +1,6 @@
 //! Bodies that the API and its clients speak and that are stored nowhere.
 
+mod cluster;
 mod tokens;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use crate::event::Entry;
 use crate::identity::{IssuerRecord, QuotaLimits, RevokedKind, kind_schema};
 use crate::record::{CacheRecord, CacheSpec, Grouping, Policy, StreamRecord, StreamSpec};
 
+pub use cluster::{Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
 pub use tokens::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers, RefreshSpec,
     RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,
@@ -28,6 +30,9 @@ pub struct ErrorBody {
     pub message: String,
     /// The id of the request, as the log and the audit have it; null when the server gave it none.
     pub request_id: Option<String>,
+    /// When a token is refused for lack of permissions: the principal that needs a role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub principal_id: Option<String>,
 }
 
 /// A page of a listing.

@@ -1,4 +1,4 @@
-//! The catalogue: which tenants, namespaces, streams, caches, keys and rules exist.
+//! The catalogue: which tenants, namespaces, streams, caches, keys, rules and brokers exist.
 //!
 //! It is a fold over a log of events. [`Catalogue::decide`] says what a command would change and may refuse;
 //! [`Catalogue::apply`] makes a change that was decided and cannot. The control plane and every broker run the same
@@ -14,6 +14,7 @@ pub mod audit;
 mod catalogue;
 mod change;
 mod check;
+mod cluster;
 mod command;
 mod decide;
 mod event;
@@ -22,6 +23,7 @@ pub mod identity;
 pub mod limits;
 mod lookup;
 pub mod record;
+mod shared;
 mod shelf;
 mod template;
 
@@ -29,6 +31,10 @@ pub use audit::{Audit, AuditRecord, AuditRow, By};
 pub use catalogue::{Catalogue, NamespaceEntry, Revision, Sequences, TenantEntry};
 pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
+pub use cluster::{
+    Assigned, Assignment, BrokerId, BrokerRecord, BrokerSpec, BrokerState, Cluster, ClusterCommand,
+    Load, Placement, ResourceId, ShardChange, ShardRequest,
+};
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};
 pub use event::{ENTRY_VERSION, Entry, EntryRefused, Event};
@@ -43,5 +49,6 @@ pub use record::{
     Grouping, NamespaceRecord, NamespaceSpec, Overflow, Policy, Retention, StreamKind, StreamPatch,
     StreamRecord, StreamSpec, SyncMode, TenantRecord, Timestamps, VerifyingKey,
 };
+pub use shared::{SharedMap, SharedSet};
 pub use shelf::Shelf;
 pub use template::{TemplateEntry, TemplateRecord, TemplateSpec, Templates};

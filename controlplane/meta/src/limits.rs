@@ -6,8 +6,23 @@ pub const BATCH_ITEMS_MAX: usize = 256;
 /// Shards of one stream or cache. Each is a log of its own; a broker is built for 10,000 of them in all.
 pub const SHARDS_MAX: u32 = 1024;
 
-/// Copies of one shard. Brokers of this version do not replicate, and a stream must not promise copies it has not.
-pub const REPLICATION_FACTOR_MAX: u32 = 1;
+/// Copies of one shard. Seven survive the loss of three brokers, and the leader sends every record to each.
+pub const REPLICATION_FACTOR_MAX: u32 = 7;
+
+/// The fewest copies that keep a majority when one broker is lost.
+pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
+
+/// Brokers ever registered, counting each replaced disk. Placement looks at all of them.
+pub const BROKERS_MAX: usize = 1024;
+
+/// Shards of the internal `_groups` stream. Groups are hashed over them, so it never changes.
+pub const GROUPS_SHARDS: u32 = 16;
+
+/// Assignments after which an event takes no further stream. It covers a full broker and fits a ledger record.
+pub const ASSIGNMENTS_PER_EVENT: usize = 16_384;
+
+/// Requests about shards in one call. With the longest names they still fit a request body.
+pub const SHARD_REQUESTS_MAX: usize = 1_500;
 
 /// Bytes of a display name. It is shown in a column of a listing.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 256;

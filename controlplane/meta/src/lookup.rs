@@ -36,6 +36,10 @@ pub enum Kind {
     Session,
     /// A quota.
     Quota,
+    /// A broker.
+    Broker,
+    /// A shard in a cluster.
+    Shard,
 }
 
 impl fmt::Display for Kind {
@@ -53,6 +57,8 @@ impl fmt::Display for Kind {
             Self::ServiceAccount => "service account",
             Self::ServiceKey => "service key",
             Self::Session => "session",
+            Self::Broker => "broker",
+            Self::Shard => "assigned shard",
             Self::Quota => "quota for",
         })
     }

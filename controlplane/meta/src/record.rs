@@ -158,7 +158,7 @@ pub struct StreamRecord {
     pub kind: StreamKind,
     /// Logs it is spread over. Fixed at creation.
     pub shards: u32,
-    /// Copies of each shard, the leader included. Fixed at creation.
+    /// Copies of each shard, the leader included.
     pub replication_factor: u32,
     /// How long records are kept.
     pub retention: Retention,
@@ -268,6 +268,9 @@ impl StreamSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StreamPatch {
+    /// Copies of each shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
     /// Both bounds together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
@@ -313,9 +316,9 @@ pub struct CacheRecord {
     pub display_name: String,
     /// Logs it is spread over. Fixed at creation.
     pub shards: u32,
-    /// Copies of each shard. Fixed at creation.
+    /// Copies of each shard.
     pub replication_factor: u32,
-    /// When a write counts as done. Fixed at creation.
+    /// When a write counts as done.
     pub consistency: Consistency,
     /// Whether it is kept on disk. Fixed at creation.
     #[serde(default = "yes")]
@@ -393,6 +396,12 @@ impl CacheSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CachePatch {
+    /// Copies of each shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
+    /// When a write counts as done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<Consistency>,
     /// Its name for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,

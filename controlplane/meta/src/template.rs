@@ -4,7 +4,7 @@
 //! under the names `{prefix}{scope}-{item}`: with the prefix `board-` and a stream `edits`, the room `plans` has the
 //! stream `board-plans-edits`. Items hold no `-`, so a name belongs to one room only.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_model::{BadName, Namespace, TenantId};
@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use crate::catalogue::NamespaceEntry;
 use crate::limits::ROOMS_PER_TEMPLATE_DEFAULT;
 use crate::record::{CacheSpec, StreamSpec};
+use crate::shared::SharedSet;
 
 /// A template of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -110,8 +111,8 @@ pub struct TemplateEntry {
     /// What a room consists of.
     pub record: TemplateRecord,
     /// The scopes of its rooms, as long as something of a room is left.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub rooms: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "SharedSet::is_empty")]
+    pub rooms: SharedSet<String>,
 }
 
 /// The templates of a namespace, by name. They change far more seldom than what is beside them, so they are shared.

@@ -158,7 +158,10 @@ fn a_batch_makes_all_or_nothing() {
         panic!("nothing to do")
     };
     state.apply(&event);
-    let Event::ResourcesCreated { streams, caches } = event else {
+    let Event::ResourcesCreated {
+        streams, caches, ..
+    } = event
+    else {
         panic!("{event:?}")
     };
     assert_eq!((streams.len(), caches.len()), (1, 1));

@@ -1,5 +1,6 @@
 //! The crate's integration tests, linked as one program.
 
 mod catalogue;
+mod cluster;
 mod identity;
 mod templates;

@@ -11,6 +11,7 @@ use crate::audit::{Index, Notebook};
 use crate::authority::Authority;
 use crate::config::Config;
 use crate::ledger::raft::Core;
+use crate::liveness::Heartbeats;
 use crate::stats::Stats;
 use crate::throttle::Throttle;
 
@@ -34,6 +35,7 @@ pub(crate) struct App {
     pub(crate) fetch: Arc<HttpFetch>,
     /// Slows down who fails to prove who he is.
     pub(crate) throttle: Throttle,
+    pub(crate) heartbeats: Arc<Heartbeats>,
     draining: Arc<AtomicBool>,
 }
 
@@ -53,6 +55,7 @@ impl App {
             notebook: Arc::default(),
             index: Arc::default(),
             member: None,
+            heartbeats: Arc::default(),
             stopping: CancellationToken::new(),
             draining: Arc::default(),
         }

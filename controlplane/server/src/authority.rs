@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use bytes::Bytes;
 use felix_auth::SigningKey;
-use felix_meta::{Catalogue, Command, Entry, EntryRefused, Event, Refused, Revision};
+use felix_meta::{BrokerId, Catalogue, Command, Entry, EntryRefused, Event, Refused, Revision};
 use felix_model::TenantId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::history::History;
-use crate::ledger::{ConfirmFailed, Ledger, Measure, ReadFailed, Standing};
+use crate::ledger::{ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing};
 use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX};
 use crate::request;
 use crate::vault::{Secret, Vault};
@@ -162,6 +162,13 @@ impl Authority {
         tokio::time::timeout(CONFIRM_TIME, confirmed)
             .await
             .map_err(late)?
+    }
+
+    /// See [`Ledger::pool_heartbeats`].
+    pub(crate) async fn pool_heartbeats(&self, heard: Vec<BrokerId>) -> Option<HeartbeatCounts> {
+        let (answer, answered) = oneshot::channel();
+        self.asks.send(Ask::Heartbeats(heard, answer)).await.ok()?;
+        answered.await.ok()?
     }
 
     /// Tells of every change.

@@ -21,6 +21,7 @@ mod housekeeping;
 mod http;
 pub mod ledger;
 pub mod limits;
+mod liveness;
 mod place;
 mod raft_config;
 mod request;

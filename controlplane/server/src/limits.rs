@@ -196,3 +196,27 @@ pub const AUTH_WAITING_MAX: u32 = 32;
 
 /// Places that are told apart. The rest count as one.
 pub const AUTH_PLACES_MAX: usize = 10_000;
+
+/// How long the answer to a heartbeat is held. The broker sends the next one at once.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How often heartbeats are pooled and judged.
+pub const LIVENESS_ROUND: Duration = Duration::from_millis(100);
+
+/// Silence after which a broker is down: five heartbeats.
+pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
+
+/// The same after its connection closed. A living broker reconnects well within it.
+pub const SILENCE_AFTER_CLOSE: Duration = Duration::from_millis(500);
+
+/// Silence of all brokers that suggests a fault of the control plane. When it ends, every broker's wait starts again.
+pub const SILENCE_OF_ALL: Duration = Duration::from_millis(700);
+
+/// Silence of all brokers after which they are down anyway. There is no hurry: none could take over.
+pub const SILENCE_OF_ALL_MAX: Duration = Duration::from_secs(30);
+
+/// Pause between checks of all assignments, while the catalogue changes.
+pub const REPAIR_PAUSE: Duration = Duration::from_secs(3);
+
+/// Ledger entries by which the audit index grows into the past at a time. One step covers a default page.
+pub const AUDIT_INDEX_STEP: u64 = 256;

@@ -22,6 +22,7 @@ use crate::http;
 use crate::ledger::raft::{Core, RaftRefused};
 use crate::ledger::{AddressRefused, MemoryLedger, OpenFailed, PostgresRefused};
 use crate::limits::DRAIN_TIME;
+use crate::liveness;
 use crate::place;
 
 /// Why a control plane did not start.
@@ -225,6 +226,8 @@ impl ControlPlane {
         let probes = tokio::spawn(probes);
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
+        let heartbeats = Arc::clone(&app.heartbeats);
+        listeners.spawn(liveness::run(app.authority.clone(), heartbeats, stop()));
         tracing::info!(
             api = %addresses.api,
             metrics = %addresses.metrics,

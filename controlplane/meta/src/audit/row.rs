@@ -26,6 +26,15 @@ pub(super) fn of(before: &Catalogue, event: &Event) -> AuditRow {
             fields.remove(*name);
         });
     }
+    // A failover lists thousands of assignments; the row only counts them.
+    if let Some(assigned) = fields.get_mut("assigned") {
+        *assigned = event
+            .assigned()
+            .iter()
+            .map(|one| one.shards.len())
+            .sum::<usize>()
+            .into();
+    }
     AuditRow {
         what: only_kind(event).map_or(what, str::to_owned),
         target: target(event),
@@ -72,7 +81,9 @@ fn target(event: &Event) -> String {
         Event::TenantDeleted { tenant_id } => tenant_id.to_string(),
         Event::NamespaceCreated { namespace } => namespace.namespace.to_string(),
         Event::NamespaceDeleted { namespace, .. } => namespace.to_string(),
-        Event::ResourcesCreated { streams, caches } => {
+        Event::ResourcesCreated {
+            streams, caches, ..
+        } => {
             let streams = streams.iter().map(|one| path(&one.namespace, &one.stream));
             let caches = caches.iter().map(|one| path(&one.namespace, &one.cache));
             let mut names: Vec<String> = streams.chain(caches).take(2).collect();
@@ -82,11 +93,11 @@ fn target(event: &Event) -> String {
             }
             names.join(" ")
         }
-        Event::StreamUpdated { stream } => path(&stream.namespace, &stream.stream),
+        Event::StreamUpdated { stream, .. } => path(&stream.namespace, &stream.stream),
         Event::StreamDeleted {
             namespace, stream, ..
         } => path(namespace, stream),
-        Event::CacheUpdated { cache } => path(&cache.namespace, &cache.cache),
+        Event::CacheUpdated { cache, .. } => path(&cache.namespace, &cache.cache),
         Event::CacheDeleted {
             namespace, cache, ..
         } => path(namespace, cache),
@@ -110,6 +121,11 @@ fn target(event: &Event) -> String {
         Event::GroupingAdded { grouping, .. } | Event::GroupingRemoved { grouping, .. } => {
             grouping.user.clone()
         }
+        Event::BrokerRegistered { broker, .. } => broker.spec.node_id.to_string(),
+        Event::PromotedWithLoss {
+            resource, shard, ..
+        } => format!("{resource}/{shard}"),
+        Event::BrokerDown { node_id, .. } => node_id.to_string(),
         other => target_of_identity(other),
     }
 }
@@ -158,7 +174,7 @@ fn earlier(before: &Catalogue, event: &Event) -> Option<Value> {
                 "display_name": space.display_name, "streams": streams, "caches": caches,
             }))
         }
-        Event::StreamUpdated { stream } => before
+        Event::StreamUpdated { stream, .. } => before
             .stream(tenant, stream.namespace.as_ref(), stream.stream.as_ref())
             .map(|held| json(&**held)),
         Event::StreamDeleted {
@@ -166,7 +182,7 @@ fn earlier(before: &Catalogue, event: &Event) -> Option<Value> {
         } => before
             .stream(tenant, namespace.as_ref(), stream.as_ref())
             .map(|held| json(&**held)),
-        Event::CacheUpdated { cache } => before
+        Event::CacheUpdated { cache, .. } => before
             .cache(tenant, cache.namespace.as_ref(), cache.cache.as_ref())
             .map(|held| json(&**held)),
         Event::CacheDeleted {

@@ -102,6 +102,7 @@ impl Catalogue {
             scope: scope.to_owned(),
             streams,
             caches,
+            assigned: Vec::new(),
         }))
     }
 

@@ -1,6 +1,5 @@
 //! What the events of this part do to a tenant.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use felix_model::TimeMs;
@@ -8,6 +7,7 @@ use felix_model::TimeMs;
 use super::{RevocationRecord, RevokedKind, ServiceAccountRecord, service_principal};
 use crate::catalogue::TenantEntry;
 use crate::event::Event;
+use crate::shared::SharedSet;
 
 impl TenantEntry {
     /// Makes a change of this part; does nothing for any other event.
@@ -172,7 +172,7 @@ impl TenantEntry {
     /// A name that is given to somebody else later must not bring what its first owner could do.
     fn forget_rules_of(&mut self, principal: &str) {
         if self.groupings.iter().any(|one| one.user == principal) {
-            let kept: BTreeSet<_> = self
+            let kept: SharedSet<_> = self
                 .groupings
                 .iter()
                 .filter(|one| one.user != principal)
@@ -181,7 +181,7 @@ impl TenantEntry {
             self.groupings = Arc::new(kept);
         }
         if self.policies.iter().any(|one| one.subject == principal) {
-            let kept: BTreeSet<_> = self
+            let kept: SharedSet<_> = self
                 .policies
                 .iter()
                 .filter(|one| one.subject != principal)

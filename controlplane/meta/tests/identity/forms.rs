@@ -39,8 +39,8 @@ fn a_new_entry_says_its_form() {
     };
     let entry = Catalogue::default().entry(felix_model::TimeMs(1), event, None);
     let json = serde_json::to_value(&entry).unwrap();
-    assert_eq!(json["version"], ENTRY_VERSION);
-    assert_eq!(ENTRY_VERSION, 3);
+    assert_eq!(json["version"], 3, "no broker is involved");
+    assert_eq!(ENTRY_VERSION, 4);
     assert!(json.get("by").is_none());
     assert_eq!(json["audit"]["cluster"]["seq"], 1);
 }

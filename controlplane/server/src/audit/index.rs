@@ -1,17 +1,17 @@
 //! Where in the ledger each line of an audit is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use felix_meta::audit::{AuditItem, ChainHead};
 use felix_meta::http::AuditPage;
-use felix_meta::{Entry, Event, Revision};
+use felix_meta::{Entry, Revision};
 use felix_model::TenantId;
 use tokio::sync::Mutex;
 
 use crate::authority::Authority;
 use crate::ledger::ReadFailed;
 use crate::limits::{
-    AUDIT_ENTRIES_READ, AUDIT_GAP_READ, AUDIT_LINES_LOOKED_AT, AUDIT_READ_BYTES, REPLAY_BYTES,
+    AUDIT_ENTRIES_READ, AUDIT_GAP_READ, AUDIT_INDEX_STEP, AUDIT_LINES_LOOKED_AT, AUDIT_READ_BYTES,
 };
 
 /// Which part of an audit is asked for.
@@ -44,7 +44,7 @@ fn is_among_records(item: &AuditItem, principal: &str) -> bool {
     records.is_some_and(|records| records.iter().any(|one| one["principal"] == principal))
 }
 
-/// The revision of every line of every chain: eight bytes for each, read from the ledger when first asked for.
+/// The revision of the newest lines of every chain. It reads the ledger only as far back as callers ask.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     known: Mutex<Known>,
@@ -52,9 +52,12 @@ pub(crate) struct Index {
 
 #[derive(Debug, Default)]
 struct Known {
+    /// The index covers the revisions after `read_from`, up to and including `read_to`.
+    read_from: Revision,
     read_to: Revision,
-    /// By chain, `None` for the cluster's; line `n` is at place `n - 1`.
-    chains: BTreeMap<Option<TenantId>, Vec<Revision>>,
+    /// By chain, `None` for the cluster's. Lines are counted from the end, so those of an earlier tenant of the same
+    /// name are never reached.
+    chains: BTreeMap<Option<TenantId>, VecDeque<Revision>>,
 }
 
 impl Index {
@@ -121,14 +124,16 @@ impl Index {
             || catalogue.cluster_chain().clone(),
             |tenant| catalogue.chain_of(tenant.as_ref()),
         );
-        let chain = known.chains.get(&tenant.cloned());
-        let after = usize::try_from(after).unwrap_or(usize::MAX);
-        let rest = chain
-            .and_then(|chain| chain.get(after..))
-            .unwrap_or_default();
+        let wanted = usize::try_from(head.seq.saturating_sub(after)).unwrap_or(usize::MAX);
+        let key = tenant.cloned();
+        while known.chains.get(&key).map_or(0, VecDeque::len) < wanted && known.read_from.0 > 0 {
+            known.read_back(authority).await?;
+        }
+        let chain = known.chains.entry(key).or_default();
+        let rest = chain.range(chain.len().saturating_sub(wanted)..);
         Ok(Lines {
-            at: rest.iter().take(AUDIT_LINES_LOOKED_AT).copied().collect(),
-            more: rest.len() > AUDIT_LINES_LOOKED_AT,
+            at: rest.take(AUDIT_LINES_LOOKED_AT).copied().collect(),
+            more: wanted > AUDIT_LINES_LOOKED_AT,
             head,
         })
     }
@@ -147,39 +152,54 @@ struct Lines {
 impl Known {
     /// Reads on up to a revision, and not beyond it.
     async fn catch_up(&mut self, authority: &Authority, upto: Revision) -> Result<(), ReadFailed> {
-        while self.read_to < upto {
-            let entries = authority.entries_after(self.read_to, REPLAY_BYTES).await?;
-            if entries.is_empty() {
-                break;
-            }
-            for entry in entries.iter().take_while(|entry| entry.revision <= upto) {
-                self.read_to = entry.revision;
-                self.add(entry);
-            }
+        // Starting afresh is cheaper than closing a gap that is longer than the index.
+        if upto.0 - self.read_to.0 > self.read_to.0 - self.read_from.0 {
+            self.chains.clear();
+            (self.read_from, self.read_to) = (upto, upto);
         }
+        for (chain, at) in lines_between(authority, self.read_to, upto).await? {
+            self.chains.entry(chain).or_default().push_back(at);
+        }
+        self.read_to = upto;
         Ok(())
     }
 
-    fn add(&mut self, entry: &Entry) {
-        let Some(audit) = &entry.audit else { return };
-        self.put(None, audit.cluster.seq, entry.revision);
-        if let (Some(link), Some(tenant)) = (&audit.tenant, entry.event.tenant_id()) {
-            self.put(Some(tenant.clone()), link.seq, entry.revision);
+    async fn read_back(&mut self, authority: &Authority) -> Result<(), ReadFailed> {
+        let from = Revision(self.read_from.0.saturating_sub(AUDIT_INDEX_STEP));
+        let lines = lines_between(authority, from, self.read_from).await?;
+        for (chain, at) in lines.into_iter().rev() {
+            self.chains.entry(chain).or_default().push_front(at);
         }
-        // Nobody can ask for the audit of a tenant that is gone; its lines are among the cluster's.
-        if let Event::TenantDeleted { tenant_id } = &entry.event {
-            self.chains.remove(&Some(tenant_id.clone()));
-        }
+        self.read_from = from;
+        Ok(())
     }
+}
 
-    fn put(&mut self, chain: Option<TenantId>, seq: u64, at: Revision) {
-        let lines = self.chains.entry(chain).or_default();
-        // A tenant that was made again has a chain of its own; the one before is not its business.
-        if seq == 1 {
-            lines.clear();
+/// The chain and revision of each line after one revision and up to another.
+async fn lines_between(
+    authority: &Authority,
+    mut after: Revision,
+    upto: Revision,
+) -> Result<Vec<(Option<TenantId>, Revision)>, ReadFailed> {
+    let mut lines = Vec::new();
+    while after < upto {
+        let entries = authority.entries_after(after, AUDIT_READ_BYTES).await?;
+        if entries.is_empty() {
+            return Err(ReadFailed(format!(
+                "ledger record {} is missing",
+                after.next()
+            )));
         }
-        lines.push(at);
+        for entry in entries.iter().take_while(|entry| entry.revision <= upto) {
+            after = entry.revision;
+            let Some(audit) = &entry.audit else { continue };
+            lines.push((None, after));
+            if let (Some(_), Some(tenant)) = (&audit.tenant, entry.event.tenant_id()) {
+                lines.push((Some(tenant.clone()), after));
+            }
+        }
     }
+    Ok(lines)
 }
 
 /// How much to read for a line and those behind it. Where the lines of a tenant are few among those of others, what is

@@ -1,16 +1,18 @@
 //! The thread that asks the ledger for what may take long.
 
 use bytes::Bytes;
-use felix_meta::Revision;
+use felix_meta::{BrokerId, Revision};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ledger::{ConfirmFailed, Ledger, ReadFailed};
+use crate::ledger::{ConfirmFailed, HeartbeatCounts, Ledger, ReadFailed};
 
 /// What is asked.
 #[derive(Debug)]
 pub(super) enum Ask {
     /// A revision that nothing acknowledged before is newer than.
     Confirm(oneshot::Sender<Result<Revision, ConfirmFailed>>),
+    /// The heartbeats of all instances, after adding those heard here.
+    Heartbeats(Vec<BrokerId>, oneshot::Sender<Option<HeartbeatCounts>>),
     /// Records.
     Read {
         after: Revision,
@@ -27,6 +29,7 @@ pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
         while let Some(ask) = next {
             match ask {
                 Ask::Confirm(answer) => confirms.push(answer),
+                Ask::Heartbeats(heard, answer) => drop(answer.send(ledger.pool_heartbeats(&heard))),
                 Ask::Read {
                     after,
                     bytes_max,

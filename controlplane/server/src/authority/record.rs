@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_meta::{Catalogue, ENTRY_VERSION, Entry, EntryRefused, Revision, changes};
+use felix_meta::{Catalogue, Entry, EntryRefused, Revision, changes};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -75,7 +75,7 @@ fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
     };
     let state = serde_json::from_slice::<State>(&found.1);
     let usable = |state: &State| {
-        state.version == ENTRY_VERSION
+        state.version == state.catalogue.version()
             && state.catalogue.revision() == found.0
             && found.0 <= ledger.revision()
             && digest_at(ledger, found.0).is_ok_and(|digest| digest == state.record)
@@ -100,7 +100,7 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
     let at = catalogue.revision();
     let kept = digest_at(ledger, at).and_then(|record| {
         let state = State {
-            version: ENTRY_VERSION,
+            version: catalogue.version(),
             catalogue: catalogue.clone(),
             secrets: vault.secrets(),
             record,

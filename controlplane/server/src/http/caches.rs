@@ -126,7 +126,7 @@ pub(crate) async fn update(
     let outcome = app.authority.submit(command).await;
     let catalogue = app.authority.catalogue();
     match outcome {
-        Ok(Some(Event::CacheUpdated { cache })) => Ok(Json(cache)),
+        Ok(Some(Event::CacheUpdated { cache, .. })) => Ok(Json(cache)),
         Ok(_) => catalogue
             .cache(&tenant, &namespace, &cache)
             .map(|held| Json(Arc::clone(held)))

@@ -90,6 +90,14 @@ impl Caller {
         Err(Refusal::forbidden(format!("this needs `{action}`")))
     }
 
+    /// Refuses unless the caller manages this node or the whole cluster.
+    pub(crate) fn must_manage_node(&self, node: &str) -> Result<(), Refusal> {
+        if self.may(Action::NodeManage, &Resource::Cluster) {
+            return Ok(());
+        }
+        self.must(Action::NodeManage, &Resource::Node(node))
+    }
+
     /// Whether the caller may do this to that.
     pub(crate) fn may(&self, action: Action, resource: &Resource<'_>) -> bool {
         self.principal.allows(action, resource)

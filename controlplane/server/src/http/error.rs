@@ -20,6 +20,7 @@ pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
     pub(crate) code: &'static str,
     pub(crate) message: String,
+    pub(crate) principal: Option<String>,
 }
 
 impl Refusal {
@@ -28,6 +29,7 @@ impl Refusal {
             status,
             code,
             message: message.into(),
+            principal: None,
         }
     }
 
@@ -183,6 +185,7 @@ impl IntoResponse for Refusal {
             code: self.code.into(),
             message: self.message,
             request_id: request::id(),
+            principal_id: self.principal,
         };
         let mut response = (self.status, Json(body)).into_response();
         response.extensions_mut().insert(Code(self.code));

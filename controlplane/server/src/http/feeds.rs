@@ -7,7 +7,7 @@ use axum::extract::{FromRequestParts, Query, State};
 use axum::http::request::Parts;
 use felix_auth::{Action, Resource};
 use felix_meta::http::{CatalogueChanges, CatalogueSnapshot};
-use felix_meta::{ENTRY_VERSION, NamespaceRecord, Revision, TenantRecord};
+use felix_meta::{NamespaceRecord, Revision, TenantRecord};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ pub(crate) async fn catalogue_snapshot(
     must_view(&app, &ticket)?;
     let catalogue = app.authority.catalogue().for_nodes();
     Ok(Json(CatalogueSnapshot {
-        version: ENTRY_VERSION,
+        version: catalogue.version(),
         catalogue,
     }))
 }

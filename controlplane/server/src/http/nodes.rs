@@ -27,9 +27,7 @@ pub(crate) async fn credential(
     ticket: Ticket,
 ) -> Result<(StatusCode, Unkept<TokenAnswer>), Refusal> {
     let caller = app.caller(&ticket)?;
-    if !caller.may(Action::NodeManage, &Resource::Cluster) {
-        caller.must(Action::NodeManage, &Resource::Node(&node))?;
-    }
+    caller.must_manage_node(&node)?;
     caller.must(Action::NodeView, &Resource::Cluster)?;
     let node: NodeId = name("node_id", &node)?;
     let tenant = &caller.principal().tenant;

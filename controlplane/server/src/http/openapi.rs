@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use utoipa::{OpenApi, ToSchema};
 
 use super::{
-    audit, caches, consistency, feeds, issuers, keys, members, namespaces, nodes, quotas, rbac,
-    resources, revocations, service_accounts, sessions, streams, system, templates, tenants,
-    tokens,
+    assignments, audit, brokers, caches, consistency, feeds, issuers, keys, members, namespaces,
+    nodes, quotas, rbac, resources, revocations, service_accounts, sessions, streams, system,
+    templates, tenants, tokens,
 };
 
 /// The form of a key set document, for the document's sake.
@@ -58,6 +58,14 @@ pub(crate) struct JwkDocument {
         system::ready,
         system::health,
         system::backup,
+        brokers::list,
+        brokers::register,
+        brokers::get,
+        brokers::heartbeat,
+        assignments::list,
+        assignments::change,
+        assignments::adopt,
+        assignments::promote,
         members::list,
         members::add,
         members::remove,

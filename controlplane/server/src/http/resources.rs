@@ -89,7 +89,9 @@ fn answer(
     event: Option<Event>,
 ) -> Result<ResourcesAnswer, Refusal> {
     let (new_streams, new_caches) = match event {
-        Some(Event::ResourcesCreated { streams, caches }) => (streams, caches),
+        Some(Event::ResourcesCreated {
+            streams, caches, ..
+        }) => (streams, caches),
         _ => (Vec::new(), Vec::new()),
     };
     let made: BTreeSet<&str> = new_streams.iter().map(|one| one.stream.as_ref()).collect();

@@ -7,9 +7,9 @@ use axum::routing::{MethodRouter, delete, get, patch, post, put};
 
 use super::error::Refusal;
 use super::{
-    audit, caches, consistency, feeds, issuers, keys, members, namespaces, nodes, openapi, quotas,
-    rbac, resources, revocations, service_accounts, sessions, streams, system, templates, tenants,
-    tokens, watch,
+    assignments, audit, brokers, caches, consistency, feeds, issuers, keys, members, namespaces,
+    nodes, openapi, quotas, rbac, resources, revocations, service_accounts, sessions, streams,
+    system, templates, tenants, tokens, watch,
 };
 use crate::app::App;
 use crate::limits::BODY_BYTES_MAX;
@@ -96,7 +96,20 @@ fn routes() -> Routes {
     .get("/v1/tenants", get(tenants::list))
     .add("post", "/v1/tenants", post(tenants::create))
     .below(TENANT, "delete", "", delete(tenants::delete));
-    of_identity(of_a_namespace(of_quotas(of_a_tenant(routes))))
+    of_identity(of_a_namespace(of_quotas(of_a_tenant(of_brokers(routes)))))
+}
+
+fn of_brokers(routes: Routes) -> Routes {
+    let node = "/v1/nodes/{node_id}";
+    routes
+        .get("/v1/nodes", get(brokers::list))
+        .add("post", "/v1/nodes", post(brokers::register))
+        .get(node, get(brokers::get))
+        .below(node, "post", "/heartbeat", post(brokers::heartbeat))
+        .below(node, "post", "/shards", post(assignments::change))
+        .below(node, "post", "/adopt", post(assignments::adopt))
+        .add("post", "/v1/placement/promote", post(assignments::promote))
+        .get("/v1/shard-assignments", get(assignments::list))
 }
 
 fn of_quotas(routes: Routes) -> Routes {

@@ -132,7 +132,7 @@ pub(crate) async fn update(
     let outcome = app.authority.submit(command).await;
     let catalogue = app.authority.catalogue();
     match outcome {
-        Ok(Some(Event::StreamUpdated { stream })) => Ok(Json(stream)),
+        Ok(Some(Event::StreamUpdated { stream, .. })) => Ok(Json(stream)),
         Ok(_) => catalogue
             .stream(&tenant, &namespace, &stream)
             .map(|held| Json(Arc::clone(held)))

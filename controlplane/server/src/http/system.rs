@@ -24,12 +24,13 @@ pub(crate) struct Region {
 
 /// What this control plane is.
 #[utoipa::path(get, path = "/v1/system/info", tag = "system", security(()),
-    responses((status = 200, body = Object, description = "region_id, api_version, features")))]
+    responses((status = 200, body = Object, description = "region_id, api_version, features, default_replication_factor")))]
 pub(crate) async fn info(State(app): State<App>) -> Json<Value> {
     Json(json!({
         "region_id": app.config.region_id,
         "api_version": "v1",
         "features": { "durable_storage": true, "tiered_storage": false, "bridges": false },
+        "default_replication_factor": app.authority.catalogue().cluster().replication_factor_default(),
     }))
 }
 

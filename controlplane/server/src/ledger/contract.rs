@@ -3,7 +3,7 @@
 use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
-use felix_meta::Revision;
+use felix_meta::{BrokerId, Revision};
 
 use super::{AppendRefused, Ledger, ReadFailed};
 
@@ -53,6 +53,7 @@ promises!(
     what_one_wrote_is_confirmed_and_read_by_another
     of_two_who_append_at_one_revision_exactly_one_wins
     writers_that_race_lose_no_record_and_double_none
+    a_heartbeat_at_one_instance_is_seen_by_another
 );
 pub(crate) use ledger_contract;
 
@@ -208,6 +209,36 @@ pub(crate) fn what_one_wrote_is_confirmed_and_read_by_another(stand: &dyn Stand)
         assert_eq!(reader.revision(), Revision(at + 1));
         assert_eq!(read_all(reader, at), ["x"]);
     }
+}
+
+pub(crate) fn a_heartbeat_at_one_instance_is_seen_by_another(stand: &dyn Stand) {
+    let ledger = stand.open();
+    if !stand.several() || ledger.standing().kind == "memory" {
+        return;
+    }
+    let other = stand.open();
+    let pool = |ledger: &dyn Ledger, heard: &[BrokerId]| {
+        (0..100)
+            .find_map(|_| {
+                ledger
+                    .confirm()
+                    .ok()
+                    .and_then(|_| ledger.pool_heartbeats(heard))
+            })
+            .unwrap()
+    };
+    for (hears, watches) in [(&*ledger, &*other), (&*other, &*ledger)] {
+        let before = pool(watches, &[]);
+        pool(hears, &[BrokerId(1)]);
+        let after = pool(watches, &[]);
+        assert_ne!(before, after);
+        assert!(after.keys().eq([&BrokerId(1)]));
+    }
+    assert_eq!(
+        ledger.confirm(),
+        Ok(Revision(0)),
+        "heartbeats are not events"
+    );
 }
 
 pub(crate) fn of_two_who_append_at_one_revision_exactly_one_wins(stand: &dyn Stand) {

@@ -4,10 +4,11 @@
 //! record from the first on. Several processes may write one ledger; each append names the revision it stands on, and
 //! of two that name the same one wins. Every kind of ledger passes the same suite, `contract`.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use felix_meta::Revision;
+use felix_meta::{BrokerId, Revision};
 use tokio::sync::watch;
 
 #[cfg(test)]
@@ -22,6 +23,9 @@ pub use disk::{DiskLedger, OpenFailed};
 pub use memory::MemoryLedger;
 pub use postgres::{Address, AddressRefused, PostgresLedger, PostgresRefused};
 pub use whole::NotWhole;
+
+/// A number per broker that changes whenever any instance hears from it.
+pub type HeartbeatCounts = BTreeMap<BrokerId, u64>;
 
 /// Keeps one record per revision, durably, for any number of writers. Blocking: called from threads of their own, never
 /// from a task.
@@ -65,6 +69,12 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// # Errors
     /// [`ReadFailed`] when there is one that cannot be read.
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed>;
+
+    /// Tells the other instances which brokers were heard here, and returns what all have heard; `None` when they
+    /// cannot be reached. Nothing of it is durable. A ledger of one process has nothing to pool.
+    fn pool_heartbeats(&self, _heard: &[BrokerId]) -> Option<HeartbeatCounts> {
+        Some(HeartbeatCounts::new())
+    }
 
     /// How it stands now. Cheap and without waiting: asked by every probe.
     fn standing(&self) -> Standing;

@@ -253,6 +253,7 @@ async fn a_connection_only_token_needs_the_right_to_act_for_others() {
         (403, &json!("no permissions"))
     );
     let id = principal_id(&login.idp.issuer, "alice");
+    assert_eq!(refused.body["principal_id"], id);
     login.grant(&id, "token.delegate", "tenant:acme").await;
     let answer = login.sign_in(&body).await;
     assert!(login.grants(&answer["felix_token"]).await.is_empty());

@@ -10,6 +10,7 @@ mod accounts;
 mod ages;
 mod audit;
 mod bootstrap;
+mod brokers;
 mod common;
 mod delegate;
 mod durability;

@@ -126,3 +126,20 @@ async fn a_head_is_that_of_the_lines_it_comes_with_while_others_write() {
     }
     writing.abort();
 }
+
+#[tokio::test]
+async fn the_newest_lines_are_found_without_reading_the_whole_ledger() {
+    let authority = apart(10, 100).await;
+    let (index, end) = (Index::default(), authority.catalogue().cluster_chain().seq);
+    let asked = Asked {
+        after: end - 100,
+        limit: 100,
+        ..Asked::default()
+    };
+    let page = index.page(&authority, None, &asked).await.unwrap();
+    assert!(page.items.iter().map(|item| item.seq).eq(end - 99..=end));
+    assert_eq!(
+        index.known.lock().await.chains[&None].len() as u64,
+        AUDIT_INDEX_STEP
+    );
+}

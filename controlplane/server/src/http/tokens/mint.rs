@@ -60,7 +60,10 @@ pub(super) fn mint_for(
     terms: &Terms<'_>,
 ) -> Result<String, Refusal> {
     let held = held(entry, holder);
-    let permissions = wanted.narrow(&held)?;
+    let permissions = wanted.narrow(&held).map_err(|refusal| Refusal {
+        principal: Some(holder.principal_id.clone()),
+        ..refusal
+    })?;
     let mut claims = Claims::new(
         tenant.clone(),
         holder.principal_id.clone(),

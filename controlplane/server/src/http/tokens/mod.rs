@@ -107,7 +107,7 @@ async fn login(
 fn proves_nothing(refusal: &Refusal) -> bool {
     match refusal.status {
         StatusCode::UNAUTHORIZED => true,
-        StatusCode::FORBIDDEN => *refusal != ask::nothing_left(),
+        StatusCode::FORBIDDEN => refusal.message != ask::nothing_left().message,
         _ => false,
     }
 }

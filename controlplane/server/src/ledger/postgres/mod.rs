@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_meta::Revision;
+use felix_meta::{BrokerId, Revision};
 use felix_model::ClusterId;
 use sqlx::postgres::PgConnection;
 use sqlx::{Connection, Error};
@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{AppendRefused, ConfirmFailed, Ledger, Measure, ReadFailed, Standing};
+use super::{AppendRefused, ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing};
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_SETTLE_TIME,
     POSTGRES_START_TIME, POSTGRES_WRITE_TIME,
@@ -28,6 +28,7 @@ use crate::limits::{
 mod address;
 mod core;
 mod follow;
+mod heartbeats;
 mod rows;
 mod schema;
 mod stats;
@@ -230,7 +231,7 @@ impl PostgresLedger {
         self.core.see(&known, seen).map_err(ConfirmFailed)
     }
 
-    /// Asks something that changes nothing, once more when the connection turns out to be of no use.
+    /// Runs a query that is safe to repeat, once more when the connection turns out to be of no use.
     async fn read<T>(
         &self,
         ask: impl AsyncFn(&mut PgConnection) -> Result<T, Error>,
@@ -357,6 +358,13 @@ impl Ledger for PostgresLedger {
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {
         let read = self.read(async |connection| rows::snapshot(connection).await);
         self.block_on(read).unwrap_or(Ok(None)).map_err(ReadFailed)
+    }
+
+    fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
+        let pooled = self.read(async |connection| heartbeats::pool(connection, heard).await);
+        self.block_on(pooled)?
+            .inspect_err(|error| tracing::debug!(%error, "heartbeats were not pooled"))
+            .ok()
     }
 
     fn standing(&self) -> Standing {

@@ -154,6 +154,8 @@ pub struct Core {
     /// The snapshot that is coming in. Held while one is installed.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<Incoming>>>,
     pub(crate) counts: Counts,
+    /// Broker heartbeats, pooled here while this member leads.
+    pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
     /// When openraft last answered. One that waits for its disk answers nothing, and what it said before is no news.
     pulse: Mutex<Instant>,
     pub(crate) stopping: CancellationToken,
@@ -210,6 +212,7 @@ impl Core {
             place,
             incoming: Arc::default(),
             counts: Counts::default(),
+            heartbeats: Mutex::default(),
             pulse: Mutex::new(Instant::now()),
             stopping: CancellationToken::new(),
         });

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_journal::{DataDir, Disk, durable};
-use felix_meta::Revision;
+use felix_meta::{BrokerId, Revision};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
@@ -16,7 +16,9 @@ use super::adopt::{self, AdoptFailed};
 use super::core::{Core, MemberFailed, MemberOptions};
 use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRefused};
 use super::transport::Transport;
-use crate::ledger::{AppendRefused, ConfirmFailed, Ledger, Measure, ReadFailed, Standing};
+use crate::ledger::{
+    AppendRefused, ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing,
+};
 
 /// Threads of a member's runtime: its log, its records and its calls each may wait for something else.
 const THREADS: usize = 4;
@@ -285,6 +287,10 @@ impl Ledger for RaftLedger {
                 self.snapshot_file.display()
             ))),
         }
+    }
+
+    fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
+        self.wait(self.core.pool_heartbeats(heard))
     }
 
     fn standing(&self) -> Standing {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use felix_meta::BrokerId;
 use felix_model::ClusterId;
 use openraft::raft::{VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::Malformed;
 use super::machine::Meta;
 use super::types::{Answer, LogId, StorageId, Vote};
+use crate::ledger::HeartbeatCounts;
 
 /// The head of a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,6 +60,8 @@ pub(crate) enum Ask {
     Hello,
     /// A change of members, for the leader.
     Change(Change),
+    /// The brokers that the caller has heard from, for the leader.
+    Heartbeats(Vec<BrokerId>),
 }
 
 /// A change of members.
@@ -104,6 +108,8 @@ pub(crate) enum Said {
     Here(Here),
     /// To a change.
     Changed,
+    /// To heartbeats: what all members have heard.
+    Heartbeats(HeartbeatCounts),
     /// Not done.
     Refused(Refused),
 }

@@ -11,6 +11,7 @@ mod adopt;
 mod codec;
 mod core;
 mod facade;
+mod heartbeats;
 mod log_failed;
 mod log_store;
 mod machine;

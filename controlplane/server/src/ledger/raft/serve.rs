@@ -96,6 +96,7 @@ impl Core {
                 Ok(Said::Decided(self.propose_here(proposal, wait).await?))
             }
             Ask::ReadIndex => Ok(Said::Index(self.read_index_here().await?)),
+            Ask::Heartbeats(heard) => self.pool_heartbeats_here(&heard).map(Said::Heartbeats),
             Ask::Hello => Ok(Said::Here(self.here())),
             Ask::Change(change) => {
                 self.change_here(change).await?;
@@ -239,6 +240,8 @@ fn is_protocol(ask: &Ask) -> bool {
         | Ask::SnapshotBegin { .. }
         | Ask::SnapshotChunk { .. }
         | Ask::SnapshotEnd { .. } => true,
-        Ask::Propose { .. } | Ask::ReadIndex | Ask::Hello | Ask::Change(_) => false,
+        Ask::Propose { .. } | Ask::ReadIndex | Ask::Hello | Ask::Change(_) | Ask::Heartbeats(_) => {
+            false
+        }
     }
 }

@@ -1,0 +1,139 @@
+//! Registers a broker, sends its heartbeats and carries its requests about shards.
+
+use std::sync::Arc;
+
+use felix_meta::http::{Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
+use felix_meta::limits::SHARD_REQUESTS_MAX;
+use felix_meta::{BrokerId, BrokerSpec, BrokerState, Revision, ShardRequest};
+use felix_model::NodeId;
+use reqwest::Method;
+use tokio::time::sleep;
+
+use crate::api::Api;
+use crate::call::{CallFailed, Request, Retry};
+use crate::follower::Task;
+use crate::limits::{HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY};
+
+/// Keeps a broker registered and live. Heartbeats stop when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    api: Api,
+    node_id: NodeId,
+    registered: Registered,
+    _heartbeats: Arc<Task>,
+}
+
+impl Membership {
+    /// Registers and starts the heartbeats. A broker that is marked down later registers again by itself.
+    ///
+    /// # Errors
+    /// [`CallFailed`] at once for a bad registration or missing rights. An unreachable control plane, or a name still
+    /// in use with another disk, is tried for about half a minute first.
+    pub async fn join(api: Api, spec: BrokerSpec) -> Result<Self, CallFailed> {
+        let mut attempts = 1..REGISTER_ATTEMPTS;
+        let registered = loop {
+            match api.register_broker(&spec).await {
+                Err(error) if is_temporary(&error) && attempts.next().is_some() => {
+                    sleep(REGISTER_RETRY).await
+                }
+                outcome => break outcome?,
+            }
+        };
+        let node_id = spec.node_id.clone();
+        let task = tokio::spawn(send_heartbeats(api.clone(), spec));
+        Ok(Self {
+            api,
+            node_id,
+            registered,
+            _heartbeats: Arc::new(Task(task)),
+        })
+    }
+
+    /// This broker's id in assignments.
+    #[must_use]
+    pub const fn id(&self) -> BrokerId {
+        self.registered.broker_id
+    }
+
+    /// A revision of the catalogue that includes the registration.
+    #[must_use]
+    pub const fn revision(&self) -> Revision {
+        self.registered.revision
+    }
+
+    /// Asks for changes to shards that this broker leads. The catalogue shows the outcome from the returned revision
+    /// on. Outdated requests are ignored, so repeating a call is safe.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; some of the changes may have been made.
+    pub async fn change_shards(&self, requests: &[ShardRequest]) -> Result<Revision, CallFailed> {
+        let mut revision = self.revision();
+        for requests in requests.chunks(SHARD_REQUESTS_MAX) {
+            let body = ShardRequests {
+                broker_id: self.id(),
+                requests: requests.to_vec(),
+            };
+            let request = post(&self.node_id, "shards").body(&body);
+            revision = self
+                .api
+                .caller
+                .call::<ShardsAnswer>(request)
+                .await?
+                .1
+                .revision;
+        }
+        Ok(revision)
+    }
+}
+
+impl Api {
+    /// Registers a broker once. [`Membership::join`] also keeps it live.
+    ///
+    /// # Errors
+    /// [`CallFailed`].
+    pub async fn register_broker(&self, spec: &BrokerSpec) -> Result<Registered, CallFailed> {
+        let request = Request::new(Method::POST, vec!["v1", "nodes"]).body(spec);
+        Ok(self.caller.call(request).await?.1)
+    }
+}
+
+/// The control plane sets the pace: it holds each answer for one interval.
+async fn send_heartbeats(api: Api, spec: BrokerSpec) {
+    let mut failing = false;
+    loop {
+        let outcome = heartbeat(&api, &spec).await;
+        if let Err(error) = &outcome {
+            if !failing {
+                tracing::warn!(%error, "a heartbeat failed; other brokers may take over this broker's shards");
+            }
+            sleep(if error.retry() == Retry::Useless {
+                REGISTER_RETRY
+            } else {
+                HEARTBEAT_RETRY
+            })
+            .await;
+        }
+        failing = outcome.is_err();
+    }
+}
+
+async fn heartbeat(api: &Api, spec: &BrokerSpec) -> Result<(), CallFailed> {
+    let disk_id = spec.disk_id.clone();
+    let mut request = post(&spec.node_id, "heartbeat").body(&Heartbeat { disk_id });
+    request.timeout = HEARTBEAT_TIMEOUT;
+    let (_, answer): (_, HeartbeatAnswer) = api.caller.call(request).await?;
+    if answer.lifecycle != BrokerState::Live {
+        api.register_broker(spec).await?;
+        tracing::info!("this broker was marked down and has registered again");
+        sleep(HEARTBEAT_RETRY).await;
+    }
+    Ok(())
+}
+
+fn post<'a>(node_id: &'a NodeId, action: &'a str) -> Request<'a> {
+    Request::new(Method::POST, vec!["v1", "nodes", node_id.as_str(), action])
+}
+
+fn is_temporary(error: &CallFailed) -> bool {
+    error.retry() != Retry::Useless || matches!(error, CallFailed::Refused { status: 409, .. })
+}

@@ -1,0 +1,87 @@
+//! A broker's registration and state.
+
+use std::fmt;
+
+use felix_model::NodeId;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Identifies one broker name with one disk, from 1. The same name with another disk or key gets another id, so an
+/// empty disk never counts as the replica it replaced.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
+#[serde(transparent)]
+pub struct BrokerId(pub u32);
+
+impl fmt::Display for BrokerId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+/// The body that registers a broker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BrokerSpec {
+    /// The broker's name.
+    #[schema(value_type = String)]
+    pub node_id: NodeId,
+    /// The `host:port` that clients connect to.
+    pub client_addr: String,
+    /// The `host:port` that other brokers connect to.
+    #[serde(rename = "advertise_addr")]
+    pub peer_addr: String,
+    /// The `host:port` of the Kafka listener beside it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka_addr: Option<String>,
+    /// Its failure domain. The replicas of a shard are spread over zones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// A random id, created with the data directory.
+    pub disk_id: String,
+    /// SHA-256 of the certificate it shows other brokers, in lower-case hex. No two brokers share one.
+    pub fingerprint: String,
+    /// Whether its data directory was used by a broker outside a cluster.
+    #[serde(default)]
+    pub standalone_data: bool,
+}
+
+/// The control plane's verdict on a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BrokerState {
+    /// It sends heartbeats.
+    Live,
+    /// Its heartbeats stopped. It keeps its place in replica sets.
+    Down,
+    /// Its name registered with another disk. Its replicas are rebuilt elsewhere.
+    Replaced,
+}
+
+/// How many shards a broker is assigned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Load {
+    /// Shards it leads.
+    pub leaders: u32,
+    /// Shards it holds or is joining, including those it leads.
+    pub replicas: u32,
+}
+
+/// A registered broker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokerRecord {
+    /// The id that assignments use.
+    pub id: BrokerId,
+    /// Its latest registration.
+    pub spec: BrokerSpec,
+    /// Whether it is alive.
+    pub state: BrokerState,
+}
+
+impl BrokerRecord {
+    /// Whether it may be named a leader.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.state == BrokerState::Live
+    }
+}

@@ -1,0 +1,196 @@
+//! Chooses leaders and replica sets by liveness, zone and load.
+
+use felix_model::{CacheId, Generation, Incarnation, ShardIndex, StreamId};
+
+use super::{Assigned, Assignment, BrokerId, BrokerRecord, Cluster, Loads, ResourceId};
+use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS};
+use crate::record::{CacheRecord, StreamRecord};
+
+/// What a stream or cache asks of the cluster.
+pub(super) struct Demand {
+    resource: ResourceId,
+    incarnation: Incarnation,
+    shards: u32,
+    pub(super) copies: u32,
+    durable: bool,
+}
+
+impl Demand {
+    pub(super) fn of_stream(record: &StreamRecord) -> Self {
+        Self {
+            resource: ResourceId::Stream(StreamId {
+                tenant: record.tenant_id.clone(),
+                namespace: record.namespace.clone(),
+                stream: record.stream.clone(),
+            }),
+            incarnation: record.incarnation,
+            shards: record.shards,
+            copies: record.replication_factor,
+            durable: record.durable,
+        }
+    }
+
+    pub(super) fn of_cache(record: &CacheRecord) -> Self {
+        Self {
+            resource: ResourceId::Cache(CacheId {
+                tenant: record.tenant_id.clone(),
+                namespace: record.namespace.clone(),
+                cache: record.cache.clone(),
+            }),
+            incarnation: record.incarnation,
+            shards: record.shards,
+            copies: record.replication_factor,
+            durable: record.durable,
+        }
+    }
+
+    pub(super) fn of_groups(cluster: &Cluster) -> Self {
+        Self {
+            resource: ResourceId::Stream(StreamId::kafka_groups()),
+            incarnation: Incarnation(1),
+            shards: GROUPS_SHARDS,
+            copies: cluster.replication_factor_default(),
+            durable: true,
+        }
+    }
+}
+
+/// The assignments that must change to meet the demands, as many as fit one event.
+pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>) -> Vec<Assigned> {
+    let mut planner = Planner {
+        cluster,
+        loads: cluster.loads.clone(),
+    };
+    let (mut assigned, mut count) = (Vec::new(), 0);
+    for demand in demands {
+        if !cluster.is_formed() || count >= ASSIGNMENTS_PER_EVENT {
+            break;
+        }
+        let shards: Vec<_> = (0..demand.shards)
+            .map(ShardIndex)
+            .filter_map(|shard| Some((shard, planner.change(&demand, shard)?)))
+            .collect();
+        count += shards.len();
+        if !shards.is_empty() {
+            assigned.push(Assigned {
+                resource: demand.resource,
+                incarnation: demand.incarnation,
+                shards,
+            });
+        }
+    }
+    assigned
+}
+
+struct Planner<'a> {
+    cluster: &'a Cluster,
+    /// Includes the assignments planned so far.
+    loads: Loads,
+}
+
+impl Planner<'_> {
+    /// The next assignment of a shard; `None` when it stays as it is.
+    fn change(&mut self, demand: &Demand, shard: ShardIndex) -> Option<Assignment> {
+        let next = match self.cluster.assignment(&demand.resource, shard) {
+            None => self.first(demand)?,
+            Some(current) => {
+                let mut next = self.repair(demand, current.clone());
+                if next == *current {
+                    return None;
+                }
+                next.generation = current.generation.next()?;
+                self.loads.count(current, -1);
+                next
+            }
+        };
+        self.loads.count(&next, 1);
+        Some(next)
+    }
+
+    fn first(&self, demand: &Demand) -> Option<Assignment> {
+        let (founder, founded_at) = self.cluster.founder?;
+        let alone = |leader| Assignment {
+            generation: Generation(1),
+            leader,
+            replicas: vec![leader],
+            joining: Vec::new(),
+        };
+        if demand.incarnation.0 <= founded_at.0 {
+            return Some(self.repair(demand, alone(founder)));
+        }
+        let mut first = alone(self.best_leader(self.all_brokers())?);
+        if demand.durable {
+            first.replicas = self.replica_set(&first, demand.copies);
+        }
+        Some(first)
+    }
+
+    /// Replaces a dead leader, and opens or abandons a change of the set.
+    fn repair(&self, demand: &Demand, mut shard: Assignment) -> Assignment {
+        let is_live = |id: &BrokerId| self.cluster.is_live(*id);
+        if !is_live(&shard.leader) {
+            // Only a member of the replica set can hold a durable shard's data.
+            let may_lead = |id: &BrokerId| !demand.durable || shard.replicas.contains(id);
+            let successor = self.best_leader(self.all_brokers().filter(is_live).filter(may_lead));
+            let Some(successor) = successor else {
+                return shard;
+            };
+            shard.leader = successor;
+        }
+        if !demand.durable {
+            return Assignment {
+                replicas: vec![shard.leader],
+                joining: Vec::new(),
+                ..shard
+            };
+        }
+        let wanted = self.replica_set(&shard, demand.copies);
+        // Writes need majorities of both sets, so a next set that is mostly down would stop the shard.
+        let has_majority = wanted.iter().copied().filter(is_live).count() * 2 > wanted.len();
+        shard.joining = if has_majority && wanted != shard.replicas {
+            wanted
+        } else {
+            Vec::new()
+        };
+        shard
+    }
+
+    /// The set that a shard should have: its leader, then brokers that hold it already, then others.
+    fn replica_set(&self, shard: &Assignment, copies: u32) -> Vec<BrokerId> {
+        let mut set = vec![shard.leader];
+        while set.len() < copies as usize {
+            let others = self
+                .cluster
+                .brokers()
+                .filter(|broker| !set.contains(&broker.id));
+            let best = others.min_by_key(|broker| {
+                (
+                    !shard.replicas.contains(&broker.id),
+                    !broker.is_live(),
+                    !shard.joining.contains(&broker.id),
+                    self.in_same_zone(broker, &set),
+                    self.loads.of(broker.id).replicas,
+                )
+            });
+            let Some(best) = best else { break };
+            set.push(best.id);
+        }
+        set.sort_unstable();
+        set
+    }
+
+    fn in_same_zone(&self, broker: &BrokerRecord, set: &[BrokerId]) -> usize {
+        let members = set.iter().filter_map(|id| self.cluster.broker(*id));
+        members
+            .filter(|member| member.spec.zone == broker.spec.zone)
+            .count()
+    }
+
+    fn best_leader(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
+        candidates.min_by_key(|id| (!self.cluster.is_live(*id), self.loads.of(*id).leaders))
+    }
+
+    fn all_brokers(&self) -> impl Iterator<Item = BrokerId> {
+        self.cluster.brokers().map(|broker| broker.id)
+    }
+}

@@ -1,0 +1,49 @@
+//! Bodies of the routes for brokers and shard assignments.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::catalogue::Revision;
+use crate::cluster::{BrokerId, BrokerState, ShardRequest};
+
+/// The answer to a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Registered {
+    /// The broker's id in assignments.
+    pub broker_id: BrokerId,
+    /// A revision that includes the registration.
+    #[schema(value_type = u64)]
+    pub revision: Revision,
+}
+
+/// A broker's sign of life.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Heartbeat {
+    /// The disk it registered with.
+    pub disk_id: String,
+}
+
+/// The answer to a heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HeartbeatAnswer {
+    /// Unless this is `live`, the broker must register again.
+    pub lifecycle: BrokerState,
+}
+
+/// A leader's requests about its shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShardRequests {
+    /// The leader.
+    pub broker_id: BrokerId,
+    /// Each has `resource`, `incarnation`, `shard`, `generation` and `change`.
+    #[schema(value_type = Vec<Object>)]
+    pub requests: Vec<ShardRequest>,
+}
+
+/// The answer to a change of assignments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShardsAnswer {
+    /// A revision that shows the outcome.
+    #[schema(value_type = u64)]
+    pub revision: Revision,
+}

@@ -1,0 +1,201 @@
+//! Routes that list and change shard assignments.
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use felix_auth::{Action, Resource};
+use felix_meta::http::{Page, ShardRequests, ShardsAnswer};
+use felix_meta::{Assignment, BrokerId, BrokerState, Cluster, ClusterCommand, Command, ResourceId};
+use felix_model::ShardIndex;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::body::{Raw, name};
+use super::caller::Ticket;
+use super::error::Refusal;
+use super::page::Paging;
+use crate::app::App;
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Filter {
+    leader: Option<String>,
+    resource: Option<ResourceId>,
+}
+
+/// The brokers of each shard. `replicas` lists the followers, and `joining` the whole next set while it changes. Needs
+/// `node.view` over the cluster.
+#[utoipa::path(get, path = "/v1/shard-assignments", tag = "nodes", operation_id = "list_assignments",
+    params(("leader" = Option<String>, Query),
+        ("resource" = Option<String>, Query, description = "stream:tenant/namespace/name or cache:tenant/namespace/name"),
+        ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
+    responses((status = 200, body = Object, description = "items, next_cursor")))]
+pub(crate) async fn list(
+    State(app): State<App>,
+    ticket: Ticket,
+    paging: Paging,
+    filter: Result<Query<Filter>, QueryRejection>,
+) -> Result<Json<Page<Value>>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
+    let catalogue = app.authority.catalogue();
+    let cluster = catalogue.cluster();
+    let shards = cluster
+        .placements()
+        .filter(|(resource, _)| {
+            filter
+                .resource
+                .as_ref()
+                .is_none_or(|only| only == *resource)
+        })
+        .flat_map(|(resource, placement)| {
+            placement
+                .shards
+                .iter()
+                .enumerate()
+                .map(move |(index, shard)| (resource, index, shard))
+        })
+        .filter(|(_, _, shard)| {
+            filter
+                .leader
+                .as_ref()
+                .is_none_or(|only| *only == label(cluster, shard.leader))
+        });
+    let page = paging
+        .read()?
+        .cut(shards.map(|row| (cursor(row.0, row.1), row)));
+    let items = page
+        .items
+        .into_iter()
+        .map(|(resource, index, shard)| item(cluster, resource, index, shard));
+    Ok(Json(Page {
+        items: items.collect(),
+        next_cursor: page.next_cursor,
+    }))
+}
+
+/// Carries out a leader's requests about its own shards and ignores outdated ones. Needs `node.manage` over that broker.
+#[utoipa::path(post, path = "/v1/nodes/{node_id}/shards", tag = "nodes", params(("node_id" = String, Path)),
+    request_body = ShardRequests, responses((status = 200, body = ShardsAnswer)))]
+pub(crate) async fn change(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<ShardsAnswer>, Refusal> {
+    app.caller(&ticket)?.must_manage_node(&node)?;
+    let ShardRequests {
+        broker_id,
+        requests,
+    } = body.read()?;
+    let is_own = || {
+        app.authority
+            .catalogue()
+            .cluster()
+            .broker_named(&node)
+            .is_some_and(|broker| broker.id == broker_id)
+    };
+    if !is_own() {
+        // It may have registered at another instance a moment ago.
+        app.catch_up().await?;
+        if !is_own() {
+            return Err(Refusal::forbidden(format!(
+                "broker `{node}` does not have id {broker_id}; restart it"
+            )));
+        }
+    }
+    submit(&app, ClusterCommand::ChangeShards(broker_id, requests)).await
+}
+
+/// Gives this broker the streams and caches that are older than the cluster, when no standalone broker will bring
+/// their data. Needs `node.manage` over the cluster.
+#[utoipa::path(post, path = "/v1/nodes/{node_id}/adopt", tag = "nodes", params(("node_id" = String, Path)),
+    responses((status = 200, body = ShardsAnswer)))]
+pub(crate) async fn adopt(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+) -> Result<Json<ShardsAnswer>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    submit(&app, ClusterCommand::Adopt(name("node_id", &node)?)).await
+}
+
+/// The body of a promotion.
+#[derive(Debug, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Promotion {
+    /// `stream:tenant/namespace/name` or `cache:tenant/namespace/name`.
+    #[schema(value_type = String)]
+    resource: ResourceId,
+    shard: u32,
+    /// Must be true.
+    accept_loss: bool,
+}
+
+/// Shrinks a shard's replica set to its live members. Records that only the others hold are lost. Needs `node.manage`
+/// over the cluster.
+#[utoipa::path(post, path = "/v1/placement/promote", tag = "nodes", request_body = Promotion,
+    responses((status = 200, body = ShardsAnswer)))]
+pub(crate) async fn promote(
+    State(app): State<App>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<ShardsAnswer>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    let Promotion {
+        resource,
+        shard,
+        accept_loss,
+    } = body.read()?;
+    if !accept_loss {
+        return Err(Refusal::invalid(
+            "this can lose acknowledged records, so `accept_loss` must be true",
+        ));
+    }
+    submit(&app, ClusterCommand::Promote(resource, ShardIndex(shard))).await
+}
+
+async fn submit(app: &App, command: ClusterCommand) -> Result<Json<ShardsAnswer>, Refusal> {
+    app.authority.submit(Command::Cluster(command)).await?;
+    Ok(Json(ShardsAnswer {
+        revision: app.authority.catalogue().revision(),
+    }))
+}
+
+/// A key that sorts as the placements do: streams first, then by name.
+fn cursor(resource: &ResourceId, index: usize) -> String {
+    let is_cache = u8::from(matches!(resource, ResourceId::Cache(_)));
+    format!("{is_cache}{}\0{index:010}", resource.parts().join("\0"))
+}
+
+fn item(cluster: &Cluster, resource: &ResourceId, index: usize, shard: &Assignment) -> Value {
+    let [kind, tenant, namespace, name] = resource.parts();
+    let names = |wanted: &dyn Fn(BrokerId) -> bool| -> Vec<String> {
+        shard
+            .members()
+            .filter(|id| wanted(*id))
+            .map(|id| label(cluster, id))
+            .collect()
+    };
+    json!({
+        "tenant_id": tenant, "namespace": namespace, "stream": name, "kind": kind, "shard": index,
+        "generation": shard.generation,
+        "leader": label(cluster, shard.leader),
+        "replicas": names(&|id| id != shard.leader && shard.replicas.contains(&id)),
+        "joining": names(&|id| shard.joining.contains(&id)),
+        "unavailable": names(&|id| !cluster.is_live(id)),
+        "state": if shard.joining.is_empty() { "active" } else { "assigning" },
+    })
+}
+
+fn label(cluster: &Cluster, id: BrokerId) -> String {
+    match cluster.broker(id) {
+        Some(broker) if broker.state == BrokerState::Replaced => {
+            format!("{} (old disk)", broker.spec.node_id)
+        }
+        Some(broker) => broker.spec.node_id.to_string(),
+        None => id.to_string(),
+    }
+}

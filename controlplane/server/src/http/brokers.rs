@@ -1,0 +1,127 @@
+//! Routes that register brokers, take their heartbeats and list them.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use felix_auth::{Action, Resource};
+use felix_meta::http::{Heartbeat, HeartbeatAnswer, Page, Registered};
+use felix_meta::{BrokerRecord, BrokerSpec, BrokerState, Cluster, ClusterCommand, Command};
+use serde_json::{Value, json};
+
+use super::body::Raw;
+use super::caller::Ticket;
+use super::error::Refusal;
+use super::page::Paging;
+use crate::app::App;
+use crate::limits::HEARTBEAT_INTERVAL;
+
+/// Registers a broker, or marks it live again. Needs `node.manage` over that broker.
+#[utoipa::path(post, path = "/v1/nodes", tag = "nodes", request_body = BrokerSpec,
+    responses((status = 200, body = Registered)))]
+pub(crate) async fn register(
+    State(app): State<App>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<Registered>, Refusal> {
+    let caller = app.caller(&ticket)?;
+    let spec: BrokerSpec = body.read()?;
+    caller.must_manage_node(spec.node_id.as_str())?;
+    app.authority
+        .submit(Command::Cluster(ClusterCommand::Register(spec.clone())))
+        .await?;
+    let catalogue = app.authority.catalogue();
+    let broker = with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id)
+        .ok_or_else(|| Refusal::not_found("another disk has registered under this name"))?;
+    app.heartbeats.heard(broker.id);
+    Ok(Json(Registered {
+        broker_id: broker.id,
+        revision: catalogue.revision(),
+    }))
+}
+
+/// Takes a heartbeat. A live broker is answered after 300 ms and then sends the next one. Needs `node.manage` over
+/// that broker.
+#[utoipa::path(post, path = "/v1/nodes/{node_id}/heartbeat", tag = "nodes", params(("node_id" = String, Path)),
+    request_body = Heartbeat, responses((status = 200, body = HeartbeatAnswer)))]
+pub(crate) async fn heartbeat(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<HeartbeatAnswer>, Refusal> {
+    app.caller(&ticket)?.must_manage_node(&node)?;
+    let Heartbeat { disk_id } = body.read()?;
+    let catalogue = app.authority.catalogue();
+    let lifecycle = match with_disk(catalogue.cluster(), &node, &disk_id) {
+        Some(broker) if broker.is_live() => {
+            let interval = tokio::time::timeout(HEARTBEAT_INTERVAL, app.stopping.cancelled());
+            app.heartbeats.hold(broker.id, interval).await;
+            BrokerState::Live
+        }
+        _ => BrokerState::Down,
+    };
+    Ok(Json(HeartbeatAnswer { lifecycle }))
+}
+
+/// The registered brokers, by name. Needs `node.view` over the cluster.
+#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", operation_id = "list_brokers",
+    params(("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
+    responses((status = 200, body = Object, description = "items with node and placement, next_cursor")))]
+pub(crate) async fn list(
+    State(app): State<App>,
+    ticket: Ticket,
+    paging: Paging,
+) -> Result<Json<Page<Value>>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    let catalogue = app.authority.catalogue();
+    let cluster = catalogue.cluster();
+    let by_name: std::collections::BTreeMap<_, _> = cluster
+        .brokers()
+        .map(|broker| (broker.spec.node_id.to_string(), item(cluster, broker)))
+        .collect();
+    Ok(Json(paging.read()?.cut(by_name.into_iter())))
+}
+
+/// One broker. Needs `node.view` over the cluster.
+#[utoipa::path(get, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "get_broker",
+    params(("node_id" = String, Path)), responses((status = 200, body = Object, description = "node, placement")))]
+pub(crate) async fn get(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    let catalogue = app.authority.catalogue();
+    let broker = catalogue.cluster().broker_named(&node);
+    let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
+    Ok(Json(item(catalogue.cluster(), broker)))
+}
+
+fn with_disk<'a>(cluster: &'a Cluster, name: &str, disk_id: &str) -> Option<&'a BrokerRecord> {
+    cluster
+        .broker_named(name)
+        .filter(|broker| broker.spec.disk_id == disk_id)
+}
+
+fn item(cluster: &Cluster, broker: &BrokerRecord) -> Value {
+    let reasons = [
+        (!broker.is_live()).then_some("down"),
+        (!cluster.is_formed()).then_some("waiting_for_data"),
+    ];
+    let reasons: Vec<&str> = reasons.into_iter().flatten().collect();
+    json!({
+        "node": {
+            "node_id": broker.spec.node_id,
+            "broker_id": broker.id,
+            "spec": broker.spec,
+            "status": { "lifecycle": broker.state },
+        },
+        "placement": {
+            "eligible": reasons.is_empty(),
+            "routable": broker.is_live(),
+            "reasons": reasons,
+            "load": cluster.load(broker.id),
+        },
+    })
+}

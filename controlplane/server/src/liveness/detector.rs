@@ -1,0 +1,132 @@
+//! Decides which brokers are down from the heartbeats seen in each round. It has no IO and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use felix_meta::BrokerId;
+
+use crate::limits::{
+    LIVENESS_ROUND, SILENCE_AFTER_CLOSE, SILENCE_MAX, SILENCE_OF_ALL, SILENCE_OF_ALL_MAX,
+};
+
+/// What happened since the last round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    /// Brokers that sent a heartbeat.
+    pub(super) heard: BTreeSet<BrokerId>,
+    /// Brokers whose connection closed after their latest heartbeat.
+    pub(super) closed: BTreeSet<BrokerId>,
+}
+
+/// Counts only silence that this process was awake to observe.
+#[derive(Debug, Default)]
+pub(super) struct Detector {
+    /// How much more silence each live broker is allowed.
+    allowed: BTreeMap<BrokerId, Duration>,
+    /// Time since any broker was heard.
+    all_silent: Duration,
+}
+
+impl Detector {
+    /// The live brokers that should be marked down.
+    pub(super) fn judge(
+        &mut self,
+        live: &[BrokerId],
+        round: &Round,
+        elapsed: Duration,
+    ) -> Vec<BrokerId> {
+        // A long round means that this process stalled, and heartbeats may still wait in its sockets.
+        let elapsed = elapsed.min(2 * LIVENESS_ROUND);
+        if round.heard.is_empty() {
+            self.all_silent += elapsed;
+        } else if std::mem::take(&mut self.all_silent) >= SILENCE_OF_ALL {
+            self.allowed.clear();
+        }
+        self.allowed.retain(|id, _| live.contains(id));
+        for id in live {
+            let allowed = self.allowed.entry(*id).or_insert(SILENCE_MAX);
+            *allowed = if round.heard.contains(id) {
+                SILENCE_MAX
+            } else {
+                allowed.saturating_sub(elapsed)
+            };
+            if round.closed.contains(id) {
+                *allowed = SILENCE_AFTER_CLOSE.min(*allowed);
+            }
+        }
+        // Another broker's heartbeat proves that this process can be reached.
+        if round.heard.is_empty() && self.all_silent < SILENCE_OF_ALL_MAX {
+            return Vec::new();
+        }
+        let expired = self.allowed.iter().filter(|(_, allowed)| allowed.is_zero());
+        expired.map(|(id, _)| *id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIVE: [BrokerId; 2] = [BrokerId(1), BrokerId(2)];
+
+    #[test]
+    fn a_silent_broker_is_down_after_fifteen_rounds() {
+        assert_eq!(
+            first_verdict(&mut Detector::default(), &[1]),
+            Some((15, vec![BrokerId(2)]))
+        );
+        assert_eq!(first_verdict(&mut Detector::default(), &[1, 2]), None);
+    }
+
+    #[test]
+    fn a_closed_connection_shortens_the_wait_unless_the_broker_reconnects() {
+        for (heard, verdict) in [(&[1][..], Some((5, vec![BrokerId(2)]))), (&[1, 2], None)] {
+            let mut detector = Detector::default();
+            let closed = Round {
+                closed: [BrokerId(2)].into(),
+                ..round(&[1, 2])
+            };
+            detector.judge(&LIVE, &closed, LIVENESS_ROUND);
+            assert_eq!(first_verdict(&mut detector, heard), verdict);
+        }
+    }
+
+    #[test]
+    fn a_stalled_control_plane_marks_nobody_down() {
+        let hour = Duration::from_secs(3600);
+        assert_eq!(Detector::default().judge(&LIVE, &round(&[1]), hour), []);
+    }
+
+    #[test]
+    fn a_control_plane_that_was_cut_off_gives_every_broker_time_to_return() {
+        let mut detector = Detector::default();
+        for _ in 0..100 {
+            assert_eq!(detector.judge(&LIVE, &round(&[]), LIVENESS_ROUND), []);
+        }
+        assert_eq!(
+            first_verdict(&mut detector, &[1]),
+            Some((15, vec![BrokerId(2)]))
+        );
+    }
+
+    #[test]
+    fn the_last_brokers_are_marked_down_in_the_end() {
+        assert_eq!(
+            first_verdict(&mut Detector::default(), &[]),
+            Some((300, LIVE.to_vec()))
+        );
+    }
+
+    fn first_verdict(detector: &mut Detector, heard: &[u32]) -> Option<(u32, Vec<BrokerId>)> {
+        (1..1000)
+            .map(|n| (n, detector.judge(&LIVE, &round(heard), LIVENESS_ROUND)))
+            .find(|(_, down)| !down.is_empty())
+    }
+
+    fn round(heard: &[u32]) -> Round {
+        Round {
+            heard: heard.iter().copied().map(BrokerId).collect(),
+            ..Round::default()
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Collects broker heartbeats and marks silent brokers down.
+//!
+//! A heartbeat may reach any instance. Instances pool what they hear as counters beside the ledger, and each watches
+//! those counters on its own clock. Only verdicts are written to the ledger.
+
+mod detector;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Revision};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::detector::{Detector, Round};
+use crate::authority::Authority;
+use crate::ledger::HeartbeatCounts;
+use crate::limits::{LIVENESS_ROUND, REPAIR_PAUSE, SILENCE_MAX};
+
+/// The heartbeats that reached this instance since the last round.
+#[derive(Debug, Default)]
+pub(crate) struct Heartbeats(Mutex<Round>);
+
+impl Heartbeats {
+    pub(crate) fn heard(&self, id: BrokerId) {
+        let mut round = self.round();
+        round.heard.insert(id);
+        round.closed.remove(&id);
+    }
+
+    /// Records a heartbeat and waits. The server drops a request when its connection closes, so a killed broker is
+    /// noticed here at once.
+    pub(crate) async fn hold(&self, id: BrokerId, wait: impl Future) {
+        struct OnClose<'a>(&'a Heartbeats, Option<BrokerId>);
+        impl Drop for OnClose<'_> {
+            fn drop(&mut self) {
+                self.0.round().closed.extend(self.1);
+            }
+        }
+        self.heard(id);
+        let mut on_close = OnClose(self, Some(id));
+        wait.await;
+        on_close.1.take();
+    }
+
+    fn round(&self) -> MutexGuard<'_, Round> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Watches the brokers until the control plane stops. It sleeps until the first one registers.
+pub(crate) async fn run(
+    authority: Authority,
+    heartbeats: Arc<Heartbeats>,
+    stop: CancellationToken,
+) {
+    stop.run_until_cancelled(async {
+        let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
+        if authority.watch().wait_for(has_brokers).await.is_ok() {
+            tokio::join!(judge(&authority, &heartbeats), repair(&authority));
+        }
+    })
+    .await;
+}
+
+async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
+    let (mut detector, mut counts) = (Detector::default(), HeartbeatCounts::new());
+    // Verdicts are written in the background: other instances rely on this loop to pass heartbeats on.
+    let mut writing = tokio::task::JoinSet::new();
+    loop {
+        let began = Instant::now();
+        sleep(LIVENESS_ROUND).await;
+        let mut round = std::mem::take(&mut *heartbeats.round());
+        let heard = round.heard.iter().copied().collect();
+        let Some(pooled) = authority.pool_heartbeats(heard).await else {
+            // The other instances may have heard anything meanwhile.
+            detector = Detector::default();
+            continue;
+        };
+        let catalogue = authority.catalogue();
+        let live = catalogue
+            .cluster()
+            .brokers()
+            .filter(|broker| broker.is_live());
+        let live: Vec<BrokerId> = live.map(|broker| broker.id).collect();
+        round
+            .heard
+            .extend(live.iter().filter(|id| pooled.get(id) != counts.get(id)));
+        counts = pooled;
+        let down = detector.judge(&live, &round, began.elapsed());
+        writing.try_join_next();
+        if !down.is_empty() && writing.is_empty() {
+            writing.spawn(mark_down(authority.clone(), down));
+        }
+    }
+}
+
+async fn mark_down(authority: Authority, brokers: Vec<BrokerId>) {
+    // A raft leader that has lost its majority hears only some of the brokers.
+    if !matches!(timeout(SILENCE_MAX, authority.confirmed()).await, Ok(Ok(_))) {
+        return;
+    }
+    for id in brokers {
+        match authority
+            .submit(Command::Cluster(ClusterCommand::MarkDown(id)))
+            .await
+        {
+            Ok(Some(felix_meta::Event::BrokerDown { node_id, .. })) => {
+                tracing::warn!(broker = %node_id, "a broker is down")
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, %id, "a silent broker could not be marked down"),
+        }
+    }
+}
+
+/// Makes the assignments that did not fit into the event that called for them.
+async fn repair(authority: &Authority) {
+    let mut checked = Revision(0);
+    loop {
+        let revision = authority.catalogue().revision();
+        if revision != checked {
+            match authority
+                .submit(Command::Cluster(ClusterCommand::Repair))
+                .await
+            {
+                Ok(Some(_)) => continue,
+                Ok(None) => checked = revision,
+                Err(error) => tracing::debug!(%error, "assignments were not checked"),
+            }
+        }
+        sleep(REPAIR_PAUSE).await;
+    }
+}
