@@ -99,6 +99,7 @@ impl Ack {
             failure.detail = Some(Detail {
                 reason,
                 retry_after_ms,
+                owner: None,
             });
         }
         let owner = if flags.contains(Flags::ACK_OWNER) {

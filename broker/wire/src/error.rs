@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::ack::Owner;
+
 /// Why a request was refused or failed. A code never changes its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
@@ -302,6 +304,9 @@ pub struct Detail {
     /// When to try again, in milliseconds from now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
+    /// The shard's leader, for `not_leader`. Each form of answer carries it in a place of its own.
+    #[serde(skip)]
+    pub owner: Option<Box<Owner>>,
 }
 
 /// A refusal or failure as it crosses the wire; the body of `error`.
@@ -330,6 +335,21 @@ impl Failure {
             retry: Some(code.default_retry()),
             detail: None,
         }
+    }
+
+    /// Sends the client to the broker that leads a shard.
+    pub fn not_leader(owner: Owner) -> Self {
+        let mut failure = Self::new(
+            Code::NotLeader,
+            format!("broker {} leads this shard", owner.node_id),
+        );
+        failure.detail.get_or_insert_default().owner = Some(Box::new(owner));
+        failure
+    }
+
+    /// The leader that a `not_leader` failure names.
+    pub fn owner(&self) -> Option<&Owner> {
+        self.detail.as_ref()?.owner.as_deref()
     }
 
     /// A failure without a code, for peers older than codes.

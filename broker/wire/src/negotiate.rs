@@ -368,7 +368,14 @@ impl Peer {
 
     /// A failure as `error`.
     pub fn error(&self, failure: Failure) -> Message {
-        Message::Error(self.failure(failure))
+        match failure.owner().cloned() {
+            Some(owner) => self.redirect(NotLeader {
+                node_id: owner.node_id,
+                addr: owner.addr,
+                generation: owner.generation,
+            }),
+            None => Message::Error(self.failure(failure)),
+        }
     }
 
     /// Sends the client to another broker: `not_leader`, or `error` if it does not read that.

@@ -424,6 +424,7 @@ impl Refused {
         let detail = Detail {
             reason,
             retry_after_ms,
+            owner: None,
         };
         let failure = Failure {
             message,
@@ -448,9 +449,9 @@ impl Refused {
 impl From<Failure> for Refused {
     fn from(failure: Failure) -> Self {
         Self {
+            owner: failure.owner().cloned().map(Box::new),
             failure,
             number: None,
-            owner: None,
         }
     }
 }

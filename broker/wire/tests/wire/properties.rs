@@ -31,6 +31,7 @@ fn failure() -> impl Strategy<Value = Failure> {
         |(reason, retry_after_ms)| Detail {
             reason,
             retry_after_ms,
+            owner: None,
         },
     );
     (
