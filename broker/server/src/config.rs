@@ -23,6 +23,18 @@ pub struct Config {
     pub data_dir: Option<PathBuf>,
     /// This broker's name in the cluster; lowercase letters, digits, `-`, `.`, `_`.
     pub node_id: String,
+    /// Where other brokers connect (TCP, mutual TLS). Setting it makes this broker a member of the cluster.
+    pub peer_listen: Option<SocketAddr>,
+    /// The `host:port` that other brokers are told; `peer_listen` when absent.
+    pub peer_advertise: Option<String>,
+    /// The `host:port` of the Kafka listener beside this broker, which Kafka clients are told in a cluster.
+    pub kafka_advertise: Option<String>,
+    /// This broker's failure domain. The replicas of a shard are spread over zones.
+    pub zone: Option<String>,
+    /// Milliseconds that a leader waits for a majority before it steps down. Raise it for slow disks or links.
+    pub quorum_timeout_ms: u64,
+    /// Milliseconds that requests wait for a shard's next leader before they are refused.
+    pub failover_hold_ms: u64,
     /// Base URL of the control plane whose catalogue this broker follows.
     pub controlplane_url: String,
     /// PEM file with the roots for an https control plane; absent: none are trusted but plain http on loopback.
@@ -91,6 +103,12 @@ impl Default for Config {
             metrics_listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             data_dir: None,
             node_id: "node-1".into(),
+            peer_listen: None,
+            peer_advertise: None,
+            kafka_advertise: None,
+            zone: None,
+            quorum_timeout_ms: 5_000,
+            failover_hold_ms: 5_000,
             controlplane_url: "http://127.0.0.1:8443".into(),
             controlplane_ca: None,
             node_token_file: None,
@@ -116,6 +134,12 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_BROKER_METRICS_BIND", "metrics_listen"),
     ("FELIX_DURABLE_STORAGE_DIR", "data_dir"),
     ("FELIX_NODE_ID", "node_id"),
+    ("FELIX_INTERNAL_BIND", "peer_listen"),
+    ("FELIX_NODE_ADVERTISE_ADDR", "peer_advertise"),
+    ("FELIX_KAFKA_ADVERTISE_ADDR", "kafka_advertise"),
+    ("FELIX_NODE_ZONE", "zone"),
+    ("FELIX_PUBLISH_QUORUM_TIMEOUT_MS", "quorum_timeout_ms"),
+    ("FELIX_SHARD_MOVE_HOLD_MS", "failover_hold_ms"),
     ("FELIX_CONTROLPLANE_URL", "controlplane_url"),
     ("FELIX_CONTROLPLANE_CA", "controlplane_ca"),
     ("FELIX_NODE_TOKEN_FILE", "node_token_file"),
@@ -206,6 +230,25 @@ impl Config {
             return Err(ConfigRefused::Conflict(
                 "inflight_bytes, connections and connections_per_ip must be at least 1",
             ));
+        }
+        if let Some(peer_listen) = self.peer_listen {
+            if self.data_dir.is_none() {
+                return Err(ConfigRefused::Conflict(
+                    "a broker with peer_listen needs a data_dir",
+                ));
+            }
+            if (self.listen.ip().is_unspecified() && self.advertise.is_none())
+                || (peer_listen.ip().is_unspecified() && self.peer_advertise.is_none())
+            {
+                return Err(ConfigRefused::Conflict(
+                    "other machines cannot reach a wildcard address: set advertise and peer_advertise",
+                ));
+            }
+            if self.quorum_timeout_ms == 0 {
+                return Err(ConfigRefused::Conflict(
+                    "quorum_timeout_ms must be at least 1",
+                ));
+            }
         }
         if self.node_id.parse::<felix_model::NodeId>().is_err() {
             return Err(ConfigRefused::Conflict(
