@@ -1,42 +1,28 @@
-//! The broker: QUIC in, shards in the middle, the journal below.
+//! The broker: it serves streams, caches, counters and consumer groups over QUIC.
 //!
-//! What lives here: the process. Connections and their streams (`conn`), who may do what (`conn/auth.rs`, `fair.rs`),
-//! the shards in service (`shards`), the caches (`caches`), what the catalogue says about names (`names.rs`), the operator's listener
-//! (`admin.rs`) and the configuration. It carries out what the pure crates decide.
+//! A request passes down four layers, and each imports only the layers after it:
 //!
-//! What never does: the meaning of bytes on the wire (`felix-wire`), the order of a log and who reads what
-//! (`felix-engine`), what is on disk (`felix-journal`), what a token allows (`felix-auth`).
+//! 1. `transport`: QUIC, TLS, connections and frames.
+//! 2. `protocol`: turns bytes into an operation and its outcome into bytes.
+//! 3. `operations`: checks permissions and quotas, and routes to a shard.
+//! 4. `logs`: opens logs and runs the pure cores of `felix-engine` on them.
 //!
-//! Begin with [`start`], then follow a publish: `conn/stream.rs` hears it, `conn/publish.rs` admits and routes it,
-//! `shards/cell.rs` runs the shard's turn, `conn/answers.rs` sends the answer, and `conn/subscribe.rs` delivers.
+//! `server` starts and stops them; begin with [`start`]. Every layer may use the other modules.
 
-mod admin;
-mod alpn;
-mod backup;
-mod broker;
-mod caches;
-mod commits;
+mod clock;
 mod config;
-mod conn;
-mod events;
-mod fair;
-mod follow;
-mod groups;
+mod errors;
 mod limits;
-mod listen;
-mod listing;
-mod members;
+mod logs;
 mod metrics;
-mod names;
-mod paths;
-mod quotas;
-mod raw;
-mod shards;
-mod teams;
-mod tls;
+mod operations;
+mod path_stats;
+mod protocol;
+mod server;
+mod transport;
 
-pub use broker::{Embedding, Running, StartRefused, Stopped, start};
 pub use config::{Config, ConfigRefused, ENVIRONMENT, PublishQuota, TenantRate};
-pub use conn::near::{Near, NearCall};
 pub use metrics::CATALOGUE as METRICS;
-pub use tls::{Identity, TlsRefused};
+pub use server::{Embedding, Running, StartRefused, Stopped, start};
+pub use transport::in_process::{Near, NearCall};
+pub use transport::tls::{Identity, TlsRefused};

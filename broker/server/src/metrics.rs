@@ -143,11 +143,11 @@ pub const CATALOGUE: &[(&str, &str, &str)] = &[
         "felix_sub_queue_dropped_total",
         "Messages of in-memory streams that a slow subscriber lost.",
     ),
-    ("gauge", "felix_broker_shards_open", "Shards open now."),
+    ("gauge", "felix_broker_shards_open", "Streams open now."),
     (
         "gauge",
         "felix_broker_shards_corrupt",
-        "Shards that refused to open because their log is damaged.",
+        "Streams that refused to open because their log is damaged.",
     ),
     (
         "gauge",
@@ -157,7 +157,7 @@ pub const CATALOGUE: &[(&str, &str, &str)] = &[
     (
         "gauge",
         "felix_cache_shards_open",
-        "Shards of caches open now.",
+        "Streams of caches open now.",
     ),
     (
         "gauge",
@@ -446,6 +446,14 @@ impl Metrics {
     pub(crate) fn upkeep(&self) {
         self.export.upkeep();
     }
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a gauge is a float; what is lost is below display"
+)]
+pub(crate) fn as_gauge(value: u64) -> f64 {
+    value as f64
 }
 
 #[cfg(test)]

@@ -1,0 +1,153 @@
+//! Gives the engine's refusals their error codes.
+
+use felix_engine::cache::CacheRefused;
+use felix_engine::{AppendRefused, CloseReason};
+use felix_wire::error::{Code, Failure, Retry};
+use felix_wire::extension::raw::RawError;
+use felix_wire::message::RefusedReason;
+
+/// Why a publish did not happen.
+#[derive(Debug)]
+pub(crate) enum NotPublished {
+    /// Anything that has a code.
+    Failed(Failure),
+    /// The log's state forbids it; published clients read a reason of its own for this.
+    Refused(RefusedReason, String),
+}
+
+impl From<Failure> for NotPublished {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl NotPublished {
+    /// The same with a code, for answers that have no place for a reason of its own.
+    pub(crate) fn into_failure(self) -> Failure {
+        match self {
+            Self::Failed(failure) => failure,
+            Self::Refused(reason, message) => {
+                let word = match reason {
+                    RefusedReason::UnknownProducer => "unknown_producer",
+                    RefusedReason::SequenceExpired => "sequence_expired",
+                    RefusedReason::SequenceReused => "sequence_reused",
+                    RefusedReason::SequenceGap { .. } => "sequence_gap",
+                    RefusedReason::OffsetMismatch { .. } => "offset_mismatch",
+                    RefusedReason::NotLeader { .. } => "not_leader",
+                };
+                Failure::new(Code::InvalidRequest, message).with_reason(word)
+            }
+        }
+    }
+}
+
+/// What a refusal of the shard is called on the wire.
+pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
+    let message = refused.to_string();
+    let reason = match refused {
+        AppendRefused::OffsetMismatch { tail } => RefusedReason::OffsetMismatch { tail: tail.0 },
+        AppendRefused::SequenceGap { expected } => RefusedReason::SequenceGap { expected },
+        AppendRefused::SequenceExpired { .. } => RefusedReason::SequenceExpired,
+        AppendRefused::SequenceReused { .. } => RefusedReason::SequenceReused,
+        AppendRefused::UnknownProducer => RefusedReason::UnknownProducer,
+        AppendRefused::KafkaSequence { .. } => {
+            return Failure::new(Code::InvalidRequest, message)
+                .with_reason(RawError::OutOfOrderSequence.word())
+                .into();
+        }
+        AppendRefused::ProducerFenced { .. } => {
+            return Failure::new(Code::InvalidRequest, message)
+                .with_reason(RawError::InvalidProducerEpoch.word())
+                .into();
+        }
+        AppendRefused::Empty => return Failure::new(Code::InvalidRequest, message).into(),
+        AppendRefused::TooLarge { .. } => {
+            return Failure::new(Code::LimitExceeded, message)
+                .with_reason("record_bytes")
+                .into();
+        }
+        AppendRefused::Busy { .. } => {
+            return Failure::new(Code::Overloaded, message)
+                .with_reason("publish_queue_full")
+                .with_retry_after_ms(50)
+                .into();
+        }
+        AppendRefused::Blocked { .. } => {
+            return Failure::new(Code::Overloaded, message)
+                .with_reason("readers_behind")
+                .with_retry_after_ms(500)
+                .into();
+        }
+        AppendRefused::StorageFull => {
+            return Failure::new(Code::Overloaded, message)
+                .with_reason("storage_full")
+                .with_retry_after_ms(5_000)
+                .into();
+        }
+        AppendRefused::Poisoned => return not_ready(message).into(),
+        AppendRefused::OutcomeUnknown => {
+            return Failure::new(Code::Storage, message)
+                .with_retry(Retry::OutcomeUnknown)
+                .into();
+        }
+        AppendRefused::Closed { reason } => return closed(reason).into(),
+    };
+    NotPublished::Refused(reason, message)
+}
+
+fn not_ready(message: String) -> Failure {
+    Failure::new(Code::ShardUnavailable, message)
+        .with_reason("not_ready")
+        .with_retry_after_ms(250)
+}
+
+/// An append that a shard refused, for requests that know no reasons of their own.
+pub(crate) fn append_failure(refused: AppendRefused) -> Failure {
+    match not_appended(refused) {
+        NotPublished::Failed(failure) => failure,
+        NotPublished::Refused(_, message) => Failure::new(Code::InvalidRequest, message),
+    }
+}
+
+/// What a closed shard is called on the wire.
+pub(crate) fn closed(reason: CloseReason) -> Failure {
+    match reason {
+        CloseReason::Deleted => Failure::new(Code::NotFound, "the stream was deleted"),
+        CloseReason::Moved => {
+            Failure::new(Code::ShardUnavailable, "the shard is moving").with_reason("moving")
+        }
+        CloseReason::Stopping => not_ready("the broker is shutting down".into()),
+        CloseReason::Reopening => not_ready("the shard is being recovered".into()),
+    }
+}
+
+/// A refused op as a client reads it.
+pub(crate) fn cache_refused(why: &CacheRefused) -> Failure {
+    let message = why.to_string();
+    let invalid = |reason: &str| Failure::new(Code::InvalidRequest, &*message).with_reason(reason);
+    match why {
+        CacheRefused::KeyLength { bytes: 0, .. } => invalid("key_empty"),
+        CacheRefused::KeyLength { .. } => {
+            Failure::new(Code::LimitExceeded, message).with_reason("key_bytes")
+        }
+        CacheRefused::TooLarge { .. } => {
+            Failure::new(Code::LimitExceeded, message).with_reason("record_bytes")
+        }
+        CacheRefused::Overflow { .. } => invalid("overflow"),
+        CacheRefused::IdLength { .. } => invalid("idempotency_key_bytes"),
+        CacheRefused::IdReused { .. } => invalid("idempotency_key_reused"),
+        CacheRefused::IdsFull { .. } => Failure::new(Code::Overloaded, message)
+            .with_reason("idempotency_keys")
+            .with_retry_after_ms(1_000),
+        CacheRefused::Append(AppendRefused::Closed { reason }) => cache_closed(*reason),
+        CacheRefused::Append(why) => append_failure(*why),
+    }
+}
+
+/// What a closed shard says to whoever asks it.
+pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
+    match reason {
+        CloseReason::Deleted => Failure::new(Code::NotFound, "the cache was deleted"),
+        CloseReason::Moved | CloseReason::Stopping | CloseReason::Reopening => closed(reason),
+    }
+}

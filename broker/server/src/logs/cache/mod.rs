@@ -1,0 +1,150 @@
+//! Serves cache shards: their entries, counters, expiry and compaction.
+
+mod compact;
+mod open;
+pub(crate) mod shard;
+mod snapshot;
+mod upkeep;
+pub(crate) mod values;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use felix_journal::{DiskError, SyncMode, data_dir};
+use felix_meta::CacheRecord;
+use felix_model::{CacheId, Incarnation, ShardIndex};
+use metrics::Gauge;
+
+use self::shard::Cell;
+use super::log::{RecoveryError, Store};
+use super::registry::{Handle, OnDisk, OpenShard, Registry, Spec};
+use super::sync_mode;
+use crate::metrics::Metrics;
+
+/// What the catalogue says about a cache, as far as serving it goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CacheSpec {
+    pub(crate) id: CacheId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) shards: u32,
+    pub(crate) max_record_bytes: u32,
+    pub(crate) kind: Kind,
+}
+
+/// Where a cache's entries are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Durable {
+        sync: SyncMode,
+    },
+    Memory {
+        /// Of each shard.
+        bytes: u64,
+    },
+}
+
+impl CacheSpec {
+    /// What serving a cache needs to know of it.
+    pub(crate) fn of(record: &CacheRecord) -> Self {
+        let kind = if record.durable {
+            Kind::Durable {
+                sync: sync_mode(record.sync),
+            }
+        } else {
+            Kind::Memory {
+                bytes: record.memory_bytes,
+            }
+        };
+        Self {
+            id: CacheId {
+                tenant: record.tenant_id.clone(),
+                namespace: record.namespace.clone(),
+                cache: record.cache.clone(),
+            },
+            incarnation: record.incarnation,
+            shards: record.shards.max(1),
+            max_record_bytes: record.max_record_bytes,
+            kind,
+        }
+    }
+}
+
+/// The caches that this broker serves.
+pub(crate) type Caches = Registry<CacheSpec>;
+
+/// One cache in service.
+pub(crate) type CacheHandle = Handle<CacheSpec>;
+
+impl Spec for CacheSpec {
+    const NOUN: &'static str = "cache";
+    type Id = CacheId;
+    type Shard = Cell;
+    /// The log's size when the index snapshot was last written.
+    type PerShard = AtomicU64;
+    type Common = ();
+
+    fn id(&self) -> &CacheId {
+        &self.id
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    fn shards(&self) -> u32 {
+        self.shards
+    }
+
+    fn sync(&self) -> Option<SyncMode> {
+        match self.kind {
+            Kind::Durable { sync, .. } => Some(sync),
+            Kind::Memory { .. } => None,
+        }
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        SEGMENT_BYTES
+    }
+
+    fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf {
+        data_dir::cache_log_dir(root, &self.id, self.incarnation, shard)
+    }
+
+    fn label(id: &CacheId) -> String {
+        format!("cache {id}")
+    }
+
+    fn open_gauge(metrics: &Metrics) -> &Gauge {
+        &metrics.cache_shards_open
+    }
+
+    fn on_disk(store: &Store) -> Result<Vec<OnDisk<CacheId>>, DiskError> {
+        let logs = data_dir::cache_logs(store.disk.as_ref(), &store.root)?;
+        let logs = logs.into_iter().map(|log| OnDisk {
+            id: log.cache,
+            incarnation: log.incarnation,
+            shard: log.shard,
+            directory: log.dir,
+        });
+        Ok(logs.collect())
+    }
+
+    fn recover(
+        caches: &Arc<Caches>,
+        handle: &Arc<CacheHandle>,
+        shard: ShardIndex,
+    ) -> Result<Arc<Cell>, RecoveryError> {
+        caches.recover(handle, shard)
+    }
+
+    fn snapshot(caches: &Caches, handle: &CacheHandle, shard: ShardIndex, cell: &Cell) {
+        if let Some(log) = cell.log() {
+            caches.write_index(handle, shard, cell, &log);
+        }
+    }
+}
+
+/// Segments of a cache's log. Only closed ones are compacted, and the open one counts against what a log may take
+/// beyond its live bytes.
+pub(crate) const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;

@@ -1,0 +1,126 @@
+//! Recovers a cache shard from its index snapshot and its log.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use felix_engine::cache::{CacheOptions, CacheShard, Fold, KEY_BYTES_MAX};
+use felix_engine::keyed::OnceBounds;
+use felix_engine::{Input, Overflow, ProducerTable, Shard, ShardOptions};
+use felix_model::{Records, ShardIndex};
+
+use super::shard::Cell;
+use super::{CacheHandle, CacheSpec, Caches, Kind, snapshot};
+use crate::logs::log::RecoveryError;
+use crate::logs::registry::Spec;
+
+/// The file beside a log that holds its index.
+const INDEX: &str = "index";
+
+/// What a cache in memory keeps of its changes for those who watch, beside its entries.
+const RING_BYTES: u64 = 8 * 1024 * 1024;
+
+/// Batches are handed on at 4 MiB, so one may be this much larger than a record.
+const BATCH_SLACK_BYTES: u64 = 5 * 1024 * 1024;
+
+/// Where the index of a log is: beside the log, so that removing the log's files does not touch it.
+pub(crate) fn index_file(log_directory: &Path) -> PathBuf {
+    log_directory.with_file_name(INDEX)
+}
+
+impl Caches {
+    pub(super) fn recover(
+        self: &Arc<Self>,
+        handle: &Arc<CacheHandle>,
+        shard: ShardIndex,
+    ) -> Result<Arc<Cell>, RecoveryError> {
+        let spec = handle.spec();
+        if let Kind::Memory { bytes } = spec.kind {
+            return Ok(self.open_memory(&spec, bytes));
+        }
+        let (store, options) = (self.store()?, options(&spec));
+        let opened = self.open_log(handle, shard)?;
+        let path = index_file(&spec.directory(&store.root, shard));
+        let index = snapshot::read(store.disk.as_ref(), &path, opened.end)?;
+        if index.is_some()
+            && let Some(snapshot_at) = handle.state(shard)
+        {
+            snapshot_at.store(opened.log.reader().bytes(), Ordering::Relaxed);
+        }
+        let mut fold = index.map_or_else(
+            || Fold::new(options.once),
+            |loaded| Fold::from_snapshot(loaded, options.once),
+        );
+        opened.log.replay(fold.covered()..opened.end, |batch| {
+            for record in Records::new(batch)? {
+                fold.observe(&record?)?;
+            }
+            Ok(())
+        })?;
+        let core = Shard::new(opened.shard_options(), ProducerTable::new(0));
+        let core = CacheShard::new(core, options, fold);
+        let cell = Cell::new(core, Some(opened.log.clone()), self.runtime.clone());
+        opened.log.report_to(&cell);
+        // Everything that recovery found is durable.
+        cell.report(Input::Flushed { end: opened.end });
+        Ok(cell)
+    }
+
+    fn open_memory(&self, spec: &CacheSpec, bytes: u64) -> Arc<Cell> {
+        let ring = RING_BYTES
+            .max(u64::from(spec.max_record_bytes) + BATCH_SLACK_BYTES + KEY_BYTES_MAX as u64);
+        let shard = ShardOptions::memory(ring, ring, Overflow::DropOld);
+        let options = CacheOptions {
+            value_bytes: bytes,
+            ..options(spec)
+        };
+        let core = CacheShard::new(
+            Shard::new(shard, ProducerTable::new(0)),
+            options,
+            Fold::new(options.once),
+        );
+        Cell::new(core, None, self.runtime.clone())
+    }
+}
+
+fn options(spec: &CacheSpec) -> CacheOptions {
+    CacheOptions {
+        record_bytes_max: spec.max_record_bytes,
+        once: OnceBounds::default(),
+        ..CacheOptions::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_model::{CacheId, Incarnation};
+
+    use super::*;
+    use crate::logs::registry::OpenFailed;
+    use crate::metrics::Metrics;
+
+    fn spec(cache: &str) -> CacheSpec {
+        CacheSpec {
+            id: CacheId::new("t", "n", cache).unwrap(),
+            incarnation: Incarnation(1),
+            shards: 1,
+            max_record_bytes: 1024,
+            kind: Kind::Memory { bytes: 1 << 20 },
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_opened_once_everything_is_being_closed() {
+        let metrics = Arc::new(Metrics::new());
+        let caches = Caches::new(None, metrics);
+        let before = caches.handle(spec("c"));
+        caches.open(&before, ShardIndex(0)).await.unwrap();
+        assert_eq!(caches.close_all().await, 0);
+        let again = caches.handle(spec("c"));
+        assert!(Arc::ptr_eq(&before, &again), "the same locks");
+        for handle in [again, caches.handle(spec("another"))] {
+            let opened = caches.open(&handle, ShardIndex(0)).await;
+            assert!(matches!(opened, Err(OpenFailed::Stopping)), "{opened:?}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Reads values that are not in memory from a cache's log.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_engine::cache::{CacheAnswer, Found};
+use felix_journal::{LogReader, ReadRefused};
+use felix_model::{Offset, Record};
+use felix_wire::error::{Code, Failure, Retry};
+
+use super::shard::{Answered, Cell};
+use crate::clock::now;
+use crate::errors::cache_refused;
+use crate::logs::registry::OpenShard;
+
+/// What came of one op. Values are there: what was not in memory was read.
+pub(crate) type Outcome = Result<CacheAnswer, Failure>;
+
+/// Gets the outcome of an op, on any thread. It must not block.
+pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
+
+/// Lets the answers of a turn go. Those that want values which are not in memory go when these were read.
+pub(crate) fn finish(cell: &Arc<Cell>, answered: Vec<Answered>) {
+    let mut to_read = Vec::new();
+    for Answered { done, key, outcome } in answered {
+        match outcome {
+            Ok(answer) if wants_values(&answer) => to_read.push((done, key, answer)),
+            Ok(answer) => done(Ok(answer)),
+            Err(why) => done(Err(cache_refused(&why))),
+        }
+    }
+    if to_read.is_empty() {
+        return;
+    }
+    let reading = Arc::clone(cell);
+    cell.blocking(move || {
+        let log = reading.log().map(|log| log.reader());
+        for (done, key, answer) in to_read {
+            done(fill_values(&reading, log.as_ref(), key.as_deref(), answer));
+        }
+    });
+}
+
+fn wants_values(answer: &CacheAnswer) -> bool {
+    match answer {
+        CacheAnswer::Value(found) | CacheAnswer::Deleted(found) => {
+            found.as_ref().is_some_and(|found| found.value.is_none())
+        }
+        CacheAnswer::Page {
+            rows, with_values, ..
+        } => *with_values && rows.iter().any(|(_, found)| found.value.is_none()),
+        CacheAnswer::Put { .. } | CacheAnswer::Unmet { .. } | CacheAnswer::Sum { .. } => false,
+    }
+}
+
+/// Reads the values that an answer wants. Blocking.
+fn fill_values(
+    cell: &Cell,
+    log: Option<&LogReader>,
+    key: Option<&[u8]>,
+    answer: CacheAnswer,
+) -> Outcome {
+    match answer {
+        CacheAnswer::Value(Some(found)) => {
+            let key = key.unwrap_or_default();
+            Ok(CacheAnswer::Value(read_current(cell, log, key, found)?))
+        }
+        CacheAnswer::Deleted(Some(found)) => {
+            let value = read_value(log, key.unwrap_or_default(), found.version)?;
+            Ok(CacheAnswer::Deleted(Some(Found { value, ..found })))
+        }
+        CacheAnswer::Page {
+            rows,
+            more,
+            upto,
+            with_values,
+        } => {
+            let mut read = Vec::with_capacity(rows.len());
+            for (key, found) in rows {
+                let found = if found.value.is_some() {
+                    Some(found)
+                } else {
+                    read_current(cell, log, &key, found)?
+                };
+                read.extend(found.map(|found| (key, found)));
+            }
+            Ok(CacheAnswer::Page {
+                rows: read,
+                more,
+                upto,
+                with_values,
+            })
+        }
+        other @ (CacheAnswer::Value(None)
+        | CacheAnswer::Deleted(None)
+        | CacheAnswer::Put { .. }
+        | CacheAnswer::Unmet { .. }
+        | CacheAnswer::Sum { .. }) => Ok(other),
+    }
+}
+
+/// How often an entry may be overwritten and compacted away between finding and reading it.
+const ATTEMPTS: usize = 16;
+
+/// The entry with its value, or what the key has by now. Blocking.
+pub(crate) fn read_current(
+    cell: &Cell,
+    log: Option<&LogReader>,
+    key: &[u8],
+    mut found: Found,
+) -> Result<Option<Found>, Failure> {
+    for _ in 0..ATTEMPTS {
+        if found.value.is_some() {
+            return Ok(Some(found));
+        }
+        if let Some(value) = read_value(log, key, found.version)? {
+            cell.learn(key, found.version, &value);
+            found.value = Some(value);
+            return Ok(Some(found));
+        }
+        let current = cell.current(key);
+        let Some((entry, value)) = current.filter(|(entry, _)| entry.is_live(now())) else {
+            return Ok(None);
+        };
+        found = Found {
+            version: entry.offset,
+            expires: entry.expires,
+            length: entry.length,
+            value,
+        };
+    }
+    Err(Failure::new(
+        Code::ShardUnavailable,
+        "the entry changed while it was read",
+    )
+    .with_reason("stale")
+    .with_retry(Retry::Retry))
+}
+
+/// The value that the put at `offset` set; `None` when compaction removed it. Blocking.
+///
+/// # Errors
+/// `storage`, when the log cannot be read, or has another key's record there.
+pub(crate) fn read_value(
+    log: Option<&LogReader>,
+    key: &[u8],
+    offset: Offset,
+) -> Result<Option<Bytes>, Failure> {
+    let Some(log) = log else { return Ok(None) };
+    match log.record(offset) {
+        Ok(Some(record)) => value_of(record, key),
+        Ok(None) | Err(ReadRefused::BelowStart { .. }) => Ok(None),
+        Err(error) => Err(unreadable(offset, &error)),
+    }
+}
+
+/// The value of a record that is to be a key's. An offset is never given to another record, so that one of another key
+/// means that index and log do not belong together.
+pub(crate) fn value_of(record: Record, key: &[u8]) -> Result<Option<Bytes>, Failure> {
+    if record.key.as_deref() == Some(key) {
+        return Ok(record.value);
+    }
+    Err(unreadable(record.offset, &"the record is of another key"))
+}
+
+/// The log of a cache cannot be read.
+pub(crate) fn unreadable(offset: Offset, why: &dyn std::fmt::Display) -> Failure {
+    let message = format!("the log cannot be read at offset {offset}: {why}");
+    Failure::new(Code::Storage, message).with_retry(Retry::Retry)
+}

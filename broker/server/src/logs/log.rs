@@ -1,0 +1,353 @@
+//! Opens, writes, replays and closes a log. Streams, caches and groups all reach the journal through this file.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+
+use bytes::Bytes;
+use felix_engine::{Batch, CommitWhen, Input, Page, ShardOptions};
+use felix_journal::backup::{Copied, CopyRefused};
+use felix_journal::{
+    CompactFailed, CompactOptions, Compacted, Completions, Disk, DiskError, Journal, Keep,
+    LogHandle, LogOptions, LogReader, OpenRefused, ReadRefused, RetentionPolicy, RollFailed,
+    SyncFailed, SyncMode, WriteFailure,
+};
+use felix_model::{Generation, Offset, TimeMs};
+
+use super::lock;
+use crate::metrics::Metrics;
+
+/// Bytes read at a time while a log is replayed.
+const REPLAY_PAGE_BYTES: usize = 4 * 1024 * 1024;
+
+/// Why a log could not be opened or replayed.
+pub(crate) type RecoveryError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The broker's data directory.
+#[derive(Debug)]
+pub(crate) struct Store {
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) root: PathBuf,
+    corrupt: Mutex<BTreeMap<PathBuf, String>>,
+    metrics: Arc<Metrics>,
+}
+
+/// Where a log is and how it is written.
+#[derive(Clone, Debug)]
+pub(crate) struct LogSpec {
+    pub(crate) directory: PathBuf,
+    pub(crate) segment_bytes: u64,
+    pub(crate) sync: SyncMode,
+}
+
+/// A recovered log. Everything in it is committed.
+pub(crate) struct Opened {
+    pub(crate) log: Log,
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
+    /// The generation of new batches.
+    pub(crate) generation: Generation,
+    pub(crate) commit: CommitWhen,
+}
+
+impl Opened {
+    /// The options of a core that continues this log.
+    pub(crate) fn shard_options(&self) -> ShardOptions {
+        let mut options = ShardOptions::durable(self.commit);
+        options.start = self.start;
+        options.end = self.end;
+        options.generation = self.generation;
+        options
+    }
+}
+
+impl Store {
+    pub(crate) fn new(
+        journal: Journal,
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        metrics: Arc<Metrics>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            journal: Arc::new(journal),
+            disk,
+            root: root.to_owned(),
+            corrupt: Mutex::default(),
+            metrics,
+        })
+    }
+
+    /// Opens and recovers a log. Blocking. `on_failure` runs on a journal thread when the log needs reopening.
+    pub(crate) fn open(
+        &self,
+        spec: &LogSpec,
+        on_failure: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Opened, RecoveryError> {
+        let progress = Arc::new(Progress {
+            core: OnceLock::new(),
+            failed: AtomicBool::new(false),
+            on_failure: Box::new(on_failure),
+            metrics: Arc::clone(&self.metrics),
+        });
+        let options = LogOptions {
+            segment_bytes: spec.segment_bytes,
+            ..LogOptions::default()
+        };
+        let directory = spec.directory.display();
+        let completions = Arc::clone(&progress) as Arc<dyn Completions>;
+        let opened = self
+            .journal
+            .open_log(&spec.directory, options, spec.sync, completions);
+        let (handle, recovered) = opened.inspect_err(|error| {
+            if let OpenRefused::Damaged(damage) = error {
+                tracing::error!(%directory, %damage, "a log is corrupt and is not served");
+                self.corrupt()
+                    .insert(spec.directory.clone(), damage.to_string());
+            }
+        })?;
+        self.corrupt().remove(&spec.directory);
+        if recovered.truncated_bytes > 0 {
+            let (bytes, end) = (recovered.truncated_bytes, recovered.end.0);
+            tracing::warn!(%directory, bytes, end, "a torn tail was cut");
+        }
+        // A crash may have lost offsets that readers saw. A new generation tells the new records from the lost ones.
+        let last = recovered.last_generation;
+        let generation = last.next().filter(|_| !recovered.clean).unwrap_or(last);
+        Ok(Opened {
+            log: Log { handle, progress },
+            start: recovered.start,
+            end: recovered.end,
+            generation,
+            commit: match spec.sync {
+                SyncMode::OnCommit => CommitWhen::Flushed,
+                SyncMode::Periodic { .. } | SyncMode::None => CommitWhen::Written,
+            },
+        })
+    }
+
+    /// The damaged logs by directory, each with a description of the damage.
+    pub(crate) fn corrupt(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
+        lock(&self.corrupt)
+    }
+}
+
+/// The state machine that writes a log.
+pub(crate) trait Core: Send + Sync + 'static {
+    /// Takes a report on earlier writes. It must not block.
+    fn on_write(self: Arc<Self>, report: WriteReport);
+
+    /// Whether the core can go on after the disk was full. Any other failure needs recovery.
+    fn survives_full_disk(&self) -> bool {
+        true
+    }
+}
+
+/// How far the writes to a log have come.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WriteReport {
+    Written(Offset),
+    Flushed(Offset),
+    Failed(Offset, felix_engine::WriteFailure),
+}
+
+impl From<WriteReport> for Input {
+    fn from(report: WriteReport) -> Self {
+        match report {
+            WriteReport::Written(end) => Self::Written { end },
+            WriteReport::Flushed(end) => Self::Flushed { end },
+            WriteReport::Failed(from, why) => Self::WriteFailed { from, why },
+        }
+    }
+}
+
+/// An open log. Cheap to clone. Methods without a comment are those of [`LogHandle`].
+#[derive(Clone)]
+pub(crate) struct Log {
+    handle: LogHandle,
+    progress: Arc<Progress>,
+}
+
+impl Log {
+    /// Sends write reports to `core`. Call it once, before the first write.
+    pub(crate) fn report_to(&self, core: &Arc<impl Core>) {
+        self.progress.core.get_or_init(|| Arc::downgrade(core) as _);
+    }
+
+    /// Whether the log has to be reopened before it takes more writes.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.progress.failed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn write(&self, batch: Bytes, end: Offset) {
+        self.handle.write(batch, end);
+    }
+
+    pub(crate) fn flush(&self) -> Result<Offset, SyncFailed> {
+        self.handle.flush()
+    }
+
+    /// Flushes and closes the log. `false` when the flush failed.
+    pub(crate) async fn close(self) -> bool {
+        let closing = tokio::task::spawn_blocking(move || self.handle.close().is_ok());
+        closing.await.unwrap_or(false)
+    }
+
+    pub(crate) fn reader(&self) -> LogReader {
+        self.handle.reader()
+    }
+
+    pub(crate) fn tombstone_floor(&self) -> Offset {
+        self.handle.tombstone_floor()
+    }
+
+    pub(crate) fn roll(&self) -> Result<(), RollFailed> {
+        self.handle.roll()
+    }
+
+    pub(crate) fn retain(
+        &self,
+        policy: RetentionPolicy,
+        now: TimeMs,
+        never_past: Offset,
+    ) -> Result<Offset, DiskError> {
+        self.handle.retain(policy, now, never_past)
+    }
+
+    pub(crate) fn compact(
+        &self,
+        options: CompactOptions,
+        keep: &mut dyn Keep,
+        pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<Compacted, CompactFailed> {
+        self.handle.compact(options, keep, pause)
+    }
+
+    pub(crate) fn copy_to(&self, directory: &Path, until: Offset) -> Result<Copied, CopyRefused> {
+        self.handle.copy_to(directory, until)
+    }
+
+    /// See [`replay`].
+    pub(crate) fn replay(
+        &self,
+        range: Range<Offset>,
+        each: impl FnMut(&Bytes) -> Result<(), RecoveryError>,
+    ) -> Result<(), RecoveryError> {
+        replay(&self.reader(), range, each)
+    }
+
+    /// Reads a page for a reader that is behind the batches in memory. Blocking.
+    pub(crate) fn page(&self, from: Offset, max_bytes: u32, until: Offset) -> Page {
+        match self.reader().read(from, max_bytes as usize, until) {
+            Ok(page) => page_of(page),
+            Err(ReadRefused::BelowStart { oldest }) => Page::BelowStart { oldest },
+            Err(error) => {
+                tracing::error!(%error, offset = from.0, "a reader cannot be served from the log");
+                Page::Unreadable
+            }
+        }
+    }
+}
+
+/// Passes the journal's reports to the core.
+struct Progress {
+    core: OnceLock<Weak<dyn Core>>,
+    failed: AtomicBool,
+    on_failure: Box<dyn Fn() + Send + Sync>,
+    metrics: Arc<Metrics>,
+}
+
+impl Progress {
+    fn core(&self) -> Option<Arc<dyn Core>> {
+        self.core.get().and_then(Weak::upgrade)
+    }
+
+    fn report(&self, report: WriteReport) {
+        if let Some(core) = self.core() {
+            core.on_write(report);
+        }
+    }
+}
+
+impl Completions for Progress {
+    fn written(&self, end: Offset) {
+        self.report(WriteReport::Written(end));
+    }
+
+    fn flushed(&self, end: Offset) {
+        self.report(WriteReport::Flushed(end));
+    }
+
+    fn failed(&self, from: Offset, why: WriteFailure) {
+        use felix_engine::WriteFailure::{Full, Io, Poisoned};
+        let (why, counter) = match why {
+            WriteFailure::Full => (Full, &self.metrics.storage_full),
+            WriteFailure::Io => (Io, &self.metrics.write_failures),
+            WriteFailure::Poisoned => (Poisoned, &self.metrics.write_failures),
+        };
+        counter.increment(1);
+        self.report(WriteReport::Failed(from, why));
+        let survives = why == Full && self.core().is_some_and(|core| core.survives_full_disk());
+        if !survives && !self.failed.swap(true, Ordering::AcqRel) {
+            (self.on_failure)();
+        }
+    }
+}
+
+/// The three offsets that describe a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Marks {
+    /// First offset still there.
+    pub(crate) start: Offset,
+    /// Readers see what is below it. Exclusive.
+    pub(crate) committed: Offset,
+    /// Next offset to be given out.
+    pub(crate) end: Offset,
+}
+
+/// What a reader is told of a page of the journal.
+fn page_of(page: felix_journal::Page) -> Page {
+    let next = page.next;
+    match batches(page.batches) {
+        Some(batches) if page.is_sparse => Page::Sparse { batches, next },
+        Some(batches) if !batches.is_empty() => Page::Batches(batches),
+        Some(_) | None => Page::Unreadable,
+    }
+}
+
+/// Batches as the journal gave them, or `None` when one is not a batch.
+pub(crate) fn batches(page: Vec<Bytes>) -> Option<Vec<Arc<Batch>>> {
+    page.into_iter()
+        .map(|log| Batch::from_log(log).ok().map(Arc::new))
+        .collect()
+}
+
+/// Calls `each` with every batch that the log still holds in `range`, except control batches. Blocking.
+pub(crate) fn replay(
+    reader: &LogReader,
+    range: Range<Offset>,
+    mut each: impl FnMut(&Bytes) -> Result<(), RecoveryError>,
+) -> Result<(), RecoveryError> {
+    let mut from = range.start;
+    while from < range.end {
+        let page = match reader.read(from, REPLAY_PAGE_BYTES, range.end) {
+            Err(ReadRefused::BelowStart { oldest }) if oldest > from => {
+                from = oldest;
+                continue;
+            }
+            page => page?,
+        };
+        for batch in &page.batches {
+            if !felix_model::BatchHeader::parse(batch)?.is_control() {
+                each(batch)?;
+            }
+        }
+        if page.next <= from {
+            return Err(format!("the log cannot be read past offset {from}").into());
+        }
+        from = page.next;
+    }
+    Ok(())
+}

@@ -1,0 +1,33 @@
+//! Serves logs: opens them, runs the pure cores on them and closes them.
+//!
+//! This layer knows no frame, connection or request. It reports each outcome to a callback.
+
+pub(crate) mod cache;
+pub(crate) mod listing;
+pub(crate) mod log;
+pub(crate) mod mailbox;
+pub(crate) mod registry;
+pub(crate) mod stream;
+pub(crate) mod work_queue;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use felix_journal::SyncMode;
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Milliseconds between flushes of streams with `sync: periodic`.
+const PERIODIC_SYNC_MS: u64 = 250;
+
+/// When logs are flushed, as the journal takes it.
+pub(crate) fn sync_mode(mode: felix_meta::SyncMode) -> SyncMode {
+    match mode {
+        felix_meta::SyncMode::OnCommit => SyncMode::OnCommit,
+        felix_meta::SyncMode::Periodic => SyncMode::Periodic {
+            ms: PERIODIC_SYNC_MS,
+        },
+        felix_meta::SyncMode::None => SyncMode::None,
+    }
+}

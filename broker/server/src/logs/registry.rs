@@ -1,0 +1,556 @@
+//! Opens, reopens and closes the shards of streams and caches.
+//!
+//! A shard opens on first use. Each shard has one lock for opening and closing, so its log is never open twice.
+
+use std::collections::HashMap;
+use std::fmt::{Debug, Display};
+use std::hash::Hash;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::time::{Duration, Instant};
+
+use felix_engine::CloseReason;
+use felix_journal::{DiskError, OpenRefused, SyncMode, durable};
+use felix_model::{Incarnation, ShardIndex};
+use felix_wire::error::{Code, Failure, Retry};
+use metrics::Gauge;
+use tokio::sync::oneshot;
+
+use super::lock;
+use super::log::{Log, LogSpec, Marks, Opened, RecoveryError, Store};
+use crate::errors::closed;
+use crate::metrics::Metrics;
+
+/// The first and the longest pause before a closed shard is opened again.
+const REOPEN_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// The settings of a stream or a cache, and how to build its shards.
+pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
+    /// `stream` or `cache`, for messages.
+    const NOUN: &'static str;
+    type Id: Clone + Debug + Display + Eq + Hash + Send + Sync;
+    type Shard: OpenShard;
+    /// State of one shard that outlives a reopening.
+    type PerShard: Debug + Default + Send + Sync;
+    /// State that all shards of this kind share.
+    type Common: Debug + Default + Send + Sync;
+
+    fn id(&self) -> &Self::Id;
+    fn incarnation(&self) -> Incarnation;
+    fn shards(&self) -> u32;
+    /// `None` when the data is in memory only.
+    fn sync(&self) -> Option<SyncMode>;
+    fn segment_bytes(&self) -> u64;
+    fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf;
+    /// The name in listings and messages.
+    fn label(id: &Self::Id) -> String;
+    fn open_gauge(metrics: &Metrics) -> &Gauge;
+    /// Lists the logs of this kind in the data directory. Blocking.
+    fn on_disk(store: &Store) -> Result<Vec<OnDisk<Self::Id>>, DiskError>;
+    /// Builds a shard, from [`Registry::open_log`] if it is durable. Blocking.
+    fn recover(
+        registry: &Arc<Registry<Self>>,
+        handle: &Arc<Handle<Self>>,
+        shard: ShardIndex,
+    ) -> Result<Arc<Self::Shard>, RecoveryError>;
+    /// Writes the snapshots that make the next start quick. Blocking.
+    fn snapshot(
+        registry: &Registry<Self>,
+        handle: &Handle<Self>,
+        shard: ShardIndex,
+        cell: &Self::Shard,
+    );
+    /// A remark for the shard listing.
+    fn remark(&self, _cell: &Self::Shard) -> Option<String> {
+        None
+    }
+}
+
+/// A shard that is being served.
+pub(crate) trait OpenShard: Debug + Send + Sync + 'static {
+    /// The log of a durable shard.
+    fn log(&self) -> Option<Log>;
+    /// Start, committed mark and end of the log.
+    fn marks(&self) -> Marks;
+    /// Refuses new requests and ends the readers. Resolves when every write in flight is settled.
+    fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()>;
+    /// Stops the shard's consumer groups and returns their log for closing.
+    fn stop_groups(&self) -> Option<Log> {
+        None
+    }
+}
+
+/// A log found in the data directory.
+pub(crate) struct OnDisk<Id> {
+    pub(crate) id: Id,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) shard: ShardIndex,
+    pub(crate) directory: PathBuf,
+}
+
+/// One incarnation of a stream or cache. Requests may keep it until it is gone.
+#[derive(Debug)]
+pub(crate) struct Handle<S: Spec> {
+    spec: RwLock<Arc<S>>,
+    gone: AtomicBool,
+    slots: Box<[Slot<S>]>,
+}
+
+#[derive(Debug)]
+struct Slot<S: Spec> {
+    cell: RwLock<Option<Arc<S::Shard>>>,
+    opening: tokio::sync::Mutex<()>,
+    state: S::PerShard,
+}
+
+impl<S: Spec> Handle<S> {
+    fn new(spec: S) -> Arc<Self> {
+        let slot = |_| Slot {
+            cell: RwLock::default(),
+            opening: tokio::sync::Mutex::default(),
+            state: S::PerShard::default(),
+        };
+        Arc::new(Self {
+            gone: AtomicBool::new(false),
+            slots: (0..spec.shards()).map(slot).collect(),
+            spec: RwLock::new(Arc::new(spec)),
+        })
+    }
+
+    pub(crate) fn spec(&self) -> Arc<S> {
+        Arc::clone(&self.spec.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether it was deleted or recreated, so that a request must look the name up again.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Acquire)
+    }
+
+    /// Checks a shard number that a client sent.
+    pub(crate) fn index(&self, shard: u32) -> Result<ShardIndex, Failure> {
+        let (noun, shards) = (S::NOUN, self.slots.len());
+        if (shard as usize) < shards {
+            return Ok(ShardIndex(shard));
+        }
+        let message = format!("shard {shard} is out of range: the {noun} has {shards} shards");
+        Err(Failure::new(Code::InvalidRequest, message))
+    }
+
+    /// The shard, if it is open.
+    pub(crate) fn open_cell(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
+        let cell = self.slot(shard)?.cell.read();
+        cell.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn open_cells(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {
+        self.indexes()
+            .filter_map(|shard| Some((shard, self.open_cell(shard)?)))
+            .collect()
+    }
+
+    /// Takes the lock under which a shard is opened and closed.
+    pub(super) async fn opening(
+        &self,
+        shard: ShardIndex,
+    ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        Some(self.slot(shard)?.opening.lock().await)
+    }
+
+    pub(super) fn state(&self, shard: ShardIndex) -> Option<&S::PerShard> {
+        Some(&self.slot(shard)?.state)
+    }
+
+    pub(super) fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<S> {
+        (0..self.spec().shards()).map(ShardIndex)
+    }
+
+    fn slot(&self, shard: ShardIndex) -> Option<&Slot<S>> {
+        self.slots.get(shard.0 as usize)
+    }
+
+    fn replace(&self, shard: ShardIndex, cell: Option<Arc<S::Shard>>) -> Option<Arc<S::Shard>> {
+        let current = self.slot(shard)?.cell.write();
+        std::mem::replace(&mut *current.unwrap_or_else(PoisonError::into_inner), cell)
+    }
+}
+
+/// Why a shard is not served.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenFailed {
+    #[error("the {0} was deleted")]
+    Gone(&'static str),
+    #[error("the broker is shutting down")]
+    Stopping,
+    #[error("this broker has no data directory and serves in-memory {0}s only")]
+    NoStore(&'static str),
+    #[error("shard {shard} of {name} is not served: {source}")]
+    Recovery {
+        name: String,
+        shard: u32,
+        source: RecoveryError,
+    },
+    #[error("opening was interrupted")]
+    Interrupted,
+}
+
+impl OpenFailed {
+    pub(super) fn recovery<S: Spec>(spec: &S, shard: ShardIndex, source: RecoveryError) -> Self {
+        match source.downcast::<Self>() {
+            Ok(failed) => *failed,
+            Err(source) => Self::Recovery {
+                name: S::label(spec.id()),
+                shard: shard.0,
+                source,
+            },
+        }
+    }
+
+    /// Whether another attempt may succeed.
+    pub(crate) fn may_pass(&self) -> bool {
+        match self {
+            Self::Gone(_) | Self::Stopping | Self::NoStore(_) => false,
+            Self::Recovery { source, .. } => {
+                !matches!(source.downcast_ref(), Some(OpenRefused::Damaged(_)))
+            }
+            Self::Interrupted => true,
+        }
+    }
+
+    /// The error for a client.
+    pub(crate) fn failure(&self) -> Failure {
+        let unavailable = Failure::new(Code::ShardUnavailable, self.to_string());
+        match self {
+            Self::Gone(_) => Failure::new(Code::NotFound, self.to_string()),
+            Self::Stopping => closed(CloseReason::Stopping),
+            Self::NoStore(_) => unavailable.with_reason("no_storage"),
+            Self::Recovery { .. } if !self.may_pass() => {
+                unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
+            }
+            Self::Recovery { .. } | Self::Interrupted => unavailable
+                .with_reason("not_ready")
+                .with_retry_after_ms(1_000),
+        }
+    }
+}
+
+impl From<OpenFailed> for Failure {
+    fn from(failed: OpenFailed) -> Self {
+        failed.failure()
+    }
+}
+
+/// An open shard with its stream or cache.
+pub(crate) type Served<S> = (Arc<Handle<S>>, ShardIndex, Arc<<S as Spec>::Shard>);
+
+/// All streams, or all caches, that this broker serves.
+#[derive(Debug)]
+pub(crate) struct Registry<S: Spec> {
+    pub(crate) store: Option<Arc<Store>>,
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) common: S::Common,
+    handles: Mutex<HashMap<S::Id, Arc<Handle<S>>>>,
+    started: Instant,
+    stopping: AtomicBool,
+}
+
+impl<S: Spec> Registry<S> {
+    pub(crate) fn new(store: Option<Arc<Store>>, metrics: Arc<Metrics>) -> Arc<Self> {
+        Arc::new(Self {
+            store,
+            runtime: tokio::runtime::Handle::current(),
+            metrics,
+            common: S::Common::default(),
+            handles: Mutex::default(),
+            started: Instant::now(),
+            stopping: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the handle for `spec` and applies changed settings. A newer incarnation deletes the older one.
+    pub(crate) fn handle(self: &Arc<Self>, spec: S) -> Arc<Handle<S>> {
+        let mut handles = lock(&self.handles);
+        if let Some(handle) = handles.get(spec.id()) {
+            let known = handle.spec();
+            // A request may have read the catalogue just before it changed.
+            if *known == spec || known.incarnation() > spec.incarnation() {
+                return Arc::clone(handle);
+            }
+            if known.incarnation() == spec.incarnation() && known.shards() == spec.shards() {
+                // In-memory data would not survive a reopening, so its settings wait for the next start.
+                let reopen = known.sync() != spec.sync();
+                *handle.spec.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(spec);
+                if reopen {
+                    for (shard, cell) in handle.open_cells() {
+                        drop(cell.close(CloseReason::Reopening));
+                        self.reopen_if(handle, shard, move |open| Arc::ptr_eq(open, &cell));
+                    }
+                }
+                return Arc::clone(handle);
+            }
+            self.delete(handle);
+        }
+        let handle = Handle::new(spec);
+        handles.insert(handle.spec().id().clone(), Arc::clone(&handle));
+        handle
+    }
+
+    pub(crate) fn handles(&self) -> Vec<Arc<Handle<S>>> {
+        lock(&self.handles).values().cloned().collect()
+    }
+
+    pub(crate) fn open_shards(&self) -> Vec<Served<S>> {
+        let mut open = Vec::new();
+        for handle in self.handles() {
+            for (shard, cell) in handle.open_cells() {
+                open.push((Arc::clone(&handle), shard, cell));
+            }
+        }
+        open
+    }
+
+    /// Returns the shard, opening it if needed. After an error the next call tries again.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) -> Result<Arc<S::Shard>, OpenFailed> {
+        if let Some(cell) = handle.open_cell(shard) {
+            return Ok(cell);
+        }
+        // Its own task: a client that disconnects must not cancel an opening halfway.
+        let opening = self
+            .runtime
+            .spawn(Arc::clone(self).open_once(Arc::clone(handle), shard));
+        opening.await.map_err(|_| OpenFailed::Interrupted)?
+    }
+
+    async fn open_once(
+        self: Arc<Self>,
+        handle: Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) -> Result<Arc<S::Shard>, OpenFailed> {
+        let opening = handle.opening(shard).await;
+        // Checked under the lock, because shutdown and deletion wait for an opening that began earlier.
+        if self.is_stopping() {
+            return Err(OpenFailed::Stopping);
+        }
+        if handle.is_gone() || opening.is_none() {
+            return Err(OpenFailed::Gone(S::NOUN));
+        }
+        if let Some(cell) = handle.open_cell(shard) {
+            return Ok(cell);
+        }
+        let (registry, of) = (Arc::clone(&self), Arc::clone(&handle));
+        let recovery = tokio::task::spawn_blocking(move || S::recover(&registry, &of, shard));
+        let recovered = recovery.await.map_err(|_| OpenFailed::Interrupted)?;
+        let cell =
+            recovered.map_err(|error| OpenFailed::recovery(&*handle.spec(), shard, error))?;
+        handle.replace(shard, Some(Arc::clone(&cell)));
+        S::open_gauge(&self.metrics).increment(1.0);
+        Ok(cell)
+    }
+
+    pub(super) fn store(&self) -> Result<&Store, OpenFailed> {
+        self.store.as_deref().ok_or(OpenFailed::NoStore(S::NOUN))
+    }
+
+    /// The data log of a durable shard.
+    pub(crate) fn log_spec(&self, spec: &S, shard: ShardIndex) -> Result<LogSpec, OpenFailed> {
+        Ok(LogSpec {
+            directory: spec.directory(&self.store()?.root, shard),
+            segment_bytes: spec.segment_bytes(),
+            sync: spec.sync().ok_or(OpenFailed::NoStore(S::NOUN))?,
+        })
+    }
+
+    /// Opens a shard's data log. After a failed write the shard is reopened: only recovery can tell what is on disk.
+    pub(super) fn open_log(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) -> Result<Opened, RecoveryError> {
+        let spec = self.log_spec(&handle.spec(), shard)?;
+        let (registry, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
+        self.store()?.open(&spec, move || {
+            if let (Some(registry), Some(handle)) = (registry.upgrade(), handle.upgrade()) {
+                let name = S::label(handle.spec().id());
+                tracing::error!(
+                    name,
+                    shard = shard.0,
+                    "a write failed; the shard is reopened by recovery"
+                );
+                registry.reopen_if(&handle, shard, |cell| {
+                    cell.log().is_some_and(|log| log.has_failed())
+                });
+            }
+        })
+    }
+
+    /// Closes a shard if `stale` says so, and opens it again so that its schedules and expiries go on.
+    fn reopen_if(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+        stale: impl FnOnce(&Arc<S::Shard>) -> bool + Send + 'static,
+    ) {
+        let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+        self.runtime.spawn(async move {
+            let opening = handle.opening(shard).await;
+            if !handle.open_cell(shard).as_ref().is_some_and(stale) {
+                return;
+            }
+            registry.close(&handle, shard, CloseReason::Reopening).await;
+            drop(opening);
+            let weak = Arc::downgrade(&registry);
+            drop(registry);
+            Self::open_again(weak, handle, shard).await;
+        });
+    }
+
+    /// Retries until the shard opens or never can. Holds the registry weakly so that the broker can stop meanwhile.
+    async fn open_again(registry: Weak<Self>, handle: Arc<Handle<S>>, shard: ShardIndex) {
+        let (mut pause, pause_max) = REOPEN_AFTER;
+        loop {
+            tokio::time::sleep(pause).await;
+            let Some(registry) = registry.upgrade() else {
+                return;
+            };
+            match registry.open(&handle, shard).await {
+                Err(error) if error.may_pass() => {
+                    tracing::warn!(%error, "a shard cannot be reopened yet")
+                }
+                Ok(_) | Err(_) => return,
+            }
+            pause = pause.saturating_mul(2).min(pause_max);
+        }
+    }
+
+    /// Closes a shard and its logs; the caller holds its lock. `false` when a log could not be flushed.
+    async fn close(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+        reason: CloseReason,
+    ) -> bool {
+        let Some(cell) = handle.replace(shard, None) else {
+            return true;
+        };
+        S::open_gauge(&self.metrics).decrement(1.0);
+        let groups_flushed = match cell.stop_groups() {
+            Some(log) => log.close().await,
+            None => true,
+        };
+        // A dropped sender also means that nothing is in flight.
+        let _ = cell.close(reason).await;
+        let Some(log) = cell.log() else { return true };
+        if reason == CloseReason::Stopping {
+            let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+            // Without a snapshot the next start reads the log.
+            let _ =
+                tokio::task::spawn_blocking(move || S::snapshot(&registry, &handle, shard, &cell))
+                    .await;
+        }
+        log.close().await && groups_flushed
+    }
+
+    /// Closes every shard for shutdown. Returns how many could not be flushed.
+    pub(crate) async fn close_all(self: &Arc<Self>) -> usize {
+        // Handles stay in the map, so that a late request finds the same locks and opens nothing.
+        self.stopping.store(true, Ordering::SeqCst);
+        let mut unflushed = 0;
+        for handle in self.handles() {
+            for shard in handle.indexes() {
+                let _opening = handle.opening(shard).await;
+                unflushed += usize::from(!self.close(&handle, shard, CloseReason::Stopping).await);
+            }
+        }
+        unflushed
+    }
+
+    /// Ends the readers and removes the logs of what the catalogue deleted.
+    pub(crate) fn deleted(self: &Arc<Self>, id: &S::Id, incarnation: Incarnation) {
+        let mut handles = lock(&self.handles);
+        if handles
+            .get(id)
+            .is_some_and(|handle| handle.spec().incarnation() == incarnation)
+            && let Some(handle) = handles.remove(id)
+        {
+            self.delete(&handle);
+        }
+    }
+
+    fn delete(self: &Arc<Self>, handle: &Arc<Handle<S>>) {
+        handle.gone.store(true, Ordering::Release);
+        for (_, cell) in handle.open_cells() {
+            drop(cell.close(CloseReason::Deleted));
+        }
+        let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+        self.runtime.spawn(async move {
+            for shard in handle.indexes() {
+                let _opening = handle.opening(shard).await;
+                registry.close(&handle, shard, CloseReason::Deleted).await;
+            }
+            tokio::task::spawn_blocking(move || registry.remove_directory(&handle.spec()));
+        });
+    }
+
+    fn remove_directory(&self, spec: &S) {
+        let Some(store) = &self.store else { return };
+        let log = spec.directory(&store.root, ShardIndex::ZERO);
+        let Some(directory) = log.parent().and_then(Path::parent) else {
+            return;
+        };
+        let (name, noun) = (spec.id(), S::NOUN);
+        match durable::remove_tree(store.disk.as_ref(), directory) {
+            Ok(()) => tracing::info!(%name, "the log of a deleted {noun} was removed"),
+            Err(error) if error.is_missing() => {}
+            Err(error) => {
+                tracing::warn!(%name, %error, "the log of a deleted {noun} could not be removed")
+            }
+        }
+    }
+
+    /// Opens every shard on disk, so that damage shows at start. Returns how many logs the catalogue does not know.
+    pub(crate) async fn verify_all(self: &Arc<Self>, known: impl Fn(&S::Id) -> Option<S>) -> u32 {
+        let Some(store) = self.store.clone() else {
+            return 0;
+        };
+        let walk = tokio::task::spawn_blocking(move || {
+            S::on_disk(&store)
+                .inspect_err(|error| tracing::error!(%error, "the data directory cannot be listed"))
+        });
+        let Ok(Ok(logs)) = walk.await else { return 0 };
+        let mut orphans = 0;
+        for found in logs {
+            if let Some(spec) =
+                known(&found.id).filter(|spec| spec.incarnation() == found.incarnation)
+            {
+                // Damage is logged and listed where it is found.
+                let _ = self.open(&self.handle(spec), found.shard).await;
+            } else {
+                let (name, incarnation, shard) =
+                    (S::label(&found.id), found.incarnation.0, found.shard.0);
+                tracing::warn!(
+                    name,
+                    incarnation,
+                    shard,
+                    "orphan: the catalogue does not know this log; it is kept"
+                );
+                orphans += 1;
+            }
+        }
+        orphans
+    }
+
+    /// Whether the broker is shutting down, so that background work should end.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst)
+    }
+
+    /// Time since this broker started.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+}

@@ -1,0 +1,161 @@
+//! Serves stream shards: their records, producers, commits, retention and compaction.
+
+mod compact;
+pub(crate) mod log_start;
+pub(crate) mod marker;
+mod open;
+mod producers;
+mod retention;
+pub(crate) mod shard;
+pub(crate) mod state_snapshot;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use felix_engine::Overflow;
+use felix_journal::{DiskError, RetentionPolicy, SyncMode, data_dir};
+use felix_meta::Cleanup;
+use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
+use metrics::Gauge;
+
+use self::marker::Marked;
+use self::retention::{RETENTION_SUSPENDED, has_bounds};
+use self::shard::Cell;
+use super::log::{RecoveryError, Store};
+use super::registry::{Handle, OnDisk, Registry, Spec};
+use super::work_queue::timers::Timers;
+use crate::clock::now;
+use crate::metrics::Metrics;
+
+/// What the catalogue says about a stream, as far as serving it goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StreamSpec {
+    pub(crate) id: StreamId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) shards: u32,
+    pub(crate) routing: Routing,
+    pub(crate) max_record_bytes: u32,
+    /// Whose time records of the Kafka protocol have.
+    pub(crate) timestamps: felix_meta::Timestamps,
+    pub(crate) kind: Kind,
+}
+
+/// Where a stream's records are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Durable {
+        sync: SyncMode,
+        retention: RetentionPolicy,
+        /// Retention, or compaction in its stead.
+        cleanup: Cleanup,
+    },
+    Memory {
+        overflow: Overflow,
+    },
+}
+
+/// The streams that this broker serves.
+pub(crate) type Streams = Registry<StreamSpec>;
+
+/// One stream in service.
+pub(crate) type StreamHandle = Handle<StreamSpec>;
+
+impl Spec for StreamSpec {
+    const NOUN: &'static str = "stream";
+    type Id = StreamId;
+    type Shard = Cell;
+    type PerShard = SideFiles;
+    type Common = Background;
+
+    fn id(&self) -> &StreamId {
+        &self.id
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    fn shards(&self) -> u32 {
+        self.shards
+    }
+
+    fn sync(&self) -> Option<SyncMode> {
+        match self.kind {
+            Kind::Durable { sync, .. } => Some(sync),
+            Kind::Memory { .. } => None,
+        }
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        retention::segment_bytes(self)
+    }
+
+    fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf {
+        data_dir::log_dir(root, &self.id, self.incarnation, shard)
+    }
+
+    fn label(id: &StreamId) -> String {
+        id.to_string()
+    }
+
+    fn open_gauge(metrics: &Metrics) -> &Gauge {
+        &metrics.shards_open
+    }
+
+    fn on_disk(store: &Store) -> Result<Vec<OnDisk<StreamId>>, DiskError> {
+        let logs = data_dir::logs(store.disk.as_ref(), &store.root)?;
+        let logs = logs.into_iter().map(|log| OnDisk {
+            id: log.stream,
+            incarnation: log.incarnation,
+            shard: log.shard,
+            directory: log.dir,
+        });
+        Ok(logs.collect())
+    }
+
+    fn recover(
+        streams: &Arc<Streams>,
+        handle: &Arc<StreamHandle>,
+        shard: ShardIndex,
+    ) -> Result<Arc<Cell>, RecoveryError> {
+        streams.recover(handle, shard)
+    }
+
+    fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
+        streams.save_state(handle, shard, cell);
+    }
+
+    fn remark(&self, cell: &Cell) -> Option<String> {
+        (has_bounds(self) && cell.has_commits()).then(|| RETENTION_SUSPENDED.to_owned())
+    }
+}
+
+/// Guards the files beside a shard's log.
+#[derive(Debug, Default)]
+pub(crate) struct SideFiles {
+    /// Held while the state snapshot is written.
+    saving: Mutex<()>,
+    marked: Marked,
+}
+
+/// State of the background work on streams.
+#[derive(Debug, Default)]
+pub(crate) struct Background {
+    pub(crate) timers: Arc<Timers>,
+    /// Streams whose compaction failed, and when.
+    not_compacted: Mutex<HashMap<(StreamId, u32), Instant>>,
+}
+
+impl Streams {
+    /// Lets appends that wait for slow readers time out.
+    pub(crate) fn time_out(&self) {
+        let now = now();
+        for (_, _, cell) in self.open_shards() {
+            if cell.next_timeout().is_some_and(|due| due <= now) {
+                cell.timeout();
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Recovers a stream shard from its log.
+
+use std::sync::Arc;
+
+use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
+use felix_model::ShardIndex;
+
+use super::log_start::kept_start;
+use super::marker::Marker;
+use super::producers::rebuild;
+use super::shard::Cell;
+use super::{Kind, StreamHandle, Streams, state_snapshot};
+use crate::logs::log::RecoveryError;
+use crate::logs::registry::Spec;
+
+/// Bound of what an in-memory stream holds per shard.
+const MEMORY_RING_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Bound of what one slow reader of an in-memory stream is owed.
+const MEMORY_READER_BYTES: u64 = 64 * 1024 * 1024;
+
+impl Streams {
+    pub(super) fn recover(
+        self: &Arc<Self>,
+        handle: &Arc<StreamHandle>,
+        shard: ShardIndex,
+    ) -> Result<Arc<Cell>, RecoveryError> {
+        let spec = handle.spec();
+        if let Kind::Memory { overflow } = spec.kind {
+            return Ok(self.open_memory(overflow));
+        }
+        let store = self.store()?;
+        let directory = spec.directory(&store.root, shard);
+        let opened = self.open_log(handle, shard)?;
+        let (log, end) = (&opened.log, opened.end);
+        let mut options = opened.shard_options();
+        let kept = kept_start(store.disk.as_ref(), &directory)?;
+        options.start = opened.start.max(kept.min(end));
+        let mut producers = ProducerTable::new(options.limits.producers_max);
+        if Marker::Producers.is_at(store, &directory) {
+            rebuild(&log.reader(), opened.start..end, &mut producers)?;
+        }
+        let mut state = None;
+        if Marker::Commits.is_at(store, &directory) {
+            state =
+                state_snapshot::load(store, &directory, &opened, state_snapshot::options(&spec))?;
+            if state.is_none() {
+                // Every commit was refused or lost in a power cut.
+                handle.unmark(store, shard, Marker::Commits);
+            }
+        }
+        let cell = Cell::new(
+            Shard::new(options, producers),
+            state,
+            Some(log.clone()),
+            self.runtime.clone(),
+        );
+        log.report_to(&cell);
+        self.open_lane_if_there(handle, &spec, (shard, end), &cell)?;
+        Ok(cell)
+    }
+
+    fn open_memory(&self, overflow: Overflow) -> Arc<Cell> {
+        let options = ShardOptions::memory(MEMORY_RING_BYTES, MEMORY_READER_BYTES, overflow);
+        let producers = ProducerTable::new(options.limits.producers_max);
+        let core = Shard::new(options, producers);
+        Cell::new(core, None, None, self.runtime.clone())
+    }
+}

@@ -1,0 +1,73 @@
+//! Rebuilds the table of idempotent producers from a log.
+
+use std::ops::Range;
+
+use felix_engine::{KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
+use felix_journal::LogReader;
+use felix_model::native::{digest_from_records, internal_headers};
+use felix_model::{BatchHeader, Offset};
+
+use crate::logs::log::{RecoveryError, replay};
+
+/// Adds every idempotent batch in `range` to the table.
+pub(super) fn rebuild(
+    log: &LogReader,
+    range: Range<Offset>,
+    producers: &mut ProducerTable,
+) -> Result<(), RecoveryError> {
+    replay(log, range, |bytes| {
+        let batch = felix_engine::Batch::from_log(bytes.clone())?;
+        if observe_kafka(bytes, &batch, producers)? {
+            return Ok(());
+        }
+        match produced(bytes) {
+            Ok(Some(produced)) => {
+                producers.observe(Observed {
+                    produced,
+                    base: batch.base,
+                    end: batch.end,
+                });
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::error!(offset = batch.base.0, %error, "a batch's producer cannot be read; it is forgotten");
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Takes note of a batch of a producer of the Kafka protocol. `false` when it is none.
+fn observe_kafka(
+    log: &bytes::Bytes,
+    batch: &felix_engine::Batch,
+    producers: &mut ProducerTable,
+) -> Result<bool, felix_model::BatchRefused> {
+    let Some(produced) = KafkaProduced::of(&BatchHeader::parse(log)?) else {
+        return Ok(false);
+    };
+    producers.observe_kafka(KafkaObserved {
+        produced,
+        base: batch.base,
+        end: batch.end,
+    });
+    Ok(true)
+}
+
+/// Which batch of which producer this is, if it is an idempotent producer's.
+fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRefused> {
+    let header = BatchHeader::parse(log)?;
+    // Compaction thins only batches that their producers may forget, and the digest of what is left tells nothing.
+    if header.records() < header.offsets() {
+        return Ok(None);
+    }
+    let Some(sent) = internal_headers(log)?.sequence else {
+        return Ok(None);
+    };
+    let digest = digest_from_records(log)?;
+    Ok(Some(Produced {
+        producer: sent.producer,
+        sequence: sent.sequence,
+        digest,
+    }))
+}

@@ -1,0 +1,6 @@
+//! Serves a stream shard's consumer groups and schedules, which have a log of their own.
+
+mod compact;
+pub(crate) mod open;
+pub(crate) mod shard;
+pub(crate) mod timers;

@@ -1,0 +1,306 @@
+//! Recovers a shard's groups from the group log.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use felix_engine::CommitWhen;
+use felix_engine::groups::{GroupOptions, InDoubt, Input, Moment, Replay, ScheduleId, schedule_of};
+use felix_journal::{DiskError, SyncMode, data_dir, durable};
+use felix_model::{Offset, Records, ShardIndex};
+
+use super::shard::GroupCell;
+use super::timers::steady;
+use crate::clock::now;
+use crate::logs::log::{Log, LogSpec, RecoveryError, Store};
+use crate::logs::registry::{OpenFailed, OpenShard};
+use crate::logs::stream::shard::Cell;
+use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
+
+/// A segment of a lane. Small, so that what compaction may touch is never far behind.
+const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
+
+/// How long a lane that failed rests before it is opened again.
+const REOPEN_AFTER: Duration = Duration::from_secs(1);
+
+/// How long an opening waits for appends under way, and how often it looks.
+const APPENDS_WAIT: Duration = Duration::from_secs(5);
+const APPENDS_NAP: Duration = Duration::from_millis(2);
+
+impl Streams {
+    /// The groups of a shard, opened if need be, and the shard with them.
+    ///
+    /// # Errors
+    /// [`OpenFailed`]; the next call tries again.
+    pub(crate) async fn open_groups(
+        self: &Arc<Self>,
+        handle: &Arc<StreamHandle>,
+        shard: ShardIndex,
+    ) -> Result<Arc<GroupCell>, OpenFailed> {
+        let cell = self.open(handle, shard).await?;
+        if let Some(groups) = cell.groups() {
+            return Ok(groups);
+        }
+        let (shards, handle) = (Arc::clone(self), Arc::clone(handle));
+        // A task of its own, for the same reason as the shard's opening.
+        let opening = self.runtime.spawn(async move {
+            let _opening = handle.opening(shard).await;
+            match handle.open_cell(shard) {
+                Some(current) if Arc::ptr_eq(&current, &cell) => {}
+                Some(_) | None => return Err(OpenFailed::Interrupted),
+            }
+            if let Some(groups) = cell.groups() {
+                return Ok(groups);
+            }
+            let of = Arc::clone(&handle);
+            let opening = tokio::task::spawn_blocking(move || {
+                shards.open_lane(&of, &of.spec(), shard, &cell)
+            });
+            opening.await.map_err(|_| OpenFailed::Interrupted)?
+        });
+        opening.await.map_err(|_| OpenFailed::Interrupted)?
+    }
+
+    /// Opens the groups of a shard that has some. Called under the lock that opens and closes the shard, before
+    /// anything can be appended, so that what the stream's log lost with the power is seen to be lost. When they cannot
+    /// be opened, the recovered end of the log, `end`, is written down for the later opening.
+    ///
+    /// # Errors
+    /// They cannot be opened, and that cannot be written down: nothing may be appended.
+    pub(crate) fn open_lane_if_there(
+        self: &Arc<Self>,
+        handle: &Arc<StreamHandle>,
+        spec: &StreamSpec,
+        (shard, end): (ShardIndex, Offset),
+        cell: &Arc<Cell>,
+    ) -> Result<(), DiskError> {
+        let Some(store) = &self.store else {
+            return Ok(());
+        };
+        let lane = lane_dir(store, spec, shard);
+        let is_there = match store.disk.list(&lane) {
+            Ok(files) => !files.is_empty(),
+            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+        };
+        if !is_there {
+            return Ok(());
+        }
+        if let Err(error) = self.open_lane(handle, spec, shard, cell) {
+            tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
+            cell.set_owes_groups(error.may_pass());
+            let path = cut_path(&lane);
+            let earlier = read_cut(store, &path)?;
+            let cut = earlier.map_or(end, |earlier| earlier.min(end));
+            durable::replace(store.disk.as_ref(), &path, &cut.0.to_be_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Tries again to open the groups that could not be opened.
+    pub(crate) fn open_owed_groups(self: &Arc<Self>) {
+        for handle in self.handles() {
+            for shard in 0..handle.spec().shards {
+                let shard = ShardIndex(shard);
+                let owes = |cell: &Arc<Cell>| cell.owes_groups() && cell.groups().is_none();
+                if !handle.open_cell(shard).as_ref().is_some_and(owes) {
+                    continue;
+                }
+                let (shards, handle) = (Arc::clone(self), Arc::clone(&handle));
+                self.runtime.spawn(async move {
+                    if let Err(error) = shards.open_groups(&handle, shard).await {
+                        tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "the groups of a shard are still not served");
+                        if let Some(cell) = handle.open_cell(shard) {
+                            cell.set_owes_groups(error.may_pass());
+                        }
+                    }
+                });
+            }
+        }
+    }
+
+    /// The shards of a stream that have groups or schedules, or had. Blocking.
+    pub(crate) fn with_lane(&self, handle: &StreamHandle) -> Vec<u32> {
+        let Some(store) = &self.store else {
+            return Vec::new();
+        };
+        let spec = handle.spec();
+        let has_lane = |shard: &u32| {
+            let lane = lane_dir(store, &spec, ShardIndex(*shard));
+            store.disk.list(&lane).is_ok_and(|files| !files.is_empty())
+        };
+        (0..spec.shards).filter(has_lane).collect()
+    }
+
+    fn open_lane(
+        self: &Arc<Self>,
+        handle: &Arc<StreamHandle>,
+        spec: &StreamSpec,
+        shard: ShardIndex,
+        cell: &Arc<Cell>,
+    ) -> Result<Arc<GroupCell>, OpenFailed> {
+        self.recover_groups(handle, shard, cell)
+            .map_err(|error| OpenFailed::recovery(spec, shard, error))
+    }
+
+    /// The group log of a durable shard.
+    pub(crate) fn group_log_spec(
+        &self,
+        spec: &StreamSpec,
+        shard: ShardIndex,
+    ) -> Result<LogSpec, OpenFailed> {
+        Ok(LogSpec {
+            directory: lane_dir(self.store()?, spec, shard),
+            segment_bytes: SEGMENT_BYTES,
+            ..self.log_spec(spec, shard)?
+        })
+    }
+
+    fn recover_groups(
+        self: &Arc<Self>,
+        handle: &Arc<StreamHandle>,
+        shard: ShardIndex,
+        cell: &Arc<Cell>,
+    ) -> Result<Arc<GroupCell>, RecoveryError> {
+        let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
+        let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
+        let opened = store.open(&spec, move || {
+            if let (Some(streams), Some(handle)) = (streams.upgrade(), handle.upgrade()) {
+                streams.reopen_groups(handle, shard);
+            }
+        })?;
+        let lane = opened.log;
+        let mut options = GroupOptions::new(opened.commit);
+        options.generation = opened.generation;
+        if spec.sync == SyncMode::None {
+            options.fire = CommitWhen::Written;
+        }
+        let mut replay = Replay::new(options);
+        lane.replay(opened.start..opened.end, |batch| Ok(replay.batch(batch)?))?;
+        let data = cell.log().ok_or(OpenFailed::Interrupted)?;
+        let doubts = replay.in_doubt();
+        if !doubts.is_empty() {
+            wait_for_appends(cell)?;
+        }
+        let marks = cell.marks();
+        let appended = look_for(&data, &doubts, marks.committed)?;
+        let moment = Moment {
+            now: steady(),
+            wall: now(),
+            start: marks.start,
+            tail: marks.committed,
+        };
+        let cut_path = cut_path(&spec.directory);
+        let cut = read_cut(store, &cut_path)?;
+        if let Some(end) = cut {
+            replay.cut(end);
+        }
+        let core = replay.finish(moment, opened.end, &appended);
+        let timers = Arc::clone(&self.common.timers);
+        let groups = GroupCell::new(core, lane.clone(), cell, timers, self.runtime.clone());
+        lane.report_to(&groups);
+        cell.put_groups(Arc::clone(&groups));
+        cell.set_owes_groups(false);
+        // What recovery decided is carried out, and timers are set.
+        groups.hear(Input::Timeout);
+        if cut.is_some() {
+            forget_cut(store, &lane, &cut_path);
+        }
+        Ok(groups)
+    }
+
+    /// Recovers the groups of a shard after a write to their log failed. The shard itself stays open.
+    fn reopen_groups(self: Arc<Self>, handle: Arc<StreamHandle>, shard: ShardIndex) {
+        self.runtime.clone().spawn(async move {
+// The write may have failed while the shard was still opening; the lock waits for that.
+let opening = handle.opening(shard).await;
+let failed = |cell: &Arc<Cell>| cell.groups().is_some_and(|groups| groups.lane().has_failed());
+let Some(cell) = handle.open_cell(shard).filter(failed) else { return };
+tracing::error!(stream = %handle.spec().id, shard = shard.0, "a write to a group log failed; the groups are reopened");
+if let Some(log) = cell.stop_groups() { log.close().await; }
+drop(opening);
+tokio::time::sleep(REOPEN_AFTER).await;
+// If this fails too, the next request and the periodic task try again.
+cell.set_owes_groups(true);
+drop(self.open_groups(&handle, shard).await); });
+    }
+}
+
+fn lane_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf {
+    data_dir::lane_dir(&store.root, &spec.id, spec.incarnation, shard)
+}
+
+/// Where it is written down how far the stream's log reached when it was recovered and its groups could not be opened:
+/// beside the lane.
+fn cut_path(lane: &Path) -> PathBuf {
+    lane.with_file_name("group-cut")
+}
+
+fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
+    let bytes = durable::read(store.disk.as_ref(), path)?;
+    // It is replaced as a whole; what is no number was never written.
+    let number = bytes.and_then(|bytes| bytes.as_slice().try_into().ok());
+    Ok(number.map(u64::from_be_bytes).map(Offset))
+}
+
+/// Once the lane has the cut, what was written down for it goes. If that fails, records are handed out once more
+/// after the next start.
+fn forget_cut(store: &Store, lane: &Log, path: &Path) {
+    if let Err(error) = lane.flush() {
+        tracing::warn!(%error, "a group lane cannot be flushed");
+        return;
+    }
+    if let Err(error) = durable::unlink(store.disk.as_ref(), path) {
+        tracing::warn!(path = %path.display(), %error, "a file that is of no use cannot be removed");
+    }
+}
+
+/// Waits until everything that the shard has taken in is committed: an append that the groups before these asked for may
+/// still be under way. Blocking, for a few milliseconds unless the disk is in trouble.
+fn wait_for_appends(cell: &Cell) -> Result<(), String> {
+    let deadline = Instant::now() + APPENDS_WAIT;
+    // What is held has no offset yet, and is let go of within seconds.
+    while cell.next_timeout().is_some() && Instant::now() < deadline {
+        std::thread::sleep(APPENDS_NAP);
+    }
+    let end = cell.marks().end;
+    loop {
+        let marks = cell.marks();
+        if marks.committed >= end || marks.end < end {
+            return Ok(());
+        }
+        if cell.is_poisoned() || Instant::now() >= deadline {
+            let committed = marks.committed;
+            return Err(format!(
+                "the stream's log is taken in up to {end} and committed up to {committed}"
+            ));
+        }
+        std::thread::sleep(APPENDS_NAP);
+    }
+}
+
+/// Which of the scheduled records that are in doubt the stream's log has.
+fn look_for(log: &Log, doubts: &[InDoubt], end: Offset) -> Result<Vec<ScheduleId>, RecoveryError> {
+    let mut found = Vec::new();
+    let Some(from) = doubts.iter().map(|doubt| doubt.from).min() else {
+        return Ok(found);
+    };
+    log.replay(from..end, |batch| {
+        let records = Records::new(batch)?;
+        if !records.header().is_internal() {
+            return Ok(());
+        }
+        for record in records.map_while(Result::ok) {
+            let Some(id) = schedule_of(&record) else {
+                continue;
+            };
+            found.extend(
+                doubts
+                    .iter()
+                    .filter(|doubt| doubt.id.as_bytes() == id && record.offset >= doubt.from)
+                    .map(|doubt| doubt.id.clone()),
+            );
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}

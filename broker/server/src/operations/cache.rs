@@ -1,0 +1,428 @@
+//! Routes cache and counter operations to their shards, and merges lists that span shards.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use felix_engine::cache::{CacheAnswer, CacheOp, Found, LIST_MAX};
+use felix_engine::keyed::Key;
+use felix_model::{Routing, ShardIndex};
+use felix_wire::error::{Code, Failure, Retry};
+use tokio::sync::oneshot;
+
+use super::quotas::{Exceeded, TenantUse, User};
+use crate::logs::cache::shard::Request;
+use crate::logs::cache::values::{Done, Outcome};
+use crate::logs::cache::{CacheHandle, Caches};
+
+/// The pages of one list as they come in from its shards.
+pub(crate) struct Gather(Mutex<Parts>);
+
+struct Parts {
+    pages: Vec<Outcome>,
+    left: u32,
+    limit: usize,
+    value_bytes: u64,
+    done: Option<Done>,
+}
+
+impl std::fmt::Debug for Gather {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gather").finish_non_exhaustive()
+    }
+}
+
+impl Gather {
+    fn add(&self, outcome: Outcome) {
+        let mut parts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        parts.pages.push(outcome);
+        parts.left = parts.left.saturating_sub(1);
+        if parts.left > 0 {
+            return;
+        }
+        let Some(done) = parts.done.take() else {
+            return;
+        };
+        let page = parts.merge();
+        drop(parts);
+        done(page);
+    }
+}
+
+impl Parts {
+    /// One page of what several shards listed.
+    fn merge(&mut self) -> Outcome {
+        let mut all: Vec<(Key, Found)> = Vec::new();
+        let mut more = false;
+        // How far the shard came that came least far: behind it, rows of that shard may be missing.
+        let mut upto: Option<Key> = None;
+        for part in self.pages.drain(..) {
+            if let CacheAnswer::Page {
+                rows,
+                more: others,
+                upto: came,
+                ..
+            } = part?
+            {
+                all.extend(rows);
+                more |= others;
+                upto = match (upto, came) {
+                    (Some(one), Some(two)) => Some(one.min(two)),
+                    (one, two) => one.or(two),
+                };
+            }
+        }
+        if let Some(upto) = &upto {
+            all.retain(|(key, _)| key <= upto);
+        }
+        all.sort_unstable_by(|(one, _), (two, _)| one.cmp(two));
+        let with_values = self.value_bytes > 0;
+        let mut bytes = 0;
+        let fits = all.iter().take(self.limit).take_while(|(_, found)| {
+            bytes += u64::from(found.length);
+            !with_values || bytes <= self.value_bytes
+        });
+        let whole = fits.count().max(usize::from(self.limit > 0)).min(all.len());
+        if all.len() > whole {
+            all.truncate(whole);
+            more = true;
+            upto = all.last().map(|(key, _)| Key::clone(key));
+        }
+        Ok(CacheAnswer::Page {
+            rows: all,
+            more,
+            upto,
+            with_values,
+        })
+    }
+}
+
+/// Carries out one op and waits for its outcome. Whether the caller may is not asked here; see [`crate::operations::permissions::check_cache`].
+pub(crate) async fn one(caches: &Arc<Caches>, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
+    let (sender, receiver) = oneshot::channel();
+    let shard = shard_of(&op, handle.spec().shards);
+    let done: Done = Box::new(|outcome| drop(sender.send(outcome)));
+    ask(caches, handle, vec![(shard, Request { op, done })]).await;
+    receiver.await.unwrap_or_else(|_| {
+        Err(Failure::new(Code::Internal, "the outcome was lost").with_retry(Retry::OutcomeUnknown))
+    })
+}
+
+/// Hands ops to their shards, which are opened if need be. Ops on one shard become one batch, in order; nothing is
+/// promised about the order between shards. Returns when they are on their way, not when they are answered.
+pub(crate) async fn ask(
+    caches: &Arc<Caches>,
+    handle: &Arc<CacheHandle>,
+    asked: Vec<(ShardIndex, Request)>,
+) {
+    let mut by_shard: Vec<(ShardIndex, Vec<Request>)> = Vec::new();
+    for (shard, asked) in asked {
+        match by_shard.iter_mut().find(|(held, _)| *held == shard) {
+            Some((_, others)) => others.push(asked),
+            None => by_shard.push((shard, vec![asked])),
+        }
+    }
+    for (shard, asked) in by_shard {
+        match caches.open(handle, shard).await {
+            Ok(cell) => cell.ask(asked),
+            Err(why) => {
+                for Request { done, .. } in asked {
+                    done(Err(why.failure()));
+                }
+            }
+        }
+    }
+}
+
+/// Which shards a list is of.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Of {
+    /// This one.
+    One(ShardIndex),
+    /// All of them, as one.
+    All,
+}
+
+/// Lists shards of a cache, and then runs `done` with the page. One that is empty has nothing behind it: who asked goes
+/// on behind the last row of a page, so an empty one is asked for again from where it ended.
+pub(crate) async fn list(
+    caches: &Arc<Caches>,
+    handle: &Arc<CacheHandle>,
+    (of, op): (Of, CacheOp),
+    done: Done,
+) {
+    let (again, on) = (Arc::clone(caches), Arc::clone(handle));
+    let asked = op.clone();
+    let done: Done = Box::new(move |outcome| match go_on(&outcome, asked) {
+        Some(op) => {
+            let runtime = again.runtime.clone();
+            drop(runtime.spawn(async move { boxed_list(&again, &on, (of, op), done).await }));
+        }
+        None => done(outcome),
+    });
+    list_once(caches, handle, (of, op), done).await;
+}
+
+fn boxed_list<'a>(
+    caches: &'a Arc<Caches>,
+    handle: &'a Arc<CacheHandle>,
+    asked: (Of, CacheOp),
+    done: Done,
+) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+    Box::pin(list(caches, handle, asked, done))
+}
+
+/// The list behind a page without rows that does not end the list.
+fn go_on(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
+    let Ok(CacheAnswer::Page {
+        rows,
+        more: true,
+        upto: Some(upto),
+        ..
+    }) = outcome
+    else {
+        return None;
+    };
+    match op {
+        CacheOp::List {
+            prefix,
+            limit,
+            value_bytes,
+            ..
+        } if rows.is_empty() => Some(CacheOp::List {
+            prefix,
+            after: Some(Bytes::copy_from_slice(upto)),
+            limit,
+            value_bytes,
+        }),
+        CacheOp::List { .. }
+        | CacheOp::Get { .. }
+        | CacheOp::Put { .. }
+        | CacheOp::Delete { .. }
+        | CacheOp::Add { .. }
+        | CacheOp::Sum { .. } => None,
+    }
+}
+
+async fn list_once(
+    caches: &Arc<Caches>,
+    handle: &Arc<CacheHandle>,
+    (of, op): (Of, CacheOp),
+    done: Done,
+) {
+    let shards = match of {
+        Of::One(shard) => shard.0..shard.0.saturating_add(1),
+        Of::All => 0..handle.spec().shards,
+    };
+    let (limit, value_bytes) = match &op {
+        CacheOp::List {
+            limit, value_bytes, ..
+        } => (*limit, *value_bytes),
+        CacheOp::Get { .. }
+        | CacheOp::Put { .. }
+        | CacheOp::Delete { .. }
+        | CacheOp::Add { .. }
+        | CacheOp::Sum { .. } => (0, 0),
+    };
+    let gather = Arc::new(Gather(Mutex::new(Parts {
+        pages: Vec::new(),
+        left: u32::try_from(shards.len()).unwrap_or(u32::MAX),
+        limit: limit.min(LIST_MAX) as usize,
+        value_bytes,
+        done: Some(done),
+    })));
+    let asked = shards.map(|shard| {
+        let gather = Arc::clone(&gather);
+        let done: Done = Box::new(move |outcome| gather.add(outcome));
+        let op = op.clone();
+        (ShardIndex(shard), Request { op, done })
+    });
+    ask(caches, handle, asked.collect()).await;
+}
+
+/// The shard of an op; of a list, the first one.
+pub(crate) fn shard_of(op: &CacheOp, shards: u32) -> ShardIndex {
+    match op {
+        CacheOp::Get { key }
+        | CacheOp::Put { key, .. }
+        | CacheOp::Delete { key, .. }
+        | CacheOp::Add { key, .. }
+        | CacheOp::Sum { key } => shard_of_key(key, shards),
+        CacheOp::List { .. } => ShardIndex(0),
+    }
+}
+
+/// The shard of a key.
+pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
+    Routing::Modulo.shard(Some(key), shards)
+}
+
+/// Counts an op against what bounds its author. Reading is bounded by nothing, and deleting not by what caches may hold.
+///
+/// # Errors
+/// `tenant_quota` or `quota_exceeded`, with when it is worth trying again.
+pub(crate) fn admit(used: &TenantUse, by: User<'_>, op: &CacheOp) -> Result<(), Exceeded> {
+    let (bytes, adds) = match op {
+        CacheOp::Get { .. } | CacheOp::List { .. } | CacheOp::Sum { .. } => return Ok(()),
+        CacheOp::Put { key, value, .. } => {
+            let bytes = key.len() + value.len();
+            (bytes, bytes)
+        }
+        CacheOp::Add { key, .. } => (key.len() + size_of::<i64>(), key.len()),
+        CacheOp::Delete { key, .. } => (key.len(), 0),
+    };
+    used.write_to_cache(by, bytes as u64, adds as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_model::{Offset, Record};
+
+    use super::*;
+    use crate::logs::cache::values::value_of;
+
+    fn page(keys: &[&str], more: bool) -> Outcome {
+        let found = Found {
+            version: Offset(1),
+            expires: None,
+            length: 2,
+            value: Some(Bytes::from_static(b"vv")),
+        };
+        let row = |key: &&str| (Key::from(key.as_bytes()), found.clone());
+        Ok(CacheAnswer::Page {
+            rows: keys.iter().map(row).collect(),
+            more,
+            upto: keys
+                .last()
+                .filter(|_| more)
+                .map(|key| Key::from(key.as_bytes())),
+            with_values: true,
+        })
+    }
+
+    fn merged(limit: usize, value_bytes: u64, pages: Vec<Outcome>) -> (String, bool) {
+        let mut parts = Parts {
+            pages,
+            left: 0,
+            limit,
+            value_bytes,
+            done: None,
+        };
+        let Ok(CacheAnswer::Page { rows, more, .. }) = parts.merge() else {
+            panic!("a page");
+        };
+        let keys = rows.iter().map(|(key, _)| String::from_utf8_lossy(key));
+        (keys.collect::<Vec<_>>().concat(), more)
+    }
+
+    #[test]
+    fn a_list_over_many_shards_is_merged_into_one_page() {
+        let pages = || vec![page(&["b", "e"], false), page(&["a", "d"], false)];
+        assert_eq!(merged(9, 0, pages()), ("abde".into(), false));
+        assert_eq!(merged(3, 0, pages()), ("abd".into(), true));
+        assert_eq!(merged(9, 5, pages()), ("ab".into(), true));
+        assert_eq!(merged(9, 1, pages()), ("a".into(), true));
+        assert_eq!(merged(9, 0, vec![page(&["a"], true)]), ("a".into(), true));
+        assert_eq!(merged(9, 0, vec![]), (String::new(), false));
+    }
+
+    #[test]
+    fn a_list_over_shards_that_came_unequally_far_skips_nothing() {
+        // The first shard was cut behind `c`, so it may have a `d` as well.
+        let pages = || vec![page(&["a", "c"], true), page(&["b", "e"], false)];
+        assert_eq!(merged(9, 0, pages()), ("abc".into(), true));
+        assert_eq!(merged(9, 4, pages()), ("ab".into(), true));
+        let pages = vec![page(&["b", "x"], true), page(&["a", "c"], true)];
+        assert_eq!(merged(9, 0, pages), ("abc".into(), true));
+    }
+
+    #[test]
+    fn pages_of_skewed_shards_are_all_of_the_keys() {
+        // Keys of one shard have large values, those of the others small ones; each cuts its page by itself.
+        let held = |shard: usize| -> Vec<String> {
+            let own = (0..60_usize).filter(|key| key % 3 == shard);
+            own.map(|key| format!("{key:02}")).collect()
+        };
+        let bytes = [1_u64, 7, 40];
+        let shard_page = |shard: usize, after: &str| {
+            let mut left = 50;
+            let keys = held(shard).into_iter().filter(|key| key.as_str() > after);
+            let keys: Vec<String> = keys.collect();
+            let fits = keys.iter().take_while(|_| {
+                left -= bytes[shard] as i64;
+                left >= 0
+            });
+            let fits: Vec<&str> = fits.map(String::as_str).collect();
+            let more = fits.len() < keys.len();
+            page(&fits, more)
+        };
+        let (mut seen, mut after) = (String::new(), String::new());
+        loop {
+            let pages = (0..3).map(|shard| shard_page(shard, &after)).collect();
+            let (keys, more) = merged(7, 0, pages);
+            seen += &keys;
+            if !more {
+                break;
+            }
+            after = keys[keys.len() - 2..].to_owned();
+        }
+        let all: String = (0..60).map(|key| format!("{key:02}")).collect();
+        assert_eq!(seen, all);
+    }
+
+    #[test]
+    fn a_page_without_rows_is_asked_for_again_from_where_it_ended() {
+        let list = || CacheOp::List {
+            prefix: Bytes::new(),
+            after: Some(Bytes::from_static(b"a")),
+            limit: 5,
+            value_bytes: 0,
+        };
+        let Ok(CacheAnswer::Page { upto, .. }) = page(&["k"], true) else {
+            panic!("a page");
+        };
+        let emptied = Ok(CacheAnswer::Page {
+            rows: Vec::new(),
+            more: true,
+            upto,
+            with_values: false,
+        });
+        let Some(CacheOp::List { after, .. }) = go_on(&emptied, list()) else {
+            panic!("a list");
+        };
+        assert_eq!(after.as_deref(), Some(&b"k"[..]));
+        assert_eq!(go_on(&page(&["k"], true), list()), None);
+        assert_eq!(go_on(&page(&[], false), list()), None);
+    }
+
+    #[test]
+    fn a_value_is_taken_only_from_a_record_of_its_key() {
+        let record = |key: &'static [u8]| Record {
+            offset: Offset(7),
+            timestamp_ms: 0,
+            key: Some(Bytes::from_static(key)),
+            value: Some(Bytes::from_static(b"v")),
+            headers: Default::default(),
+            internal: Default::default(),
+        };
+        let value = value_of(record(b"k"), b"k").unwrap();
+        assert_eq!(value.as_deref(), Some(&b"v"[..]));
+        assert!(value_of(record(b"other"), b"k").is_err());
+    }
+
+    #[test]
+    fn a_list_is_answered_once_and_by_its_last_shard() {
+        let (sender, mut receiver) = oneshot::channel();
+        let gather = Gather(Mutex::new(Parts {
+            pages: Vec::new(),
+            left: 2,
+            limit: 9,
+            value_bytes: 0,
+            done: Some(Box::new(move |outcome| drop(sender.send(outcome)))),
+        }));
+        gather.add(page(&["a"], false));
+        assert!(receiver.try_recv().is_err());
+        gather.add(Err(Failure::new(Code::Storage, "unreadable")));
+        assert!(receiver.try_recv().unwrap().is_err());
+    }
+}

@@ -1,0 +1,171 @@
+//! Checks what a principal may do to streams, caches and groups.
+
+use felix_auth::{Action, Principal, Resource};
+use felix_engine::cache::CacheOp;
+use felix_engine::groups::Ask;
+use felix_model::{CacheId, StreamId};
+use felix_wire::error::{Code, Failure};
+
+/// Refuses with `forbidden` unless the principal may do this to the stream.
+pub(crate) fn check_stream(
+    principal: &Principal,
+    action: Action,
+    id: &StreamId,
+) -> Result<(), Failure> {
+    if may(principal, action, id) {
+        Ok(())
+    } else {
+        Err(forbidden(&action.to_string(), id))
+    }
+}
+
+/// Whether a principal may do something to a stream.
+pub(crate) fn may(principal: &Principal, action: Action, id: &StreamId) -> bool {
+    let resource = Resource::Stream {
+        tenant: id.tenant.as_str(),
+        namespace: id.namespace.as_str(),
+        stream: id.stream.as_str(),
+    };
+    principal.allows(action, &resource)
+}
+
+/// The refusal of a principal that lacks a permission. It never says whether the thing exists.
+pub(crate) fn forbidden(action: &str, id: &StreamId) -> Failure {
+    Failure::new(
+        Code::Forbidden,
+        format!("the token does not allow {action} on stream:{id}"),
+    )
+}
+
+/// Whether a principal may ask this.
+///
+/// # Errors
+/// `forbidden`.
+pub(crate) fn check_group(principal: &Principal, id: &StreamId, ask: &Ask) -> Result<(), Failure> {
+    let StreamId {
+        tenant,
+        namespace,
+        stream,
+    } = id;
+    let (tenant, namespace, stream) = (tenant.as_str(), namespace.as_str(), stream.as_str());
+    let on_stream = Resource::Stream {
+        tenant,
+        namespace,
+        stream,
+    };
+    let (action, group) = match ask {
+        Ask::Poll(poll) => (Action::GroupConsume, Some(&poll.group)),
+        Ask::Settle(settle) => (Action::GroupConsume, Some(&settle.group)),
+        Ask::Letters { group, .. } | Ask::Describe { group } => (Action::GroupConsume, Some(group)),
+        Ask::Redrive { group, .. }
+        | Ask::Discard { group, .. }
+        | Ask::Seek { group, .. }
+        | Ask::Delete { group } => (Action::GroupManage, Some(group)),
+        Ask::List { .. } => (Action::GroupConsume, None),
+        Ask::Schedule { .. } | Ask::Cancel { .. } | Ask::Schedules { .. } => {
+            (Action::StreamPublish, None)
+        }
+    };
+    // What waits for its time is as much a record of the stream as what is there.
+    let reads = matches!(ask, Ask::Schedules { records: true, .. });
+    if reads && !principal.allows(Action::StreamSubscribe, &on_stream) {
+        let action = Action::StreamSubscribe;
+        let message = format!("the token does not allow {action} on stream:{id}");
+        return Err(Failure::new(Code::Forbidden, message));
+    }
+    let resource = group.map_or(on_stream, |group| Resource::Group {
+        tenant,
+        namespace,
+        stream,
+        group: group.as_str(),
+    });
+    if principal.allows(action, &resource) {
+        return Ok(());
+    }
+    let object = group.map_or_else(
+        || format!("stream:{id}"),
+        |group| format!("group:{id}/{group}"),
+    );
+    let message = format!("the token does not allow {action} on {object}");
+    Err(Failure::new(Code::Forbidden, message))
+}
+
+/// Whether a principal may carry out an op.
+///
+/// # Errors
+/// `forbidden`, naming the action. It never says whether the cache exists.
+pub(crate) fn check_cache(
+    principal: &Principal,
+    id: &CacheId,
+    op: &CacheOp,
+) -> Result<(), Failure> {
+    let (action, name) = match op {
+        CacheOp::Get { .. } | CacheOp::List { .. } | CacheOp::Sum { .. } => {
+            (Action::CacheRead, "cache.read")
+        }
+        CacheOp::Put { .. } | CacheOp::Delete { .. } => (Action::CacheWrite, "cache.write"),
+        CacheOp::Add { .. } => (Action::CounterAdd, "counter.add"),
+    };
+    let allowed = match op {
+        CacheOp::Get { key }
+        | CacheOp::Put { key, .. }
+        | CacheOp::Delete { key, .. }
+        | CacheOp::Add { key, .. }
+        | CacheOp::Sum { key } => may_key(principal, action, id, key),
+        CacheOp::List { prefix, .. } => may_prefix(principal, action, id, prefix),
+    };
+    if allowed {
+        Ok(())
+    } else {
+        Err(cache_forbidden(name, id))
+    }
+}
+
+pub(crate) fn may_key(principal: &Principal, action: Action, id: &CacheId, key: &[u8]) -> bool {
+    let Ok(key) = std::str::from_utf8(key) else {
+        return may_all(principal, action, id);
+    };
+    let resource = Resource::CacheKey {
+        tenant: id.tenant.as_str(),
+        namespace: id.namespace.as_str(),
+        cache: id.cache.as_str(),
+        key,
+    };
+    principal.allows(action, &resource)
+}
+
+pub(crate) fn may_prefix(
+    principal: &Principal,
+    action: Action,
+    id: &CacheId,
+    prefix: &[u8],
+) -> bool {
+    let Ok(prefix) = std::str::from_utf8(prefix) else {
+        return may_all(principal, action, id);
+    };
+    let resource = Resource::CachePrefix {
+        tenant: id.tenant.as_str(),
+        namespace: id.namespace.as_str(),
+        cache: id.cache.as_str(),
+        prefix,
+    };
+    principal.allows(action, &resource)
+}
+
+/// Grants over keys are written as text, so other keys need one over the whole cache.
+fn may_all(principal: &Principal, action: Action, id: &CacheId) -> bool {
+    let resource = Resource::Cache {
+        tenant: id.tenant.as_str(),
+        namespace: id.namespace.as_str(),
+        cache: id.cache.as_str(),
+    };
+    principal.allows(action, &resource)
+}
+
+/// The refusal of a principal that lacks a permission. It never says whether the thing exists.
+pub(crate) fn cache_forbidden(action: &str, id: &CacheId) -> Failure {
+    Failure::new(
+        Code::Forbidden,
+        format!("{action} on cache {id} is not granted"),
+    )
+}

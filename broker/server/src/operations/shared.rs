@@ -1,0 +1,222 @@
+//! Holds the state that all requests share, and looks up streams and caches by name.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use felix_auth::{Action, Principal, Resource};
+use felix_controlplane_client::FollowerState;
+use felix_model::{CacheId, StreamId, TenantId, TimeMs};
+use felix_wire::error::{Code, Failure};
+
+use super::catalogue::Names;
+use super::fair_queue::FairQueue;
+use super::members::Members;
+use super::quotas::{Exceeded, Quotas, TenantUse};
+use super::subscriptions::Subscriptions;
+use crate::config::Config;
+use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
+use crate::logs::stream::{StreamHandle, Streams};
+use crate::metrics::{Metrics, as_gauge};
+use crate::path_stats::Paths;
+
+/// What every connection of a broker shares.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) names: Names,
+    pub(crate) shards: Arc<Streams>,
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) queue: Arc<FairQueue>,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) members: Members,
+    pub(crate) paths: Arc<Paths>,
+    pub(crate) quotas: Quotas,
+    pub(crate) port: u16,
+    pub(crate) draining: AtomicBool,
+}
+
+impl Shared {
+    /// What a tenant uses of this broker.
+    pub(crate) fn used(&self, tenant: &TenantId) -> Arc<TenantUse> {
+        self.quotas.of(tenant, &self.names.catalogue())
+    }
+
+    /// The refusal of a use that is over a bound.
+    pub(crate) fn exceeded(&self, exceeded: Exceeded) -> Failure {
+        match &exceeded {
+            Exceeded::Configured { .. } => self.metrics.throttled.increment(1),
+            Exceeded::Quota { .. } => self.metrics.quota_refused.increment(1),
+        }
+        exceeded.into()
+    }
+
+    pub(crate) fn draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
+    /// Whether new clients are welcome, or why not.
+    pub(crate) fn readiness(&self) -> Result<(), String> {
+        if self.draining() {
+            return Err("draining".into());
+        }
+        match &*self.names.follower().state().borrow() {
+            // The catalogue held here decides while the control plane is away.
+            FollowerState::Following | FollowerState::Retrying { .. } => Ok(()),
+            FollowerState::TooOld { why } => Err(format!("catalogue: {why}")),
+        }
+    }
+
+    /// Time since the start, for what does not ask what o'clock it is.
+    pub(crate) fn elapsed(&self) -> TimeMs {
+        TimeMs(u64::try_from(self.shards.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Where clients are told to find this broker.
+    pub(crate) fn advertised(&self, reached_at: Option<IpAddr>) -> String {
+        match &self.config.advertise {
+            Some(address) => address.clone(),
+            None => {
+                let ip = if self.config.listen.ip().is_unspecified() {
+                    reached_at
+                        .unwrap_or_else(|| self.config.listen.ip())
+                        .to_canonical()
+                } else {
+                    self.config.listen.ip()
+                };
+                let ip = if ip.is_unspecified() {
+                    IpAddr::from([127, 0, 0, 1])
+                } else {
+                    ip
+                };
+                SocketAddr::new(ip, self.port).to_string()
+            }
+        }
+    }
+
+    /// A stream in service, or `None` when the catalogue does not have it.
+    pub(crate) async fn find(&self, id: &StreamId) -> Option<Arc<StreamHandle>> {
+        Some(self.shards.handle(self.names.stream(id).await?))
+    }
+
+    /// A stream in service.
+    ///
+    /// # Errors
+    /// `not_found` with the names close to it that the principal may see.
+    pub(crate) async fn stream(
+        &self,
+        id: &StreamId,
+        principal: &Principal,
+    ) -> Result<Arc<StreamHandle>, Failure> {
+        match self.find(id).await {
+            Some(handle) => Ok(handle),
+            None => Err(self.missing(id, principal)),
+        }
+    }
+
+    fn missing(&self, id: &StreamId, principal: &Principal) -> Failure {
+        let (tenant, namespace) = (id.tenant.as_str(), id.namespace.as_str());
+        let visible = |stream: &str| {
+            let resource = Resource::Stream {
+                tenant,
+                namespace,
+                stream,
+            };
+            principal.allows(Action::StreamPublish, &resource)
+                || principal.allows(Action::StreamSubscribe, &resource)
+        };
+        let catalogue = self.names.catalogue();
+        let close = catalogue.close_streams(tenant, namespace, id.stream.as_str(), visible);
+        let mut message = match catalogue.find_stream(tenant, namespace, id.stream.as_str()) {
+            Err(missing) => missing.to_string(),
+            Ok(_) => format!("no stream `{}`", id.stream),
+        };
+        if !close.is_empty() {
+            let names: Vec<String> = close.iter().map(|name| format!("`{name}`")).collect();
+            message = format!("{message}; did you mean {}?", names.join(" or "));
+        }
+        Failure::new(Code::NotFound, message)
+    }
+
+    /// A cache in service.
+    ///
+    /// # Errors
+    /// `not_found` with the names close to it that the principal may see.
+    pub(crate) async fn cache(
+        &self,
+        id: &CacheId,
+        principal: &Principal,
+    ) -> Result<Arc<CacheHandle>, Failure> {
+        let names = (id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
+        match self.names.cache(names.0, names.1, names.2).await {
+            Some(record) => Ok(self.caches.handle(CacheSpec::of(&record))),
+            None => Err(self.missing_cache(names, principal)),
+        }
+    }
+
+    fn missing_cache(
+        &self,
+        (tenant, namespace, cache): (&str, &str, &str),
+        principal: &Principal,
+    ) -> Failure {
+        let visible = |cache: &str| {
+            let resource = Resource::Cache {
+                tenant,
+                namespace,
+                cache,
+            };
+            principal.allows(Action::CacheRead, &resource)
+                || principal.allows(Action::CacheWrite, &resource)
+        };
+        let catalogue = self.names.catalogue();
+        let close = catalogue.close_caches(tenant, namespace, cache, visible);
+        let mut message = match catalogue.find_cache(tenant, namespace, cache) {
+            Err(missing) => missing.to_string(),
+            Ok(_) => format!("no cache `{cache}`"),
+        };
+        if !close.is_empty() {
+            let names: Vec<String> = close.iter().map(|name| format!("`{name}`")).collect();
+            message = format!("{message}; did you mean {}?", names.join(" or "));
+        }
+        Failure::new(Code::NotFound, message)
+    }
+
+    /// Sets the gauges that are read and not counted.
+    pub(crate) fn refresh_gauges(&self) {
+        self.caches.refresh_gauges();
+        let metrics = &self.metrics;
+        let paths = self.paths.measure();
+        metrics.path_mtu.set(as_gauge(paths.mtu_bytes));
+        metrics.path_black_holes.absolute(paths.black_holes);
+        metrics.inflight_bytes.set(as_gauge(self.queue.in_use()));
+        metrics.queued.set(as_gauge(self.queue.queued() as u64));
+        metrics.shards_corrupt.set(as_gauge(
+            self.shards
+                .store
+                .as_ref()
+                .map_or(0, |store| store.corrupt().len() as u64),
+        ));
+        metrics
+            .catalogue_revision
+            .set(as_gauge(self.names.catalogue().revision().0));
+        metrics
+            .ready
+            .set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
+        let totals = crate::operations::group::totals(self);
+        metrics.groups.set(as_gauge(totals.groups));
+        metrics.group_lag.set(as_gauge(totals.lag));
+        metrics.group_in_flight.set(as_gauge(totals.in_flight));
+        metrics.group_owed.set(as_gauge(totals.owed));
+        metrics
+            .group_dead_letters
+            .set(as_gauge(totals.dead_letters));
+        metrics.group_trimmed.set(as_gauge(totals.trimmed));
+        metrics.scheduled.set(as_gauge(totals.schedules));
+        if let Some(store) = &self.shards.store {
+            metrics
+                .free_bytes
+                .set(as_gauge(store.journal.space().available));
+        }
+    }
+}

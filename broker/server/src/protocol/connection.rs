@@ -1,0 +1,264 @@
+//! Tracks one client connection: its logins, subscriptions and quota use.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use felix_auth::{CertificateNames, Principal};
+use felix_model::TimeMs;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::Expiring;
+use quinn::{Connection, SendStream};
+use tokio::sync::Semaphore;
+use tokio_util::task::TaskTracker;
+
+use super::answers::Answers;
+use super::extensions::reauth;
+use super::login::Login;
+use super::service::Service;
+use crate::limits::{
+    SUBSCRIPTIONS_PER_CONNECTION_MAX, TOKENS_REMEMBERED_MAX, UNAUTHENTICATED_STREAMS_MAX,
+};
+use crate::operations::quotas::{Exceeded, OpenReader, Present, TenantUse, User};
+use crate::operations::shared::Shared;
+
+/// What the streams of one connection share.
+pub(crate) struct Conn {
+    pub(crate) id: u64,
+    pub(crate) remote: SocketAddr,
+    /// Its connection; one in this process has none.
+    quic: Option<Connection>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) service: Arc<Service>,
+    /// The names in the certificate that the client presented, where tokens are bound to it.
+    pub(crate) certificate: Option<CertificateNames>,
+    pub(crate) tasks: TaskTracker,
+    authenticated: AtomicBool,
+    /// Streams that may be read before they authenticated.
+    pub(crate) unknown: Arc<Semaphore>,
+    subscriptions: AtomicUsize,
+    identities: Mutex<Identities>,
+}
+
+/// Who speaks on a connection.
+#[derive(Debug, Default)]
+struct Identities {
+    /// What tokens that verified stand for, so that forty streams cost one signature check.
+    tokens: HashMap<[u8; 32], Arc<Login>>,
+    /// Everything that was opened, for renewals.
+    logins: Vec<Weak<Login>>,
+    /// Streams that are told of tokens that run out.
+    told: Vec<(Weak<Answers>, Arc<Principal>)>,
+    /// What the connection counts for.
+    present: Vec<Present>,
+}
+
+impl std::fmt::Debug for Conn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Conn")
+            .field("id", &self.id)
+            .field("remote", &self.remote)
+            .finish()
+    }
+}
+
+impl Conn {
+    pub(crate) fn new(
+        id: u64,
+        remote: SocketAddr,
+        quic: Option<Connection>,
+        certificate: Option<CertificateNames>,
+        service: Arc<Service>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            remote,
+            quic,
+            shared: Arc::clone(&service.shared),
+            service,
+            certificate,
+            tasks: TaskTracker::new(),
+            authenticated: AtomicBool::new(false),
+            unknown: Arc::new(Semaphore::new(UNAUTHENTICATED_STREAMS_MAX)),
+            subscriptions: AtomicUsize::new(0),
+            identities: Mutex::default(),
+        })
+    }
+
+    /// The address on this side, where it is known.
+    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
+        self.quic.as_ref().and_then(Connection::local_ip)
+    }
+
+    /// Opens a stream to the client; `None` when the connection is lost, or is none that has streams.
+    pub(crate) async fn open_uni(&self) -> Option<SendStream> {
+        match &self.quic {
+            Some(quic) => quic.open_uni().await.ok(),
+            None => None,
+        }
+    }
+
+    /// Resolves when the connection is gone.
+    pub(crate) async fn closed(&self) {
+        match &self.quic {
+            Some(quic) => drop(quic.closed().await),
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.authenticated.load(Ordering::Relaxed)
+    }
+
+    /// Counts the connection for whoever speaks on it, and gives what his tenant uses.
+    ///
+    /// # Errors
+    /// [`Exceeded`]: he has as many connections as he may.
+    pub(crate) fn admit(&self, principal: &Principal) -> Result<Arc<TenantUse>, Exceeded> {
+        let mut identities = self.identities();
+        let present = &mut identities.present;
+        let known = present
+            .iter()
+            .position(|present| *present.tenant() == principal.tenant);
+        let mut entered = match known {
+            Some(known) => present.swap_remove(known),
+            None => self.shared.used(&principal.tenant).enter()?,
+        };
+        let spoken = entered.speaks_for(&principal.subject);
+        let used = Arc::clone(entered.used());
+        // A tenant for which nobody speaks here counts for nothing.
+        if spoken.is_ok() || known.is_some() {
+            present.push(entered);
+        }
+        spoken.map(|()| used)
+    }
+
+    /// Remembers what a good token of a stream of this connection stands for.
+    pub(crate) fn remember(&self, token: [u8; 32], login: &Arc<Login>) {
+        self.authenticated.store(true, Ordering::Relaxed);
+        let mut identities = self.identities();
+        if identities.tokens.len() >= TOKENS_REMEMBERED_MAX {
+            identities.tokens.clear();
+        }
+        identities.tokens.insert(token, Arc::clone(login));
+        let logins = &mut identities.logins;
+        logins.retain(|known| known.strong_count() > 0);
+        logins.push(Arc::downgrade(login));
+    }
+
+    /// What a token that verified on this connection before stands for.
+    pub(crate) fn remembered(&self, token: &[u8; 32]) -> Option<Arc<Login>> {
+        self.identities().tokens.get(token).cloned()
+    }
+
+    /// Forgets a token, so that it is verified anew.
+    pub(crate) fn forget(&self, token: &[u8; 32]) {
+        let forgotten = self.identities().tokens.remove(token);
+        drop(forgotten);
+    }
+
+    /// A token took the place of whatever token stood for this before, which is verified anew when it comes again.
+    pub(super) fn replace(&self, token: [u8; 32], login: &Arc<Login>) {
+        let mut identities = self.identities();
+        let tokens = &mut identities.tokens;
+        tokens.retain(|_, known| !Arc::ptr_eq(known, login));
+        tokens.entry(token).or_insert_with(|| Arc::clone(login));
+    }
+
+    /// What a number stands for here.
+    pub(super) fn login(&self, id: u64) -> Option<Arc<Login>> {
+        let identities = self.identities();
+        let mut logins = identities.logins.iter().filter_map(Weak::upgrade);
+        logins.find(|login| login.id == id)
+    }
+
+    /// Has a stream told of every token of its principal that runs out, those that do so already included.
+    pub(crate) fn keep_told(&self, answers: &Arc<Answers>, principal: &Arc<Principal>) {
+        let logins: Vec<_> = {
+            let mut identities = self.identities();
+            identities.told.retain(|(told, _)| told.strong_count() > 0);
+            let told = (Arc::downgrade(answers), Arc::clone(principal));
+            identities.told.push(told);
+            let logins = identities.logins.iter().filter_map(Weak::upgrade);
+            logins.collect()
+        };
+        for login in logins {
+            if login.is_expiring() {
+                self.tell_expiring(&login, crate::clock::now());
+            }
+        }
+    }
+
+    /// Tells the client that the token behind something that is open runs out.
+    pub(crate) fn tell_expiring(&self, login: &Arc<Login>, now: TimeMs) {
+        let holder = login.holder().principal;
+        let frame = Expiring {
+            left_ms: login.left_ms(now),
+        }
+        .encode(login.id);
+        let identities = self.identities();
+        let mut remembered = identities.tokens.values();
+        let remembered = remembered.any(|known| Arc::ptr_eq(known, login));
+        // The caller holds it, and perhaps what is only remembered here: nothing that is open.
+        if Arc::strong_count(login) <= 1 + usize::from(remembered) {
+            return;
+        }
+        for (answers, principal) in &identities.told {
+            if reauth::is_same(principal, &holder)
+                && let Some(answers) = answers.upgrade()
+            {
+                answers.push(frame.clone());
+            }
+        }
+    }
+
+    fn identities(&self) -> MutexGuard<'_, Identities> {
+        self.identities
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes one of the connection's subscriptions, and one of those that quotas allow.
+    ///
+    /// # Errors
+    /// The connection has as many as it may, or `quota_exceeded`.
+    pub(crate) fn open_subscription(
+        self: &Arc<Self>,
+        used: &Arc<TenantUse>,
+        by: User<'_>,
+    ) -> Result<OpenSubscription, Failure> {
+        let reader = used.open_reader(by);
+        let reader = reader.map_err(|exceeded| self.shared.exceeded(exceeded))?;
+        self.subscriptions
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |open| {
+                (open < SUBSCRIPTIONS_PER_CONNECTION_MAX).then_some(open + 1)
+            })
+            .map_err(|_| {
+                Failure::new(
+                    Code::LimitExceeded,
+                    "this connection has as many subscriptions as it may",
+                )
+                .with_reason("subscriptions")
+            })?;
+        self.shared.metrics.subscriptions.increment(1.0);
+        Ok(OpenSubscription {
+            conn: Arc::clone(self),
+            _reader: reader,
+        })
+    }
+}
+
+/// Counts while a subscription is open.
+#[derive(Debug)]
+pub(crate) struct OpenSubscription {
+    conn: Arc<Conn>,
+    _reader: OpenReader,
+}
+
+impl Drop for OpenSubscription {
+    fn drop(&mut self) {
+        self.conn.subscriptions.fetch_sub(1, Ordering::Relaxed);
+        self.conn.shared.metrics.subscriptions.decrement(1.0);
+    }
+}

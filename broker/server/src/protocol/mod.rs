@@ -1,0 +1,16 @@
+//! Turns requests into operations and outcomes into answers.
+
+pub(crate) mod answers;
+pub(crate) mod authenticate;
+pub(crate) mod client_certificate;
+pub(crate) mod connection;
+pub(crate) mod event_stream;
+mod events;
+pub(crate) mod extensions;
+mod group_errors;
+pub(crate) mod login;
+mod principals;
+mod publish;
+mod published;
+pub(crate) mod service;
+pub(crate) mod stream;

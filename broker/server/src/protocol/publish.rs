@@ -1,0 +1,262 @@
+//! Decodes every form of publish request and encodes its acknowledgement.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use felix_engine::{AppendRefused, CloseReason};
+use felix_model::{Offset, Routing};
+use felix_wire::ack::{Ack, AckForm};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::{PublishRecords, Published, Refused};
+use felix_wire::message::{AckMode, Message, PublishRefused};
+use felix_wire::negotiate::{Features, Peer};
+use felix_wire::publish::{Names, Producer, Publish};
+
+use super::answers::AnswerSlot;
+use super::stream::{Route, StreamState};
+use crate::errors::{NotPublished, closed, not_appended};
+use crate::logs::stream::{Kind, StreamSpec};
+use crate::operations::publish::{Admitted, Content, append, draft, measure, produced};
+
+/// A publish as it was read, whatever its form.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) key: Option<Bytes>,
+    pub(crate) shard: Option<u32>,
+    pub(crate) content: Content,
+    pub(crate) producer: Option<Producer>,
+    pub(crate) expected: Option<u64>,
+    /// How to answer; `None` for a publish that is never answered.
+    pub(crate) reply: Option<Reply>,
+}
+
+/// In which form a publish is answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reply {
+    /// By a binary ack.
+    Binary { request_id: u64 },
+    /// By `publish_ok`, `publish_error` or `publish_refused`.
+    Json { request_id: u64 },
+    /// By a frame of the `records` extension.
+    Extension { correlation: u64 },
+}
+
+#[derive(Debug)]
+struct Answer {
+    place: AnswerSlot,
+    reply: Reply,
+    peer: Peer,
+}
+
+impl Request {
+    pub(crate) fn binary(publish: Publish) -> (Names, Self) {
+        let reply = publish.request.map(|request| match publish.producer {
+            // Refusals of idempotent publishes exist only in JSON.
+            Some(_) => Reply::Json {
+                request_id: request.id,
+            },
+            None => Reply::Binary {
+                request_id: request.id,
+            },
+        });
+        let request = Self {
+            key: publish.key,
+            shard: None,
+            content: Content::Payloads(publish.payloads),
+            producer: publish.producer,
+            expected: None,
+            reply,
+        };
+        (publish.names, request)
+    }
+
+    pub(crate) fn records(correlation: u64, publish: PublishRecords) -> (Names, Self) {
+        let request = Self {
+            key: publish.key,
+            shard: publish.shard,
+            content: Content::Records(publish.batch),
+            producer: publish.producer,
+            expected: publish.expected_offset,
+            reply: (!publish.silent).then_some(Reply::Extension { correlation }),
+        };
+        (publish.names, request)
+    }
+}
+
+/// The reply of a JSON publish.
+///
+/// # Errors
+/// An ack was asked for without a request id to answer under.
+pub(crate) fn json_reply(
+    ack: Option<AckMode>,
+    request_id: Option<u64>,
+) -> Result<Option<Reply>, Failure> {
+    match (ack.unwrap_or(AckMode::None), request_id) {
+        (AckMode::None, _) => Ok(None),
+        (_, Some(request_id)) => Ok(Some(Reply::Json { request_id })),
+        (_, None) => Err(Failure::new(
+            Code::InvalidRequest,
+            "a publish that asks for an ack needs a request_id",
+        )),
+    }
+}
+
+/// Carries a publish out. Its answer, if it has one, leaves through the stream's answers.
+pub(crate) async fn publish(stream: &mut StreamState, route: Route<'_>, request: Request) {
+    let started = Instant::now();
+    let answer = request.reply.map(|reply| Answer {
+        place: stream.answers.reserve(),
+        reply,
+        peer: stream.peer,
+    });
+    // Taken by the first to answer: with acks on acceptance, that is not the outcome.
+    let answer = Arc::new(Mutex::new(answer));
+    if let Err(failure) = try_publish(stream, route, request, &answer, started).await {
+        stream.conn.shared.metrics.publish_refused.increment(1);
+        if let Some(answer) = take(&answer) {
+            answer.send(Err(failure.into()));
+        }
+    }
+}
+
+async fn try_publish(
+    stream: &mut StreamState,
+    route: Route<'_>,
+    request: Request,
+    answer: &Arc<Mutex<Option<Answer>>>,
+    started: Instant,
+) -> Result<(), Failure> {
+    if stream.conn.shared.draining() {
+        return Err(closed(CloseReason::Stopping));
+    }
+    if let Some(failure) = stream.refusal() {
+        return Err(failure);
+    }
+    let handle = stream.route_publish(route).await?;
+    let (shared, spec) = (&stream.conn.shared, handle.spec());
+    let (key, content) = (request.key.as_deref(), &request.content);
+    if key.is_some() {
+        stream.check_width(&spec)?;
+    }
+    let shard = match request.shard {
+        Some(shard) => handle.index(shard)?,
+        None => spec.routing.shard(key, spec.shards),
+    };
+    let size = measure(content, &spec)?;
+    stream.writes(
+        spec.id.namespace.as_str(),
+        size.payload_bytes,
+        size.records.into(),
+    )?;
+    let cell = shared.shards.open(&handle, shard).await?;
+    let producer = request.producer.map(|producer| produced(producer, content));
+    let batch = Admitted {
+        shard,
+        cell,
+        producer: producer.transpose()?,
+        draft: draft(content, key, &spec, request.producer)?,
+        size,
+        expected: request.expected.map(Offset),
+        idempotent: request.producer.is_some(),
+        started,
+    };
+    let durable = matches!(spec.kind, Kind::Durable { .. });
+    let early = durable
+        && !shared.config.ack_on_commit
+        && !batch.idempotent
+        && batch.expected.is_none()
+        && !stream.peer.has(Features::ACK_ON_COMMIT);
+    let waiting = Arc::clone(answer);
+    append(shared, &handle, batch, move |outcome, _| {
+        let Some(answer) = take(&waiting) else {
+            return false;
+        };
+        let reads_reused = answer.peer.has(Features::SEQUENCE_REUSED);
+        answer.send(match outcome {
+            // The published protocol shows no offsets for in-memory streams.
+            Ok(appended) => Ok(appended.base().filter(|_| durable)),
+            // A client that cannot read this refusal is told that its batch is stored.
+            Err(AppendRefused::SequenceReused { base, .. }) if !reads_reused => Ok(Some(base)),
+            Err(refused) => Err(not_appended(refused)),
+        });
+        true
+    })
+    .await?;
+    if early && let Some(answer) = take(answer) {
+        answer.send(Ok(None));
+    }
+    Ok(())
+}
+
+fn take(answer: &Mutex<Option<Answer>>) -> Option<Answer> {
+    answer.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
+impl Answer {
+    fn send(self, outcome: Result<Option<Offset>, NotPublished>) {
+        self.place.fill(encode(outcome, self.reply, &self.peer));
+    }
+}
+
+fn encode(outcome: Result<Option<Offset>, NotPublished>, reply: Reply, peer: &Peer) -> Bytes {
+    let offset = |offset: Option<Offset>| offset.map(|offset| offset.0);
+    match (reply, outcome) {
+        (Reply::Json { request_id }, Err(NotPublished::Refused(reason, message))) => {
+            Message::from(PublishRefused {
+                request_id,
+                reason,
+                message,
+            })
+            .encode()
+        }
+        (Reply::Binary { request_id }, outcome) => {
+            let outcome = outcome.map(offset).map_err(NotPublished::into_failure);
+            ack(request_id, outcome, AckForm::Binary, peer)
+        }
+        (Reply::Json { request_id }, outcome) => {
+            let outcome = outcome.map(offset).map_err(NotPublished::into_failure);
+            ack(request_id, outcome, AckForm::Json, peer)
+        }
+        (Reply::Extension { correlation }, Ok(base)) => {
+            let mut frame = BytesMut::with_capacity(32);
+            Published {
+                offset: offset(base),
+                owner: None,
+            }
+            .encode_into(correlation, &mut frame);
+            frame.freeze()
+        }
+        (Reply::Extension { correlation }, Err(refused)) => {
+            Refused::from(refused.into_failure()).encode(correlation)
+        }
+    }
+}
+
+fn ack(
+    request_id: u64,
+    outcome: Result<Option<u64>, Failure>,
+    form: AckForm,
+    peer: &Peer,
+) -> Bytes {
+    let mut frame = BytesMut::with_capacity(32);
+    peer.ack_into(
+        Ack {
+            request_id,
+            outcome,
+            owner: None,
+        },
+        form,
+        &mut frame,
+    );
+    frame.freeze()
+}
+
+/// Whether a declared width is the real one.
+pub(crate) fn width_matches(spec: &StreamSpec, shards: u32, routing: Option<&str>) -> bool {
+    let declared = match routing {
+        None => Some(Routing::Modulo),
+        Some(name) => name.parse().ok(),
+    };
+    spec.shards == shards && declared == Some(spec.routing)
+}

@@ -1,0 +1,123 @@
+//! Holds the protocol state that all connections share.
+
+use std::sync::Arc;
+
+use felix_meta::{Catalogue, TenantEntry};
+use felix_wire::extension::Extension;
+use felix_wire::flags::Flags;
+use felix_wire::negotiate::{Features, Served};
+
+use super::extensions::kafka_groups::Teams;
+use super::login::{Login, Logins, Over};
+use super::principals::Principals;
+use crate::limits::PUBLISH_WINDOW;
+use crate::operations::catalogue::Revoked;
+use crate::operations::shared::Shared;
+
+/// The broker as its connections see it.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) served: Served,
+    pub(crate) kafka_groups: Teams,
+    pub(super) principals: Principals,
+    pub(crate) logins: Arc<Logins>,
+}
+
+impl Service {
+    pub(crate) fn new(shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self {
+            shared,
+            served: served(),
+            kafka_groups: Teams::default(),
+            principals: Principals::default(),
+            logins: Arc::default(),
+        })
+    }
+
+    /// Ends everything that a login stands behind.
+    pub(crate) fn revoke(&self, login: &Login, revoked: Revoked) {
+        if !self.logins.end(login, Over::Revoked(revoked)) {
+            return;
+        }
+        self.shared.metrics.standings_revoked.increment(1);
+        self.shared.members.expel(self.shared.elapsed(), login.id);
+        let holder = login.holder().principal;
+        tracing::info!(
+            tenant = %holder.tenant,
+            principal = %holder.subject,
+            what = revoked.word(),
+            "revoked; what was open ends"
+        );
+    }
+
+    /// Ends whatever rests on what a change of the catalogue took away.
+    pub(crate) fn enforce(&self, before: &Catalogue, after: &Catalogue) {
+        for tenant in self.logins.tenants() {
+            let (was, is) = (
+                before.tenant(tenant.as_str()),
+                after.tenant(tenant.as_str()),
+            );
+            let same = was
+                .zip(is)
+                .is_some_and(|(was, is)| Arc::ptr_eq(was, is) || is_as_good(was, is));
+            if same {
+                continue;
+            }
+            for login in self.logins.of(&tenant) {
+                if let Some(revoked) = self.shared.names.revoked(&login.holder()) {
+                    self.revoke(&login, revoked);
+                }
+            }
+        }
+    }
+}
+
+/// Whether every token that rested on a tenant's entry rests on another one as well.
+fn is_as_good(was: &TenantEntry, is: &TenantEntry) -> bool {
+    was.keys == is.keys && was.revocations == is.revocations
+}
+
+/// What this build serves, and so advertises.
+fn served() -> Served {
+    Served {
+        flags: Flags::ALL.without(Flags::EVENT_PUBLISHER),
+        features: Features::TOPOLOGY
+            | Features::REDIRECT
+            | Features::STREAM_SHARDS
+            | Features::CACHE_DELETE
+            | Features::CACHE_WATCH
+            | Features::CACHE_WATCH_RETAINED
+            | Features::CACHE_CONDITIONAL
+            | Features::COUNTERS
+            | Features::CACHE_SHARDS
+            | Features::IDEMPOTENT_PRODUCER
+            | Features::ERROR_CODES
+            | Features::SHARD_MOVED
+            | Features::UNSUPPORTED
+            | Features::SEQUENCE_REUSED
+            | Features::PUBLISH_PIPELINE
+            | Features::STREAM_PUBLISH_WINDOW
+            | Features::SHARD_OWNERS
+            | Features::ACK_ON_COMMIT
+            | Features::SUBSCRIPTION_LAGGED
+            | Features::RECORD_TIMESTAMPS
+            | Features::PUBLISH_CONDITIONAL
+            | Features::ATOMIC_COMMIT
+            | Features::STREAM_READ
+            | Features::SUBSCRIBE_QUEUE
+            | Features::INSPECT
+            | Features::STREAM_DELETED
+            | Features::PUBLISH_WIDTH
+            | Features::EXPLICIT_SHARD
+            | Features::CONSUMER_GROUP
+            | Features::GROUP_DEAD_LETTERS
+            | Features::GROUP_CONSUMER
+            | Features::GROUP_SKIPPED
+            | Features::GROUP_ADMIN
+            | Features::GROUP_CLAIM_CONTROL,
+        publish_window: PUBLISH_WINDOW,
+        listener_ports: Vec::new(),
+        extensions: Extension::ALL.into_iter().collect(),
+    }
+}

@@ -1,0 +1,115 @@
+//! Follows the catalogue and applies its changes to logins, quotas and shards.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use felix_controlplane_client::{Api, Credential, Follower, Given, Held, Trust};
+use felix_model::{CacheId, StreamId};
+
+use super::StartRefused;
+use crate::config::Config;
+use crate::logs::cache::CacheSpec;
+use crate::logs::stream::StreamSpec;
+use crate::metrics::Metrics;
+use crate::operations::catalogue::spec;
+use crate::operations::shared::Shared;
+use crate::protocol::service::Service;
+
+/// Takes a first copy of the catalogue, with the credential that is kept fresh if there is one.
+pub(crate) async fn follow(
+    config: &Config,
+    token: Option<Held>,
+    metrics: &Metrics,
+) -> Result<(Follower, Option<Credential>), StartRefused> {
+    let refused = |error: &dyn std::fmt::Display| StartRefused::Endpoint(error.to_string());
+    let read = |file: &Path| {
+        std::fs::read(file).map_err(|error| refused(&format!("{}: {error}", file.display())))
+    };
+    let roots = config.controlplane_ca.as_deref().map(read).transpose()?;
+    let trust = Trust::roots(roots.as_deref());
+    let given = Given {
+        token,
+        token_file: config.node_token_file.clone(),
+        refresh_token_file: config.node_refresh_token_file.clone(),
+    };
+    let url = &config.controlplane_url;
+    let (source, credential) = given.source(url, &trust).map_err(|error| refused(&error))?;
+    let api = Api::with_trust(url, source, &trust).map_err(|error| refused(&error))?;
+    let tell = |event| metrics.credential(event);
+    let follower = Follower::start_with(api, credential.as_ref(), tell).await?;
+    Ok((follower, credential))
+}
+
+/// Applies what changes in the catalogue to what is served: deletions, new incarnations, new settings.
+pub(crate) async fn follow_changes(service: &Service) {
+    let shared = &service.shared;
+    let mut changes = shared.names.follower().watch();
+    // Taken before the look at the disk, so that a deletion in the meantime is seen as one.
+    let mut before = shared.names.catalogue();
+    shared.verify_shards().await;
+    while changes.changed().await.is_ok() {
+        let after = Arc::clone(&changes.borrow_and_update());
+        // First, so that what is revoked with a tenant that is deleted is told so.
+        service.enforce(&before, &after);
+        shared.quotas.follow(&after);
+        for handle in shared.shards.handles() {
+            let known = handle.spec();
+            let id = &known.id;
+            let (tenant, namespace, stream) = (
+                id.tenant.as_str(),
+                id.namespace.as_str(),
+                id.stream.as_str(),
+            );
+            match after.stream(tenant, namespace, stream) {
+                Some(record) => drop(shared.shards.handle(spec(record, &after))),
+                // Only what the catalogue had and has no longer was deleted; a name it never had is an orphan.
+                None if before.stream(tenant, namespace, stream).is_some() => {
+                    shared.shards.deleted(id, known.incarnation);
+                }
+                None => {}
+            }
+        }
+        for handle in shared.caches.handles() {
+            let known = handle.spec();
+            let (tenant, namespace, cache) = (
+                known.id.tenant.as_str(),
+                known.id.namespace.as_str(),
+                known.id.cache.as_str(),
+            );
+            match after.cache(tenant, namespace, cache) {
+                Some(record) => drop(shared.caches.handle(CacheSpec::of(record))),
+                None if before.cache(tenant, namespace, cache).is_some() => {
+                    shared.caches.deleted(&known.id, known.incarnation);
+                }
+                None => {}
+            }
+        }
+        before = after;
+    }
+}
+
+impl Shared {
+    /// Opens every shard that has a directory.
+    pub(crate) async fn verify_shards(&self) {
+        let catalogue = self.names.catalogue();
+        let known = |id: &StreamId| -> Option<StreamSpec> {
+            if *id == StreamId::kafka_groups() {
+                return Some(crate::protocol::extensions::kafka_groups::spec());
+            }
+            let record = catalogue.stream(
+                id.tenant.as_str(),
+                id.namespace.as_str(),
+                id.stream.as_str(),
+            );
+            record.map(|record| spec(record, &catalogue))
+        };
+        let orphans = self.shards.verify_all(known).await;
+        self.metrics.shards_orphaned.set(f64::from(orphans));
+        let known = |id: &CacheId| -> Option<CacheSpec> {
+            let record =
+                catalogue.cache(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
+            record.map(|record| CacheSpec::of(record))
+        };
+        self.caches.verify_all(known).await;
+    }
+}

@@ -1,0 +1,396 @@
+//! Starts a broker, runs its background tasks, drains it and stops it.
+
+mod admin;
+mod backup;
+mod follow;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use felix_controlplane_client::{CallFailed, Held};
+use felix_journal::{DataDir, DataDirRefused, Journal, JournalOptions, RealDisk};
+use felix_model::{ClusterId, NodeId};
+use quinn::{Endpoint, VarInt};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::follow::follow_changes;
+use crate::clock::now;
+use crate::config::{Config, ConfigRefused};
+use crate::limits::{DRAIN_TIMEOUT, EXPIRY_LOOK_INTERVAL};
+use crate::logs::cache::Caches;
+use crate::logs::log::Store;
+use crate::logs::stream::Streams;
+use crate::metrics::Metrics;
+use crate::operations::catalogue::Names;
+use crate::operations::fair_queue::FairQueue;
+use crate::operations::members::Members;
+use crate::operations::quotas::Quotas;
+use crate::operations::shared::Shared;
+use crate::operations::subscriptions::Subscriptions;
+use crate::protocol::service::Service;
+use crate::transport::in_process::Near;
+use crate::transport::listen;
+use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
+
+/// How often retention is applied.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often the streams that are compacted are looked at.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
+/// How often expired entries of caches are deleted.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often caches are looked at for the slower chores.
+const CACHES_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often a certificate on disk is looked at.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How often held appends time out and histograms are folded.
+const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why a broker did not start. Nothing is left running.
+#[derive(Debug, thiserror::Error)]
+pub enum StartRefused {
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] ConfigRefused),
+    /// The certificate.
+    #[error(transparent)]
+    Tls(#[from] TlsRefused),
+    /// The data directory.
+    #[error(transparent)]
+    DataDir(#[from] DataDirRefused),
+    /// The disk.
+    #[error("the journal cannot start: {0}")]
+    Journal(#[from] felix_journal::DiskError),
+    /// The control plane.
+    #[error("the catalogue cannot be had from the control plane: {0}")]
+    ControlPlane(#[from] CallFailed),
+    /// The control plane's address.
+    #[error("controlplane_url: {0}")]
+    Endpoint(String),
+    /// A listener.
+    #[error("cannot listen on {address}: {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// What the system said.
+        source: std::io::Error,
+    },
+}
+
+/// What a broker is started with beside its configuration, by a process that embeds it.
+#[derive(Debug, Default)]
+pub struct Embedding {
+    /// The certificate to show, in place of the one the configuration names.
+    pub identity: Option<Identity>,
+    /// The token for the control plane, in place of the file the configuration names. Unless there is a refresh token
+    /// beside it, whoever gave it holds another one in time.
+    pub token: Option<Held>,
+    /// The cluster a new data directory is marked with; an existing one must carry it.
+    pub cluster: Option<String>,
+}
+
+/// A running broker. Dropping it without [`Running::shutdown`] is a crash as far as clients can tell.
+#[derive(Debug)]
+pub struct Running {
+    service: Arc<Service>,
+    shared: Arc<Shared>,
+    endpoint: Endpoint,
+    address: SocketAddr,
+    metrics_address: SocketAddr,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+    connections: TaskTracker,
+    _data_dir: Option<DataDir>,
+}
+
+/// How a broker stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stopped {
+    /// Logs whose last records could not be flushed.
+    pub unflushed_logs: usize,
+    /// Everything accepted was answered before the deadline.
+    pub drained: bool,
+}
+
+/// Starts a broker from its configuration.
+///
+/// # Errors
+/// [`StartRefused`] says what to change.
+pub async fn start(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
+    start_boxed(config, embedding).await
+}
+
+/// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
+#[inline(never)]
+fn start_boxed(
+    config: Config,
+    embedding: Embedding,
+) -> Pin<Box<dyn Future<Output = Result<Running, StartRefused>> + Send>> {
+    Box::pin(launch(config, embedding))
+}
+
+async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
+    config.check()?;
+    let identity = identity(&config, embedding.identity)?;
+    let clients = config.tls_client_ca.as_deref();
+    let clients = clients.map(|file| ClientRoots::read(file, config.tls_require_cert));
+    let configs = Arc::new(ServerConfigs::new(&identity, clients.transpose()?)?);
+    let metrics = Arc::new(Metrics::new());
+    let (follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
+    let names = Names::new(follower);
+    let bad_name = |_| ConfigRefused::Conflict("node_id and the cluster's name must be names");
+    let node: NodeId = config.node_id.parse().map_err(bad_name)?;
+    let cluster: ClusterId = embedding
+        .cluster
+        .as_deref()
+        .unwrap_or("felix")
+        .parse()
+        .map_err(bad_name)?;
+    let (data_dir, store) = match &config.data_dir {
+        Some(directory) => {
+            let (data_dir, store) = open_store(directory, &cluster, &node, &metrics)?;
+            (Some(data_dir), Some(store))
+        }
+        None => (None, None),
+    };
+    let endpoint =
+        listen::open(config.listen, &configs).map_err(|source| StartRefused::Listen {
+            address: config.listen,
+            source,
+        })?;
+    let address = endpoint
+        .local_addr()
+        .map_err(|source| StartRefused::Listen {
+            address: config.listen,
+            source,
+        })?;
+    let admin = tokio::net::TcpListener::bind(config.metrics_listen)
+        .await
+        .map_err(|source| StartRefused::Listen {
+            address: config.metrics_listen,
+            source,
+        })?;
+    let metrics_address = admin.local_addr().map_err(|source| StartRefused::Listen {
+        address: config.metrics_listen,
+        source,
+    })?;
+    let shards = Streams::new(store.clone(), Arc::clone(&metrics));
+    let shared = Arc::new(Shared {
+        members: Members::new(&shards),
+        caches: Caches::new(store, Arc::clone(&metrics)),
+        shards,
+        queue: FairQueue::new(config.inflight_bytes),
+        subscriptions: Subscriptions::default(),
+        paths: Arc::default(),
+        quotas: Quotas::new(config.publish_quota.clone()),
+        port: address.port(),
+        draining: AtomicBool::new(false),
+        config,
+        metrics,
+        names,
+    });
+    let running = Running {
+        service: Service::new(Arc::clone(&shared)),
+        endpoint,
+        address,
+        metrics_address,
+        stop: CancellationToken::new(),
+        tasks: TaskTracker::new(),
+        connections: TaskTracker::new(),
+        shared,
+        _data_dir: data_dir,
+    };
+    running.spawn(Arc::clone(&configs), admin);
+    running.watch_certificate(configs, identity);
+    if let Some(credential) = credential {
+        let metrics = Arc::clone(&running.shared.metrics);
+        running
+            .until_stopped(async move { credential.keep(|event| metrics.credential(event)).await });
+    }
+    tracing::info!(%address, %metrics_address, "the broker is ready");
+    Ok(running)
+}
+
+fn identity(config: &Config, given: Option<Identity>) -> Result<Identity, TlsRefused> {
+    match (given, &config.tls_cert, &config.tls_key) {
+        (Some(identity), _, _) => Ok(identity),
+        (None, Some(cert), Some(key)) => Identity::read(cert, key),
+        (None, _, _) => {
+            tracing::warn!(
+                "no certificate is configured; clients must trust one made for this run"
+            );
+            Identity::self_signed()
+        }
+    }
+}
+
+fn open_store(
+    directory: &Path,
+    cluster: &ClusterId,
+    node: &NodeId,
+    metrics: &Arc<Metrics>,
+) -> Result<(DataDir, Arc<Store>), StartRefused> {
+    let disk: Arc<dyn felix_journal::Disk> = Arc::new(RealDisk);
+    let data_dir = DataDir::open(disk.as_ref(), directory, cluster, node)?;
+    let journal = Journal::start(Arc::clone(&disk), directory, JournalOptions::default())?;
+    Ok((
+        data_dir,
+        Store::new(journal, disk, directory, Arc::clone(metrics)),
+    ))
+}
+
+impl Running {
+    /// The way in for who lives in this process.
+    #[must_use]
+    pub fn near(&self) -> Near {
+        Near::new(Arc::clone(&self.service))
+    }
+
+    /// Where clients connect.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Where `/ready` and `/metrics` answer.
+    pub fn metrics_address(&self) -> SocketAddr {
+        self.metrics_address
+    }
+
+    /// Stops taking clients, answers what was accepted, makes it durable and closes.
+    pub async fn shutdown(self) -> Stopped {
+        self.shared.draining.store(true, Ordering::Relaxed);
+        tracing::info!("draining");
+        let drained = tokio::time::timeout(DRAIN_TIMEOUT, self.shared.queue.idle())
+            .await
+            .is_ok();
+        let shared = &self.shared;
+        let closing = tokio::time::timeout(DRAIN_TIMEOUT, async {
+            shared.shards.close_all().await + shared.caches.close_all().await
+        });
+        let unflushed_logs = closing.await.unwrap_or(usize::MAX);
+        self.endpoint.close(VarInt::from_u32(0), b"shutting down");
+        self.connections.close();
+        // Connections see the close at once; a stuck one must not keep the process.
+        let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
+        self.endpoint.wait_idle().await;
+        self.stop.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+        Stopped {
+            unflushed_logs,
+            drained,
+        }
+    }
+
+    fn spawn(&self, configs: Arc<ServerConfigs>, admin: tokio::net::TcpListener) {
+        let accepting = listen::accept(
+            self.endpoint.clone(),
+            configs,
+            Arc::clone(&self.service),
+            self.connections.clone(),
+        );
+        self.tasks.spawn(accepting);
+        let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
+        self.tasks.spawn(async move {
+            if let Err(error) = admin::serve(admin, shared, stop).await {
+                tracing::error!(%error, "the metrics listener ended");
+            }
+        });
+        self.every(UPKEEP_INTERVAL, |shared| {
+            shared.shards.time_out();
+            shared.members.tick(shared.elapsed());
+            shared.metrics.upkeep();
+        });
+        let service = Arc::clone(&self.service);
+        self.every(EXPIRY_LOOK_INTERVAL, move |_| service.logins.tick(now()));
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.retain();
+            shared.shards.save_states();
+        });
+        self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
+        let service = Arc::clone(&self.service);
+        self.every(RETENTION_INTERVAL, move |shared| {
+            service.kafka_groups.sweep(&shared.names.catalogue())
+        });
+        self.every(EXPIRY_INTERVAL, |shared| shared.caches.expire());
+        self.every(CACHES_INTERVAL, |shared| {
+            shared.caches.tend();
+            shared.quotas.measured(&shared.caches.held());
+        });
+        self.every(CACHES_INTERVAL, |shared| shared.caches.compact_all());
+        self.every(RETENTION_INTERVAL, |shared| shared.shards.compact_lanes());
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.open_owed_groups()
+        });
+        let timers = Arc::clone(&self.shared.shards.common.timers);
+        self.until_stopped(async move { timers.run().await });
+        let service = Arc::clone(&self.service);
+        self.until_stopped(async move { follow_changes(&service).await });
+    }
+
+    /// Runs a task until it ends or the broker stops.
+    fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Shows a certificate that was renewed on disk, without a restart.
+    fn watch_certificate(&self, configs: Arc<ServerConfigs>, mut shown: Identity) {
+        let config = &self.shared.config;
+        let (Some(cert), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
+            return;
+        };
+        let stop = self.stop.clone();
+        self.tasks.spawn(async move {
+            let mut ticks = tokio::time::interval(CERTIFICATE_INTERVAL);
+            loop {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    _ = ticks.tick() => {}
+                }
+                let paths = (cert.clone(), key.clone());
+                let reading =
+                    tokio::task::spawn_blocking(move || Identity::read(&paths.0, &paths.1));
+                let Ok(read) = reading.await else { return };
+                match read {
+                    Ok(identity) if identity == shown => {}
+                    Ok(identity) => match configs.replace(&identity) {
+                        Ok(()) => {
+                            tracing::info!("the certificate was renewed");
+                            shown = identity;
+                        }
+                        Err(error) => tracing::warn!(%error, "the new certificate is not shown"),
+                    },
+                    // Half-written files are read again at the next look.
+                    Err(error) => tracing::warn!(%error, "the certificate cannot be read anew"),
+                }
+            }
+        });
+    }
+
+    /// Runs a blocking chore over and over until the broker stops.
+    fn every(&self, interval: Duration, chore: impl Fn(&Shared) + Clone + Send + 'static) {
+        let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
+        self.tasks.spawn(async move {
+            let mut ticks = tokio::time::interval(interval);
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            loop {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    _ = ticks.tick() => {}
+                }
+                let (shared, chore) = (Arc::clone(&shared), chore.clone());
+                // A chore that panicked was reported; the next one is due all the same.
+                let _ = tokio::task::spawn_blocking(move || chore(&shared)).await;
+            }
+        });
+    }
+}

@@ -1,0 +1,99 @@
+//! Accepts the streams of one QUIC connection.
+
+use std::sync::Arc;
+
+use quinn::{Connection, VarInt};
+
+use super::stream;
+use crate::limits::{
+    AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_FIRST, CLIENT_STREAMS_MAX, CLIENT_UNI_STREAMS_FIRST,
+};
+use crate::protocol::client_certificate;
+use crate::protocol::connection::Conn;
+use crate::protocol::service::Service;
+
+/// Close code of a connection on which nobody authenticated in time.
+const CLOSE_AUTHENTICATION_TIMEOUT: VarInt = VarInt::from_u32(1);
+
+/// Serves a connection until either side closes it.
+pub(crate) async fn serve(quic: Connection, id: u64, service: Arc<Service>) {
+    let certificate = service
+        .shared
+        .config
+        .tls_client_cert_bind_subject
+        .then(|| client_certificate::presented(&quic))
+        .flatten();
+    let remote = quic.remote_address();
+    let conn = Conn::new(id, remote, Some(quic.clone()), certificate, service);
+    accept_streams(&conn, &quic).await;
+    // Every stream's task sees the lost connection and ends by itself.
+    conn.tasks.close();
+    conn.tasks.wait().await;
+}
+
+async fn accept_streams(conn: &Arc<Conn>, quic: &Connection) {
+    let deadline = tokio::time::sleep(AUTHENTICATION_TIMEOUT);
+    tokio::pin!(deadline);
+    let mut bidirectional = Allowance(CLIENT_STREAMS_FIRST);
+    let mut unidirectional = Allowance(CLIENT_UNI_STREAMS_FIRST);
+    loop {
+        tokio::select! {
+            accepted = quic.accept_bi() => {
+                let Ok((send, recv)) = accepted else { return };
+                if let Some(more) = bidirectional.grow(conn.tasks.len()) {
+                    quic.set_max_concurrent_bi_streams(more);
+                }
+                conn.tasks.spawn(stream::serve(Arc::clone(conn), Some(send), recv));
+            }
+            accepted = quic.accept_uni() => {
+                let Ok(recv) = accepted else { return };
+                if let Some(more) = unidirectional.grow(conn.tasks.len()) {
+                    quic.set_max_concurrent_uni_streams(more);
+                }
+                conn.tasks.spawn(stream::serve(Arc::clone(conn), None, recv));
+            }
+            () = &mut deadline, if !conn.is_authenticated() => {
+                // Somebody may have come in while this was waiting for the next stream.
+                if conn.is_authenticated() {
+                    continue;
+                }
+                conn.shared.metrics.auth_timeouts.increment(1);
+                quic.close(CLOSE_AUTHENTICATION_TIMEOUT, b"authentication timeout");
+                return;
+            }
+        }
+    }
+}
+
+/// How many streams of one kind the client may have open. The transport keeps room for each, used or not, so it begins
+/// low and doubles.
+#[derive(Debug)]
+pub(crate) struct Allowance(u32);
+
+impl Allowance {
+    /// The next allowance, once a quarter of this one is in use, so that a burst of requests finds room: a published
+    /// client that runs out opens another connection. `open` may count more than the streams of this kind.
+    fn grow(&mut self, open: usize) -> Option<VarInt> {
+        if self.0 >= CLIENT_STREAMS_MAX || open < self.0 as usize / 4 {
+            return None;
+        }
+        self.0 = (self.0 * 2).min(CLIENT_STREAMS_MAX);
+        Some(VarInt::from_u32(self.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_allowance_doubles_while_a_quarter_of_it_is_used_and_ends_at_the_limit() {
+        let mut allowance = Allowance(CLIENT_STREAMS_FIRST);
+        assert_eq!(allowance.grow(2), None);
+        assert_eq!(allowance.grow(3), Some(VarInt::from_u32(24)));
+        assert_eq!(allowance.grow(3), None);
+        let grown: Vec<_> = (0..9).filter_map(|_| allowance.grow(1_024)).collect();
+        assert_eq!(grown.last(), Some(&VarInt::from_u32(CLIENT_STREAMS_MAX)));
+        assert_eq!(grown.len(), 6);
+    }
+}

@@ -1,0 +1,112 @@
+//! Serves clients in the same process, with the same token checks and no network.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use felix_wire::error::Failure;
+use felix_wire::extension::requests::Call;
+use felix_wire::extension::{Extension, Extensions};
+use felix_wire::flags::Flags;
+use felix_wire::negotiate::{Features, Offer};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::limits::CALLS_UNANSWERED_MAX;
+use crate::protocol::authenticate;
+use crate::protocol::connection::Conn;
+use crate::protocol::extensions::calls::{Caller, Gathered, Outcome, hand_over};
+use crate::protocol::login::Over;
+use crate::protocol::service::Service;
+use crate::protocol::stream::StreamState;
+
+/// A call, and where its answer goes. A sender that is dropped says that the outcome is unknown.
+pub type NearCall = (Call, oneshot::Sender<Outcome>);
+
+/// Calls carried out before it is looked at what they rest on.
+const CALLS_PER_TURN: usize = 64;
+
+/// The way into a broker for who lives in its process. The token decides what he may do, as for everybody.
+#[derive(Clone, Debug)]
+pub struct Near {
+    service: Arc<Service>,
+}
+
+impl Near {
+    pub(crate) fn new(service: Arc<Service>) -> Self {
+        Self { service }
+    }
+
+    /// Opens a way for calls in the name of a token. Calls are carried out in the order in which they are sent, and
+    /// answered in any. It ends when what the token rests on is revoked.
+    ///
+    /// # Errors
+    /// What is wrong with the token, as on any other stream.
+    pub async fn open(&self, tenant: &str, token: &str) -> Result<mpsc::Sender<NearCall>, Failure> {
+        let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let conn = Conn::new(0, remote, None, None, Arc::clone(&self.service));
+        let offer = offer();
+        let (login, used) = authenticate::authenticate(&conn, &offer.auth(tenant, token)).await?;
+        let peer = conn.service.served.grant(&offer).peer;
+        let state = StreamState::new(&conn, login, used, peer);
+        let (sender, calls) = mpsc::channel(CALLS_UNANSWERED_MAX);
+        tokio::spawn(run(state, calls));
+        Ok(sender)
+    }
+}
+
+fn offer() -> Offer {
+    let extensions: Extensions = [Extension::Requests, Extension::Raw].into_iter().collect();
+    Offer {
+        flags: Some(Flags::ALL),
+        features: Features::ALL,
+        reads_second_word: true,
+        extensions,
+    }
+}
+
+async fn run(mut state: StreamState, mut calls: mpsc::Receiver<NearCall>) {
+    let login = Arc::clone(&state.login);
+    let moved = login.changed();
+    tokio::pin!(moved);
+    let mut heard = Vec::with_capacity(CALLS_PER_TURN);
+    loop {
+        if login.serial() != state.seen() {
+            moved.set(login.changed());
+            if let Some(over @ Over::Revoked(_)) = state.looks() {
+                // Whoever waits is told so when what he asked is dropped.
+                state.answers.ends_with(over.failure());
+                return;
+            }
+        }
+        let full = state.answers.is_full();
+        tokio::select! {
+            biased;
+            () = &mut moved => {}
+            () = state.answers.ready(), if full => {}
+            count = calls.recv_many(&mut heard, CALLS_PER_TURN), if !full => {
+                if count == 0 {
+                    return;
+                }
+            }
+        }
+        if heard.is_empty() {
+            continue;
+        }
+        let gathered = state.gather(heard.drain(..));
+        Box::pin(hand_over(&mut state, gathered)).await;
+    }
+}
+
+impl StreamState {
+    /// What was heard, but for what is refused because of the token.
+    fn gather(&mut self, heard: impl Iterator<Item = NearCall>) -> Gathered {
+        let mut gathered = Gathered::default();
+        for (call, answer) in heard {
+            let caller = Caller::near(&self.answers, answer);
+            match self.refusal() {
+                Some(failure) => caller.fail(failure),
+                None => gathered.push(call, caller),
+            }
+        }
+        gathered
+    }
+}
