@@ -27,6 +27,7 @@ pub mod membership;
 mod options;
 mod producers;
 mod refused;
+pub mod replica;
 mod shard;
 pub mod state;
 mod stats;

@@ -1,0 +1,55 @@
+//! Records where each generation begins in a log, and finds where two logs fork.
+
+use felix_model::{Generation, Offset};
+
+/// A replica that missed more generations than this is copied anew.
+const GENERATIONS_KEPT: usize = 64;
+
+/// How far a log reaches. The greater tip is the further log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tip {
+    /// The generation of its last record.
+    pub generation: Generation,
+    /// Its end (exclusive).
+    pub end: Offset,
+}
+
+/// The first offset of each generation, oldest first. A replica's log is always a prefix of the log that its history
+/// describes. Records from before the log was replicated count as generation zero.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History(pub Vec<(Generation, Offset)>);
+
+impl History {
+    pub(super) fn tip(&self, end: Offset) -> Tip {
+        let last = self.0.iter().rfind(|(_, start)| *start < end);
+        let generation = last.map_or(Generation::ZERO, |(generation, _)| *generation);
+        Tip { generation, end }
+    }
+
+    /// The offset below which logs with these two histories are equal.
+    pub(super) fn fork(&self, other: &Self) -> Offset {
+        let shared = self.0.iter().enumerate().rev().find_map(|(here, entry)| {
+            let there = other.0.binary_search(entry).ok()?;
+            Some(self.end_of(here).min(other.end_of(there)))
+        });
+        shared.unwrap_or(Offset::ZERO)
+    }
+
+    fn end_of(&self, index: usize) -> Offset {
+        self.0
+            .get(index + 1)
+            .map_or(Offset::MAX, |(_, start)| *start)
+    }
+
+    /// Starts a generation at the end of the log and forgets old ones.
+    pub(super) fn begin(&mut self, generation: Generation, end: Offset) {
+        self.0.retain(|(_, start)| *start < end);
+        self.0.push((generation, end));
+        // A generation with more than its start record had that record committed. It must stay: only then is no
+        // majority relying on a replica that shares no generation with this history.
+        let has_data = |pair: &[(Generation, Offset)]| matches!(pair, [(_, start), (_, next)] if next.since(*start) > 1);
+        let committed = self.0.windows(2).rposition(has_data).unwrap_or(0);
+        let excess = self.0.len().saturating_sub(GENERATIONS_KEPT);
+        self.0.drain(..excess.min(committed));
+    }
+}

@@ -1,0 +1,181 @@
+//! The contract between a replica and its shell: inputs, effects and the state that is kept on disk.
+
+use bytes::Bytes;
+use felix_model::{Generation, Offset};
+
+use super::assignment::{Assignment, Event, MemberId};
+use super::history::History;
+use super::message::{Chunk, Message};
+
+/// Bounds on a replica's waits and memory.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// A leader steps down when a write or read waits this long for a majority.
+    pub commit_deadline_ms: u64,
+    /// Unacknowledged bytes per follower, and written bytes kept in memory for slow followers.
+    pub window_bytes: usize,
+    /// Bytes in one append, unless a single batch is larger.
+    pub append_bytes: usize,
+}
+
+/// What a replica keeps on disk beside its log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Promise {
+    /// It takes part in no lower generation. Zero before its first promise.
+    pub generation: Generation,
+    /// The only leader that it accepts in that generation.
+    pub leader: Option<MemberId>,
+    /// What it may have lost since it last caught up with a leader.
+    pub forgotten: Forgotten,
+    /// It acknowledges records before they are flushed. The shell clears this after closing the log.
+    pub is_dirty: bool,
+    /// The generations of its log.
+    pub history: History,
+}
+
+impl Promise {
+    /// Notes that unflushed writes may be gone: the machine restarted, or a flush failed.
+    pub fn lose_unflushed(&mut self) {
+        if self.is_dirty {
+            self.forgotten = self.forgotten.max(Forgotten::Suffix);
+        }
+    }
+}
+
+/// Which acknowledged records a replica may have lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Forgotten {
+    /// None.
+    #[default]
+    Nothing,
+    /// The newest ones. It counts in a fence only when every replica answers.
+    Suffix,
+    /// Any. It does not count in a fence.
+    Anything,
+}
+
+/// How far retention and compaction have come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    /// The oldest offset.
+    pub start: Offset,
+    /// The log is compacted below this offset.
+    pub cleaned_to: Offset,
+}
+
+/// A log that was just opened. All of it is flushed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Opened {
+    /// Its front.
+    pub extent: Extent,
+    /// Its end (exclusive).
+    pub end: Offset,
+    /// The highest generation that it may have been written under as a single copy.
+    pub last_generation: Generation,
+    /// Whether [`Input::Held`] means flushed, and not just written.
+    pub flushes: bool,
+}
+
+/// Why the log must be opened again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Its sync mode changed.
+    Reconfigured,
+    /// The disk refused something, and nothing is lost.
+    Refused,
+    /// A flush failed.
+    Unflushed,
+    /// Flushed records are missing.
+    Missing,
+    /// It cannot be used until it is truncated to zero.
+    Damaged,
+}
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// The control plane's current word.
+    Assign(Assignment),
+    /// A peer's message.
+    Message(MemberId, Message),
+    /// A connection with a peer is new, so messages may have been lost.
+    Connected(MemberId),
+    /// A batch from the broker that continues the log. Ignored unless the replica serves.
+    Propose(Bytes),
+    /// The log holds everything below this offset.
+    Held(Offset),
+    /// Retention or compaction has run.
+    Shrunk(Extent),
+    /// Answers a [`DiskOp`].
+    Opened(Opened),
+    /// Answers a [`DiskOp::Stage`] of a chunk that is not the last.
+    Staged,
+    /// Answers a [`DiskOp`], or reports a failure at any other time.
+    Failed(Fault),
+    /// Answers the [`Effect::Read`] for this member with this ticket.
+    Loaded(MemberId, u64, Loaded),
+}
+
+/// Something for the shell to do. Effects are carried out in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Flush the promise before carrying out any later effect.
+    Save(Promise),
+    /// Change the log. Its result must be the next input.
+    Disk(DiskOp),
+    /// Queue a batch that ends at this offset; answered by [`Input::Held`].
+    Write(Bytes, Offset),
+    /// Read for this member in the background; always answered by [`Input::Loaded`] with this ticket.
+    Read(MemberId, u64, Read),
+    /// Send a message, or drop it.
+    Send(MemberId, Message),
+    /// Records below this offset may be removed, in the background.
+    Trim(Offset),
+    /// The log may be compacted to these surviving records, in the background.
+    Compact(Bytes),
+    /// A majority that includes this leader holds everything below this offset.
+    Committed(Offset),
+    /// A majority has answered this round and all earlier ones.
+    Confirmed(u64),
+    /// Tell the broker.
+    Event(Event),
+}
+
+/// A change of the log that a crash must not leave half done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DiskOp {
+    /// Close the log if it is open, and open it with whatever is left.
+    Open,
+    /// The same, but if flushed records are missing, change nothing and answer [`Fault::Missing`].
+    OpenIntact,
+    /// Cut the log so that it ends here. Zero replaces it by an empty log.
+    Truncate(Offset),
+    /// Store a chunk beside the log. With the last one, the copy replaces the log.
+    Stage(Chunk),
+}
+
+/// What to read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Read {
+    /// The first batches of this range, up to [`Limits::append_bytes`].
+    Batches(std::ops::Range<Offset>),
+    /// This chunk of the copy that the ticket names. Chunk zero fixes the copy's content.
+    Chunk(u32),
+    /// The list of records that compaction has left.
+    Survivors,
+}
+
+/// What was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Loaded {
+    /// At least one batch, with no record missing, and where the last one ends.
+    Batches(Vec<Bytes>, Offset),
+    /// Retention or compaction has removed records at the start of the range.
+    Gone,
+    /// A chunk.
+    Chunk(Chunk),
+    /// The list, in the journal's format.
+    Survivors(Bytes),
+    /// The disk failed.
+    Failed,
+}

@@ -1,0 +1,241 @@
+//! Counts majorities for a leader: commits, read confirmations and the change of the replica set.
+
+use std::collections::BTreeMap;
+
+use felix_model::{Offset, TimeMs};
+
+use super::assignment::{Assignment, Cause, Event, MemberId};
+use super::io::Effect;
+use super::local::Local;
+use super::member::{Replica, Role};
+use super::message::{Body, Downstream};
+use super::send::Sender;
+use super::timer::Backoff;
+
+/// Newcomers start to count once they are less than this far behind, which bounds the pause for writers.
+const NEAR_MS: u64 = 1_000;
+
+/// A leader that has appended its start record.
+#[derive(Debug)]
+pub(super) struct Leading {
+    /// The end of the start record. Nothing is committed until a majority holds it.
+    start_end: Offset,
+    is_serving: bool,
+    commit_by: Option<TimeMs>,
+    change: Change,
+    /// Until then the change waits for newcomers that do not answer.
+    newcomers_by: TimeMs,
+    /// The latest round that was sent.
+    round: u64,
+    /// Its retries and deadline, until it is confirmed.
+    open_round: Option<(Backoff, TimeMs)>,
+    wants_round: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    None,
+    /// The joining set does not count yet. It is catching up with the end that the log had at this time.
+    CatchingUp(Offset, TimeMs),
+    /// Both sets count.
+    Joint,
+    /// Both sets count, and the broker knows that the change can be completed.
+    Reported,
+}
+
+/// The members and what they have answered.
+#[derive(Clone, Copy)]
+struct Votes<'a> {
+    me: MemberId,
+    assignment: &'a Assignment,
+    senders: &'a BTreeMap<MemberId, Sender>,
+}
+
+impl Replica {
+    /// Whether it is between [`Event::Leading`] and [`Event::Deposed`].
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.leading().is_some_and(|leading| leading.is_serving)
+    }
+
+    /// Asks for a round that starts after this call, and returns its number; see [`Effect::Confirmed`].
+    pub fn confirm(&mut self) -> Option<u64> {
+        let Role::Leading(leading) = &mut self.role else {
+            return None;
+        };
+        leading.wants_round = leading.is_serving;
+        leading.is_serving.then_some(leading.round + 1)
+    }
+
+    pub(super) fn leading(&self) -> Option<&Leading> {
+        if let Role::Leading(leading) = &self.role {
+            Some(leading)
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn advance_leading(&mut self) {
+        let Role::Leading(leading) = &mut self.role else {
+            return;
+        };
+        let local = &mut self.local;
+        let votes = Votes {
+            me: local.me,
+            assignment: &self.assignment,
+            senders: &self.senders,
+        };
+        leading.commit(local, votes);
+        if !leading.is_serving {
+            return;
+        }
+        leading.change_set(local, votes);
+        leading.confirm(local, votes);
+        let is_late = |deadline: TimeMs| deadline <= local.now;
+        if leading.commit_by.is_some_and(is_late) {
+            let is_disk_slow = local.held == local.committed;
+            self.step_down(if is_disk_slow {
+                Cause::Disk
+            } else {
+                Cause::NoMajority
+            });
+        } else if leading
+            .open_round
+            .is_some_and(|(_, deadline)| is_late(deadline))
+        {
+            self.step_down(Cause::NoMajority);
+        }
+    }
+}
+
+impl Leading {
+    pub(super) fn new(local: &Local) -> Self {
+        Self {
+            start_end: local.end,
+            is_serving: false,
+            commit_by: None,
+            change: Change::CatchingUp(local.end, local.now),
+            newcomers_by: local.deadline(),
+            round: 0,
+            open_round: None,
+            wants_round: false,
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<TimeMs> {
+        let round = self
+            .open_round
+            .map(|(retry, deadline)| retry.due.min(deadline));
+        round.into_iter().chain(self.commit_by).min()
+    }
+
+    /// The highest value that this leader and a majority of each set that counts have reached.
+    fn agreed<T: Copy + Default + Ord>(&self, votes: Votes<'_>, own: T, of: fn(&Sender) -> T) -> T {
+        let Assignment {
+            replicas, joining, ..
+        } = votes.assignment;
+        let agreed = own.min(votes.majority(replicas, own, of));
+        if matches!(self.change, Change::Joint | Change::Reported) && !joining.is_empty() {
+            return agreed.min(votes.majority(joining, own, of));
+        }
+        agreed
+    }
+
+    fn commit(&mut self, local: &mut Local, votes: Votes<'_>) {
+        let held = self.agreed(votes, local.held, |sender| sender.matched);
+        if held >= self.start_end && held > local.committed {
+            local.committed = held;
+            self.commit_by = None;
+            local.effects.push(Effect::Committed(held));
+            if !std::mem::replace(&mut self.is_serving, true) {
+                local.stalls_at = None;
+                local.report(Event::Leading {
+                    generation: local.promise.generation,
+                });
+            }
+        }
+        if self.is_serving && local.committed < local.end {
+            self.commit_by.get_or_insert_with(|| local.deadline());
+        }
+    }
+
+    fn change_set(&mut self, local: &mut Local, votes: Votes<'_>) {
+        let Assignment {
+            replicas,
+            joining,
+            generation,
+            ..
+        } = votes.assignment;
+        if joining.is_empty() {
+            self.change = Change::None;
+            return;
+        }
+        let held = votes.majority(joining, local.held, |sender| sender.matched);
+        let awaited = votes.senders.iter().filter(|(id, sender)| {
+            !replicas.contains(id) && (!sender.is_probing() || local.now < self.newcomers_by)
+        });
+        let slowest = awaited
+            .map(|(_, sender)| sender.matched)
+            .fold(held, Offset::min);
+        while let Change::CatchingUp(target, since) = self.change
+            && slowest >= target
+        {
+            self.change = if local.now.since(since) < NEAR_MS {
+                Change::Joint
+            } else {
+                Change::CatchingUp(local.end, local.now)
+            };
+        }
+        if self.change == Change::Joint && held >= local.committed {
+            self.change = Change::Reported;
+            local.report(Event::Seated {
+                generation: *generation,
+            });
+        }
+    }
+
+    /// Keeps one round in flight. Reads that arrive meanwhile share the next.
+    fn confirm(&mut self, local: &mut Local, votes: Votes<'_>) {
+        loop {
+            if self.open_round.is_none() && std::mem::take(&mut self.wants_round) {
+                self.round += 1;
+                self.open_round = Some((Backoff::default(), local.deadline()));
+            }
+            if self.open_round.is_none()
+                || self.agreed(votes, self.round, |sender| sender.confirmed) < self.round
+            {
+                break;
+            }
+            self.open_round = None;
+            local.effects.push(Effect::Confirmed(self.round));
+        }
+        if let Some((retry, _)) = &mut self.open_round
+            && retry.fire(local.now)
+        {
+            for member in votes.senders.keys() {
+                local.send(*member, Body::Down(Downstream::Confirm(self.round)));
+            }
+        }
+    }
+}
+
+impl Votes<'_> {
+    /// The highest value that more than half of `set` have reached.
+    fn majority<T: Copy + Default + Ord>(
+        self,
+        set: &[MemberId],
+        own: T,
+        of: fn(&Sender) -> T,
+    ) -> T {
+        let values = set.iter().filter_map(|id| {
+            if *id == self.me {
+                Some(own)
+            } else {
+                self.senders.get(id).map(of)
+            }
+        });
+        let is_reached =
+            |value: &T| values.clone().filter(|other| other >= value).count() > set.len() / 2;
+        values.clone().filter(is_reached).max().unwrap_or_default()
+    }
+}

@@ -1,0 +1,173 @@
+//! Tracks a replica's own log and promise, and collects its effects.
+
+use bytes::Bytes;
+use felix_model::{BatchHeader, Generation, Offset, TimeMs};
+
+use super::assignment::{Event, MemberId};
+use super::history::History;
+use super::io::{DiskOp, Effect, Extent, Fault, Forgotten, Limits, Opened, Promise};
+use super::message::{Answer, Body, Message};
+use super::tail::Tail;
+
+/// The wait before a log whose disk failed is opened again.
+const REOPEN_MS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disk {
+    /// To be opened at this time.
+    Closed(TimeMs),
+    Busy,
+    Open,
+    Damaged,
+}
+
+/// The state that every role works on.
+#[derive(Debug)]
+pub(super) struct Local {
+    pub(super) me: MemberId,
+    pub(super) limits: Limits,
+    pub(super) now: TimeMs,
+    pub(super) promise: Promise,
+    pub(super) run: u64,
+    pub(super) disk: Disk,
+    pub(super) extent: Extent,
+    /// Includes queued writes. Invariant: held <= end.
+    pub(super) end: Offset,
+    pub(super) held: Offset,
+    pub(super) committed: Offset,
+    pub(super) tail: Tail,
+    /// When a take-over counts as stalled, unless it makes progress first.
+    pub(super) stalls_at: Option<TimeMs>,
+    last_ticket: u64,
+    pub(super) effects: Vec<Effect>,
+}
+
+impl Local {
+    pub(super) fn new(me: MemberId, promise: Promise, limits: Limits, run: u64) -> Self {
+        Self {
+            me,
+            limits,
+            now: TimeMs::ZERO,
+            promise,
+            run,
+            disk: Disk::Closed(TimeMs::ZERO),
+            extent: Extent::default(),
+            end: Offset::ZERO,
+            held: Offset::ZERO,
+            committed: Offset::ZERO,
+            tail: Tail::default(),
+            stalls_at: None,
+            last_ticket: run,
+            effects: Vec::new(),
+        }
+    }
+
+    /// Whether the promised generation is this member's own.
+    pub(super) fn is_leader(&self) -> bool {
+        self.promise.leader == Some(self.me)
+    }
+
+    /// Whether no write or other change of the log is under way.
+    pub(super) fn is_settled(&self) -> bool {
+        matches!(self.disk, Disk::Open | Disk::Damaged) && self.held == self.end
+    }
+
+    pub(super) fn answer(&self) -> Answer {
+        Answer {
+            run: self.run,
+            tip: self.promise.history.tip(self.end),
+            forgotten: self.promise.forgotten,
+        }
+    }
+
+    /// Queues a batch if it continues the log.
+    pub(super) fn write(&mut self, batch: Bytes) -> bool {
+        match BatchHeader::parse(&batch) {
+            Ok(header) if header.base() == self.end && header.total_bytes() == batch.len() => {
+                self.end = header.next_offset();
+                self.effects.push(Effect::Write(batch, self.end));
+                true
+            }
+            Ok(_) | Err(_) => false,
+        }
+    }
+
+    /// Like [`Local::write`], and keeps the batch for the followers.
+    pub(super) fn propose(&mut self, batch: Bytes) -> bool {
+        let base = self.end;
+        let is_written = self.write(batch.clone());
+        if is_written {
+            self.tail.push(base..self.end, batch);
+        }
+        is_written
+    }
+
+    pub(super) fn begin(&mut self, op: DiskOp) {
+        self.disk = Disk::Busy;
+        self.effects.push(Effect::Disk(op));
+    }
+
+    pub(super) fn save(&mut self) {
+        if let Some(Effect::Save(_)) = self.effects.last() {
+            self.effects.pop();
+        }
+        self.effects.push(Effect::Save(self.promise.clone()));
+    }
+
+    pub(super) fn send(&mut self, to: MemberId, body: Body) {
+        let generation = self.promise.generation;
+        self.effects
+            .push(Effect::Send(to, Message { generation, body }));
+    }
+
+    pub(super) fn report(&mut self, event: Event) {
+        self.effects.push(Effect::Event(event));
+    }
+
+    pub(super) fn ticket(&mut self) -> u64 {
+        self.last_ticket = self.last_ticket.wrapping_add(1);
+        self.last_ticket
+    }
+
+    /// The deadline for something that starts now.
+    pub(super) fn deadline(&self) -> TimeMs {
+        self.now.plus(self.limits.commit_deadline_ms)
+    }
+
+    /// Gives a take-over more time.
+    pub(super) fn note_progress(&mut self) {
+        self.stalls_at = self.stalls_at.map(|_| self.deadline());
+    }
+
+    pub(super) fn opened(&mut self, opened: Opened) {
+        self.disk = Disk::Open;
+        self.extent = opened.extent;
+        (self.end, self.held) = (opened.end, opened.end);
+        self.committed = self.committed.min(opened.end);
+        self.note_progress();
+        if self.promise.generation == Generation::ZERO && opened.end > Offset::ZERO {
+            self.promise.generation = opened.last_generation;
+            self.promise.history = History(vec![(Generation::ZERO, Offset::ZERO)]);
+        }
+        if self.promise.is_dirty == opened.flushes {
+            self.promise.is_dirty = !opened.flushes;
+            self.save();
+        }
+    }
+
+    pub(super) fn failed(&mut self, fault: Fault) {
+        self.run = self.ticket();
+        (self.end, self.held) = (Offset::ZERO, Offset::ZERO);
+        self.disk = match fault {
+            Fault::Reconfigured | Fault::Missing => Disk::Closed(self.now),
+            Fault::Refused | Fault::Unflushed => Disk::Closed(self.now.plus(REOPEN_MS)),
+            Fault::Damaged => Disk::Damaged,
+        };
+        match fault {
+            Fault::Reconfigured | Fault::Refused => return,
+            Fault::Unflushed => self.promise.lose_unflushed(),
+            Fault::Missing | Fault::Damaged => self.promise.forgotten = Forgotten::Anything,
+        }
+        self.save();
+    }
+}

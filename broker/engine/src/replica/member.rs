@@ -1,0 +1,350 @@
+//! The state of one replica, its promises, and the dispatch of its inputs.
+
+use std::collections::BTreeMap;
+
+use felix_model::{Generation, Offset, TimeMs};
+
+use super::assignment::{Assignment, Cause, Event, MemberId, Phase, Status};
+use super::history::Tip;
+use super::io::{DiskOp, Effect, Fault, Forgotten, Input, Limits, Promise};
+use super::lead::Leading;
+use super::local::{Disk, Local};
+use super::message::{Body, Downstream, Message, Upstream};
+use super::receive::Receiver;
+use super::send::Sender;
+use super::tail::Tail;
+
+/// One member's replica of one log.
+#[derive(Debug)]
+pub struct Replica {
+    pub(super) local: Local,
+    pub(super) assignment: Assignment,
+    /// The assignment has not been acted on yet.
+    is_assignment_new: bool,
+    /// A generation that this member may have led under, although its promise does not say so.
+    possibly_used: Generation,
+    pub(super) role: Role,
+    pub(super) senders: BTreeMap<MemberId, Sender>,
+    pub(super) receiver: Option<Receiver>,
+}
+
+#[derive(Debug)]
+pub(super) enum Role {
+    Follower,
+    /// Collects promises.
+    Fencing,
+    /// Receives the furthest log, which has this tip.
+    Fetching(Tip),
+    Leading(Box<Leading>),
+}
+
+impl Replica {
+    /// A replica whose log is still closed. `run` is a random number.
+    #[must_use]
+    pub fn new(
+        me: MemberId,
+        promise: Promise,
+        assignment: Assignment,
+        limits: Limits,
+        run: u64,
+    ) -> Self {
+        // A disk restored from a backup has lost promises as well as records.
+        let possibly_used = match promise.forgotten {
+            Forgotten::Nothing => Generation::ZERO,
+            Forgotten::Suffix | Forgotten::Anything => assignment.generation,
+        };
+        let mut replica = Self {
+            local: Local::new(me, promise, limits, run),
+            assignment,
+            is_assignment_new: true,
+            possibly_used,
+            role: Role::Follower,
+            senders: BTreeMap::new(),
+            receiver: None,
+        };
+        replica.follow();
+        replica
+    }
+
+    /// Takes one input. `now` never goes back.
+    pub fn handle(&mut self, now: TimeMs, input: Input) {
+        self.local.now = now;
+        match input {
+            Input::Assign(assignment) => self.assign(assignment),
+            Input::Message(from, Message { generation, body }) => match body {
+                Body::Down(body) => self.on_downstream(from, generation, body),
+                Body::Up(body) => self.on_upstream(from, generation, body),
+            },
+            Input::Connected(peer) => {
+                if let Some(sender) = self.senders.get_mut(&peer) {
+                    sender.probe();
+                }
+                if let Some(receiver) = &mut self.receiver {
+                    receiver.connected(peer);
+                }
+            }
+            Input::Propose(batch) => {
+                if self.is_serving() && !self.local.propose(batch) {
+                    self.step_down(Cause::Used);
+                }
+            }
+            Input::Held(end) => self.local.held = self.local.held.max(end.min(self.local.end)),
+            Input::Shrunk(extent) => self.local.extent = extent,
+            Input::Opened(opened) => self.local.opened(opened),
+            Input::Staged => self.local.disk = Disk::Open,
+            Input::Failed(fault) => self.failed(fault),
+            Input::Loaded(to, ticket, loaded) => {
+                if let Some(sender) = self.senders.get_mut(&to) {
+                    sender.loaded(&mut self.local, ticket, loaded);
+                }
+            }
+        }
+        self.take_assignment();
+    }
+
+    /// Returns what is to be done. Call it first, after some inputs, and at [`Replica::next_timeout`]. `wall_clock` only dates
+    /// the start record.
+    pub fn poll(&mut self, now: TimeMs, wall_clock: TimeMs) -> Vec<Effect> {
+        self.local.now = now;
+        if matches!(self.local.disk, Disk::Closed(due) if due <= now) {
+            let promise = &self.local.promise;
+            let is_relied_on =
+                !promise.history.0.is_empty() && promise.forgotten != Forgotten::Anything;
+            self.local.begin(if is_relied_on {
+                DiskOp::OpenIntact
+            } else {
+                DiskOp::Open
+            });
+        }
+        if let Some(receiver) = &mut self.receiver {
+            receiver.advance(&mut self.local);
+        }
+        self.advance_takeover(wall_clock);
+        self.advance_leading();
+        let may_offer = match self.role {
+            Role::Leading(_) => true,
+            Role::Follower => self.local.disk == Disk::Open && self.local.is_settled(),
+            Role::Fencing | Role::Fetching(_) => false,
+        };
+        for sender in self.senders.values_mut() {
+            if may_offer {
+                sender.offer(&mut self.local);
+            }
+            sender.advance(&mut self.local);
+        }
+        let wanted = self.senders.values().filter_map(Sender::wants).min();
+        self.local
+            .tail
+            .release(self.local.held, wanted, self.local.limits.window_bytes);
+        std::mem::take(&mut self.local.effects)
+    }
+
+    /// When to poll again without an input. An idle replica has no timeout.
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<TimeMs> {
+        let reopen = if let Disk::Closed(due) = self.local.disk {
+            Some(due)
+        } else {
+            None
+        };
+        let leading = self.leading().and_then(Leading::next_timeout);
+        let receiver = self.receiver.as_ref().and_then(Receiver::next_timeout);
+        let senders = self.senders.values().map(Sender::next_timeout);
+        senders
+            .chain([reopen, leading, receiver, self.local.stalls_at])
+            .flatten()
+            .min()
+    }
+
+    /// The generation and the end of the log, if this replica serves and all of its log is committed.
+    #[must_use]
+    pub fn committed_end(&self) -> Option<(Generation, Offset)> {
+        let local = &self.local;
+        (self.is_serving() && local.committed == local.end)
+            .then_some((local.promise.generation, local.end))
+    }
+
+    /// Whether a member is being sent a copy, whose files the shell must keep open.
+    #[must_use]
+    pub fn is_copying_to(&self, member: MemberId) -> bool {
+        self.senders.get(&member).is_some_and(Sender::is_copying)
+    }
+
+    /// Its state, for operators.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let is_following = self.receiver.as_ref().is_some_and(Receiver::is_synced);
+        let phase = match (self.local.disk, &self.role) {
+            (Disk::Closed(_) | Disk::Busy, _) => Phase::Opening,
+            (Disk::Damaged, _) => Phase::Damaged,
+            (_, Role::Follower) if is_following => Phase::Following,
+            (_, Role::Follower) => Phase::Waiting,
+            (_, Role::Fencing) => Phase::Fencing,
+            (_, Role::Fetching(_)) => Phase::Fetching,
+            (_, Role::Leading(_)) if self.is_serving() => Phase::Leading,
+            (_, Role::Leading(_)) => Phase::Starting,
+        };
+        Status {
+            phase,
+            generation: self.local.promise.generation,
+            end: self.local.held,
+            committed: self.local.committed,
+            may_have_forgotten: self.local.promise.forgotten != Forgotten::Nothing,
+            followers: self
+                .senders
+                .iter()
+                .map(|(id, sender)| (*id, sender.matched))
+                .collect(),
+        }
+    }
+
+    fn assign(&mut self, new: Assignment) {
+        let old = &self.assignment;
+        let is_seated = (new.generation, new.leader) == (old.generation, old.leader)
+            && new.replicas == old.joining
+            && new.joining.is_empty();
+        if new.generation > old.generation {
+            self.assignment = new;
+            self.is_assignment_new = true;
+        } else if is_seated {
+            self.senders.retain(|id, _| new.replicas.contains(id));
+            self.assignment = new;
+        } else if new != *old && new.leader == self.local.me {
+            // The control plane may have been restored from a backup.
+            self.ask_for_generation(Generation::ZERO, Cause::Used);
+        }
+    }
+
+    /// Before the first promise, only the open log tells which generations it has used as a single copy.
+    fn can_promise(&self) -> bool {
+        self.local.promise.generation > Generation::ZERO || self.local.disk == Disk::Open
+    }
+
+    fn take_assignment(&mut self) {
+        if !self.can_promise() || !std::mem::take(&mut self.is_assignment_new) {
+            return;
+        }
+        let Assignment {
+            generation, leader, ..
+        } = self.assignment;
+        let is_unused = generation > self.local.promise.generation;
+        if is_unused {
+            self.promise(generation, leader);
+        }
+        if leader != self.local.me {
+            return;
+        }
+        if is_unused && generation > self.possibly_used {
+            self.fence();
+        } else {
+            self.ask_for_generation(generation, Cause::Used);
+        }
+    }
+
+    fn promise(&mut self, generation: Generation, leader: MemberId) {
+        self.follow();
+        self.local.promise.generation = generation;
+        self.local.promise.leader = Some(leader);
+        self.local.save();
+        self.await_leader();
+    }
+
+    /// Ends leading and all transfers, and waits for the promised leader.
+    fn follow(&mut self) {
+        if self.is_serving() {
+            let generation = self.local.promise.generation;
+            self.local.report(Event::Deposed { generation });
+        }
+        self.role = Role::Follower;
+        self.senders.clear();
+        self.local.tail = Tail::default();
+        self.local.stalls_at = None;
+        self.await_leader();
+    }
+
+    fn await_leader(&mut self) {
+        let leader = self
+            .local
+            .promise
+            .leader
+            .filter(|leader| *leader != self.local.me);
+        self.receiver = leader.map(Receiver::new);
+    }
+
+    pub(super) fn step_down(&mut self, cause: Cause) {
+        self.follow();
+        self.ask_for_generation(Generation::ZERO, cause);
+    }
+
+    fn ask_for_generation(&mut self, seen: Generation, cause: Cause) {
+        let above = seen
+            .max(self.local.promise.generation)
+            .max(self.assignment.generation);
+        self.local.report(Event::NeedsGeneration { above, cause });
+    }
+
+    fn failed(&mut self, fault: Fault) {
+        let is_leader = !matches!(self.role, Role::Follower)
+            || (self.is_assignment_new && self.assignment.leader == self.local.me);
+        match fault {
+            _ if !is_leader => self.follow(),
+            Fault::Reconfigured => self.step_down(Cause::Used),
+            Fault::Refused | Fault::Unflushed | Fault::Missing | Fault::Damaged => {
+                self.step_down(Cause::Disk)
+            }
+        }
+        self.local.failed(fault);
+    }
+
+    fn on_downstream(&mut self, from: MemberId, generation: Generation, body: Downstream) {
+        if generation > self.local.promise.generation {
+            if body != Downstream::Fence || !self.can_promise() {
+                return;
+            }
+            self.promise(generation, from);
+        }
+        let promised = self.local.promise.generation;
+        match &mut self.receiver {
+            Some(receiver) if generation == promised && receiver.from == from => {
+                match (&body, &self.role) {
+                    // The leader has all it needs from this replica.
+                    (Downstream::Offer(_), Role::Follower) => self.senders.clear(),
+                    // The source has lost records since it answered the fence.
+                    (Downstream::Offer(offer), Role::Fetching(tip))
+                        if offer.history.tip(offer.end) != *tip =>
+                    {
+                        return self.step_down(Cause::Used);
+                    }
+                    _ => {}
+                }
+                receiver.handle(&mut self.local, body);
+            }
+            Some(_) | None => {
+                let body = Body::Up(Upstream::Refused(promised));
+                self.local
+                    .effects
+                    .push(Effect::Send(from, Message { generation, body }));
+            }
+        }
+    }
+
+    fn on_upstream(&mut self, from: MemberId, generation: Generation, body: Upstream) {
+        if generation != self.local.promise.generation {
+            return;
+        }
+        let is_follower = matches!(self.role, Role::Follower);
+        let awaits = |receiver: &Receiver| receiver.from == from && !receiver.is_synced();
+        match (body, self.senders.get_mut(&from)) {
+            (Upstream::Refused(_), _) if is_follower => self.senders.clear(),
+            (Upstream::Refused(promised), Some(_)) => {
+                self.follow();
+                self.ask_for_generation(promised, Cause::Used);
+            }
+            (_, Some(sender)) => sender.handle(&mut self.local, body),
+            (Upstream::Hello(_), None) if self.receiver.as_ref().is_some_and(awaits) => {
+                self.senders.insert(from, Sender::new(from));
+            }
+            (_, None) => {}
+        }
+    }
+}

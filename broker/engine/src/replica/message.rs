@@ -1,0 +1,118 @@
+//! The messages between the replicas of a log. Any of them may be lost, delayed or repeated.
+
+use bytes::Bytes;
+use felix_model::{Generation, Offset};
+
+use super::history::{History, Tip};
+use super::io::Forgotten;
+
+/// One message about one log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The generation that it belongs to.
+    pub generation: Generation,
+    /// What it says.
+    pub body: Body,
+}
+
+/// Records flow downstream: from the leader to its followers, or from the furthest replica to a leader that takes over.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Body {
+    /// From the sender of records.
+    Down(Downstream),
+    /// From their receiver.
+    Up(Upstream),
+}
+
+/// What the sender of records says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Downstream {
+    /// Asks for a promise and the receiver's state. Also restarts a stalled transfer.
+    Fence,
+    /// Asks the receiver to cut its fork and say where to resume.
+    Offer(Offer),
+    /// The committed mark, and batches exactly as they are stored.
+    Append(Offset, Vec<Bytes>),
+    /// Part of a copy that replaces the receiver's log.
+    Chunk(Chunk),
+    /// The sender's log now starts here.
+    Trim(Offset),
+    /// Once the receiver holds this offset, it may compact its log to these surviving records.
+    Compact(Offset, Bytes),
+    /// Asks whether the generation is still current, in this round.
+    Confirm(u64),
+}
+
+/// What the receiver of records says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Upstream {
+    /// Asks to be sent the log, with the receiver's [`Answer::run`].
+    Hello(u64),
+    /// Answers a fence.
+    Promised(Answer),
+    /// The receiver has promised this generation to somebody else.
+    Refused(Generation),
+    /// Answers an offer, or the last chunk of a copy.
+    Resume {
+        /// The receiver holds the sender's log up to here.
+        end: Offset,
+        /// It is compacted up to here.
+        cleaned_to: Offset,
+    },
+    /// The receiver holds the sender's log up to here.
+    Ack(Offset),
+    /// The receiver wants this chunk of this copy.
+    NextChunk {
+        /// See [`Chunk::copy`].
+        copy: u64,
+        /// See [`Chunk::index`].
+        index: u32,
+    },
+    /// Answers this round.
+    Confirmed(u64),
+}
+
+/// A replica's state after its promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// Changes whenever the replica may have lost records, so that it can recognise offers from before that.
+    pub run: u64,
+    /// How far its log reaches.
+    pub tip: Tip,
+    /// What it may have lost.
+    pub forgotten: Forgotten,
+}
+
+/// Describes the sender's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offer {
+    /// Repeats [`Answer::run`].
+    pub run: u64,
+    /// Its generations.
+    pub history: History,
+    /// Its end (exclusive).
+    pub end: Offset,
+}
+
+/// Part of a copy of the log's compacted prefix. The prefix is empty where retention removed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chunk {
+    /// Tells this copy from others.
+    pub copy: u64,
+    /// Counts from zero.
+    pub index: u32,
+    /// How many chunks the copy has.
+    pub count: u32,
+    /// Where the copied log ends (exclusive).
+    pub end: Offset,
+    /// In the journal's format.
+    pub bytes: Bytes,
+}
+
+impl Chunk {
+    /// Whether the copy is complete with this chunk.
+    #[must_use]
+    pub fn is_last(&self) -> bool {
+        self.index >= self.count.saturating_sub(1)
+    }
+}

@@ -1,0 +1,28 @@
+//! Replicates one log: a state machine without IO for one member of a replica set.
+//!
+//! The control plane names a leader and a generation. The leader fences a majority, fetches the furthest log, appends a
+//! start record and serves once that is committed. `docs/REPLICATION.md` gives the rules and their reasons.
+//!
+//! Pass inputs to [`Replica::handle`], then carry out what [`Replica::poll`] returns. `takeover.rs` and `lead.rs` are the
+//! leader's side. `send.rs` and `receive.rs` move a log between two members, in either direction.
+
+mod assignment;
+mod history;
+mod io;
+mod lead;
+mod local;
+mod member;
+mod message;
+mod receive;
+mod send;
+mod tail;
+mod takeover;
+mod timer;
+
+pub use assignment::{Assignment, Cause, Event, MemberId, Phase, Status};
+pub use history::{History, Tip};
+pub use io::{
+    DiskOp, Effect, Extent, Fault, Forgotten, Input, Limits, Loaded, Opened, Promise, Read,
+};
+pub use member::Replica;
+pub use message::{Answer, Body, Chunk, Downstream, Message, Offer, Upstream};

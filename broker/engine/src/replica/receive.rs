@@ -1,0 +1,179 @@
+//! Receives the log from one other member: cuts the local fork, then appends and acknowledges.
+
+use bytes::Bytes;
+use felix_model::{Offset, TimeMs};
+
+use super::assignment::MemberId;
+use super::io::{DiskOp, Effect, Forgotten};
+use super::local::{Disk, Local};
+use super::message::{Body, Chunk, Downstream, Offer, Upstream};
+use super::timer::Backoff;
+
+/// The transfer from one member. Requests wait here until the log's queued writes are done.
+#[derive(Debug)]
+pub(super) struct Receiver {
+    pub(super) from: MemberId,
+    hello: Backoff,
+    /// The end that the sender first offered. Set once the local log is a prefix of the sender's.
+    offered_end: Option<Offset>,
+    acknowledged: Offset,
+    is_fenced: bool,
+    offer: Option<Offer>,
+    chunk: Option<Chunk>,
+    /// The copy that is being staged, and the index of its next chunk.
+    staging: Option<(u64, u32)>,
+    /// The sender waits to hear where to go on.
+    owes_position: bool,
+    trim: Option<Offset>,
+    compaction: Option<(Offset, Bytes)>,
+}
+
+impl Receiver {
+    pub(super) fn new(from: MemberId) -> Self {
+        Self {
+            from,
+            hello: Backoff::default(),
+            offered_end: None,
+            acknowledged: Offset::ZERO,
+            is_fenced: false,
+            offer: None,
+            chunk: None,
+            staging: None,
+            owes_position: false,
+            trim: None,
+            compaction: None,
+        }
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.offered_end.is_some()
+    }
+
+    pub(super) fn connected(&mut self, peer: MemberId) {
+        if peer == self.from {
+            self.hello = Backoff::default();
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<TimeMs> {
+        (!self.is_synced()).then_some(self.hello.due)
+    }
+
+    pub(super) fn handle(&mut self, local: &mut Local, body: Downstream) {
+        match body {
+            Downstream::Fence => self.is_fenced = true,
+            Downstream::Confirm(round) => self.send(local, Upstream::Confirmed(round)),
+            Downstream::Offer(offer) => {
+                if offer.run == local.run {
+                    self.offer = Some(offer);
+                }
+            }
+            _ if !self.is_synced() => {}
+            Downstream::Append(committed, batches) => {
+                // Repeated batches and those after a gap are skipped. The sender notices a gap by its timeout.
+                for batch in batches {
+                    local.write(batch);
+                }
+                local.committed = local.committed.max(committed.min(local.end));
+                local.note_progress();
+            }
+            Downstream::Chunk(chunk) => self.chunk = Some(chunk),
+            Downstream::Trim(start) => self.trim = self.trim.max(Some(start)),
+            Downstream::Compact(after, survivors) => self.compaction = Some((after, survivors)),
+        }
+    }
+
+    pub(super) fn advance(&mut self, local: &mut Local) {
+        if local.is_settled()
+            && let Some(offer) = self.offer.take()
+        {
+            self.accept(local, offer);
+        }
+        if local.is_settled()
+            && let Some(chunk) = self.chunk.take()
+        {
+            self.stage(local, chunk);
+        }
+        if let Some(offered_end) = self.offered_end {
+            self.acknowledge(local, offered_end);
+        } else if self.hello.fire(local.now) && !self.is_fenced {
+            self.send(local, Upstream::Hello(local.run));
+        }
+        if local.is_settled() && std::mem::take(&mut self.is_fenced) {
+            self.send(local, Upstream::Promised(local.answer()));
+        }
+    }
+
+    fn accept(&mut self, local: &mut Local, offer: Offer) {
+        if !self.is_synced() {
+            let keep = local
+                .promise
+                .history
+                .fork(&offer.history)
+                .min(offer.end)
+                .min(local.end);
+            if keep < local.end || local.disk == Disk::Damaged {
+                // The fork must be gone before the history stops describing it.
+                self.offer = Some(offer);
+                return local.begin(DiskOp::Truncate(keep));
+            }
+            self.offered_end = Some(offer.end);
+            if local.promise.history != offer.history {
+                local.promise.history = offer.history;
+                local.save();
+            }
+        }
+        self.staging = None;
+        self.owes_position = true;
+    }
+
+    fn stage(&mut self, local: &mut Local, chunk: Chunk) {
+        if chunk.end <= local.end {
+            // Installing it would drop acknowledged records.
+            self.staging = None;
+        } else if chunk.index == 0 || self.staging == Some((chunk.copy, chunk.index)) {
+            self.staging = (!chunk.is_last()).then(|| (chunk.copy, chunk.index + 1));
+            local.note_progress();
+            local.begin(DiskOp::Stage(chunk));
+        }
+        self.owes_position = true;
+    }
+
+    fn acknowledge(&mut self, local: &mut Local, offered_end: Offset) {
+        if local.disk != Disk::Open {
+            return;
+        }
+        let held = local.held;
+        // The leader named that end after the loss, so it covers all that this replica had acknowledged.
+        if held >= offered_end
+            && local.promise.forgotten != Forgotten::Nothing
+            && !local.is_leader()
+        {
+            local.promise.forgotten = Forgotten::Nothing;
+            local.save();
+        }
+        if std::mem::take(&mut self.owes_position) {
+            let position = match self.staging {
+                Some((copy, index)) => Upstream::NextChunk { copy, index },
+                None => Upstream::Resume {
+                    end: held,
+                    cleaned_to: local.extent.cleaned_to,
+                },
+            };
+            self.send(local, position);
+        }
+        if held > std::mem::replace(&mut self.acknowledged, held) {
+            self.send(local, Upstream::Ack(held));
+        }
+        if let Some(start) = self.trim.take_if(|start| *start <= held) {
+            local.effects.push(Effect::Trim(start));
+        }
+        if let Some((_, survivors)) = self.compaction.take_if(|(after, _)| *after <= held) {
+            local.effects.push(Effect::Compact(survivors));
+        }
+    }
+
+    fn send(&self, local: &mut Local, body: Upstream) {
+        local.send(self.from, Body::Up(body));
+    }
+}

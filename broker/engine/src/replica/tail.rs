@@ -1,0 +1,50 @@
+//! Keeps a leader's newest batches in memory until they are written and sent.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use felix_model::Offset;
+
+/// Consecutive batches that reach the end of the log.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    batches: VecDeque<(Range<Offset>, Bytes)>,
+    bytes: usize,
+}
+
+impl Tail {
+    pub(super) fn push(&mut self, offsets: Range<Offset>, batch: Bytes) {
+        self.bytes += batch.len();
+        self.batches.push_back((offsets, batch));
+    }
+
+    /// The batch that begins at `from`, those after it that fit, and where they end.
+    pub(super) fn read(&self, from: Offset, bytes_max: usize) -> Option<(Vec<Bytes>, Offset)> {
+        let first = self
+            .batches
+            .binary_search_by_key(&from, |(offsets, _)| offsets.start)
+            .ok()?;
+        let (mut batches, mut bytes, mut end) = (Vec::new(), 0, from);
+        for (offsets, batch) in self.batches.range(first..) {
+            bytes += batch.len();
+            if bytes > bytes_max && !batches.is_empty() {
+                break;
+            }
+            batches.push(batch.clone());
+            end = offsets.end;
+        }
+        Some((batches, end))
+    }
+
+    /// Drops batches that are on disk, but keeps up to `bytes_max` of those from `wanted` on.
+    pub(super) fn release(&mut self, held: Offset, wanted: Option<Offset>, bytes_max: usize) {
+        while let Some((offsets, batch)) = self.batches.front()
+            && offsets.end <= held
+            && (self.bytes > bytes_max || wanted.is_none_or(|wanted| offsets.end <= wanted))
+        {
+            self.bytes -= batch.len();
+            self.batches.pop_front();
+        }
+    }
+}
