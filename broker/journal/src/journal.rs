@@ -26,6 +26,7 @@ use crate::log::{
 use crate::reader::LogReader;
 
 mod cell;
+mod follow;
 mod open;
 mod pool;
 mod queue;

@@ -22,6 +22,7 @@ pub mod limits;
 mod log;
 mod reader;
 pub mod repair;
+pub mod replica;
 
 pub use data_dir::{DataDir, DataDirRefused, Identity, LogPlace};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};

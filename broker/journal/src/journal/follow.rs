@@ -1,0 +1,30 @@
+//! Repeats a leader's compaction on a follower's open log.
+
+use std::ops::ControlFlow;
+
+use super::LogHandle;
+use crate::limits::COMPACT_BYTES_PER_SECOND;
+use crate::log::{CompactFailed, CompactOptions, Compacted};
+use crate::replica::Survivors;
+
+impl LogHandle {
+    /// Like [`LogHandle::compact`], but also calls `pause` when its turn has come and nothing has changed yet.
+    ///
+    /// # Errors
+    /// See [`CompactFailed`].
+    pub fn compact_to(
+        &self,
+        mut survivors: Survivors,
+        pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<Compacted, CompactFailed> {
+        let _turn = self.owner.pool.compaction_turn();
+        if pause(0).is_break() {
+            return Ok(Compacted::default());
+        }
+        let options = CompactOptions {
+            below: survivors.below(),
+            bytes_per_second: Some(COMPACT_BYTES_PER_SECOND),
+        };
+        self.owner.cell.compact(options, &mut survivors, pause)
+    }
+}

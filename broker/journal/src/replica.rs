@@ -1,0 +1,110 @@
+//! Changes that only a replica makes to its log: truncating it, replacing it by a peer's copy, and repeating a peer's
+//! compaction.
+//!
+//! A replacement is built in `<dir>.staged`. Renaming that to `<dir>.ready` commits it, and [`finish_replacement`] then
+//! moves it into place, also after a crash.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use felix_model::Offset;
+
+use crate::backup::{self, CopyRefused};
+use crate::disk::{Disk, DiskError};
+use crate::durable;
+use crate::log::{Log, LogOptions, OpenRefused, TruncateRefused};
+
+mod prefix;
+mod survivors;
+
+pub use prefix::{Prefix, stage};
+pub use survivors::Survivors;
+
+/// Why a replica's log was not truncated.
+#[derive(Debug, thiserror::Error)]
+pub enum CutFailed {
+    /// It cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenRefused),
+    /// It cannot be cut there.
+    #[error(transparent)]
+    Truncate(#[from] TruncateRefused),
+    /// The part that stays cannot be copied.
+    #[error(transparent)]
+    Copy(#[from] CopyRefused),
+    /// The disk failed.
+    #[error(transparent)]
+    Io(#[from] DiskError),
+}
+
+/// Cuts the closed log in `dir` so that it ends at `end`. Zero replaces it by an empty log, even if it is damaged.
+///
+/// # Errors
+/// See [`CutFailed`].
+pub fn truncate(disk: &Arc<dyn Disk>, dir: &Path, end: Offset) -> Result<(), CutFailed> {
+    if end == Offset::ZERO {
+        let staged = begin_replacement(disk.as_ref(), dir)?;
+        Log::open(Arc::clone(disk), &staged, LogOptions::default())?;
+        return Ok(replace(disk.as_ref(), dir)?);
+    }
+    let (mut log, _) = Log::open(Arc::clone(disk), dir, LogOptions::default())?;
+    match log.truncate_to(end) {
+        // A compacted segment may end with uncommitted records, and cannot be cut in place.
+        Err(TruncateRefused::Compacted { .. }) if end >= log.reader().cleaned_to() => {
+            let staged = begin_replacement(disk.as_ref(), dir)?;
+            backup::copy(&log.reader(), disk.as_ref(), &staged, end)?;
+            drop(log);
+            Ok(replace(disk.as_ref(), dir)?)
+        }
+        cut => Ok(cut?),
+    }
+}
+
+/// Replaces the closed log in `dir` by the complete copy that [`stage`] built.
+///
+/// # Errors
+/// The disk's. [`finish_replacement`] then leaves either the old log or the new one.
+pub fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    durable::rename(disk, &staged(dir), &dir.with_added_extension("ready"))?;
+    finish_replacement(disk, dir)
+}
+
+/// Completes a committed replacement and removes an incomplete one. Call it before opening a replica's log.
+///
+/// # Errors
+/// The disk's; a second call goes on where the first stopped.
+pub fn finish_replacement(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    let ready = dir.with_added_extension("ready");
+    match disk.list(&ready) {
+        Ok(_) => {
+            // A killed process may have left the commit unflushed.
+            durable::create_dirs(disk, &ready)?;
+            durable::remove_log(disk, dir)?;
+            durable::rename(disk, &ready, dir)
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            durable::remove_tree(disk, &staged(dir))
+        }
+        Err(error) => Err(DiskError::new("list", &ready, &error)),
+    }
+}
+
+/// Whether the closed log in `dir` exists and has everything that was flushed. Changes nothing.
+///
+/// # Errors
+/// See [`OpenRefused`].
+pub fn is_intact(disk: &dyn Disk, dir: &Path, options: LogOptions) -> Result<bool, OpenRefused> {
+    let plan = crate::log::plan(disk, dir, options.verify_bytes)?;
+    Ok(!plan.segments.is_empty() && plan.lost_durable_bytes() == 0)
+}
+
+fn staged(dir: &Path) -> PathBuf {
+    dir.with_added_extension("staged")
+}
+
+fn begin_replacement(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
+    let staged = staged(dir);
+    durable::remove_tree(disk, &staged)?;
+    durable::create_dirs(disk, &staged)?;
+    Ok(staged)
+}

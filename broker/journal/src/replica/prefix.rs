@@ -1,0 +1,200 @@
+//! Copies the compacted prefix of a log to another broker, chunk by chunk.
+//!
+//! ```text
+//! part of a segment:  0 u8 | base u64 | position u64 | bytes
+//! last chunk:         1 u8 | end u64 | cleaned to u64 | tombstone floor u64 |
+//!                     per segment: base u64 | next u64 | bytes u64                    (big-endian)
+//! ```
+
+use std::io::{ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes};
+use felix_model::Offset;
+
+use crate::disk::{Disk, DiskError, DiskFile, Doing, read_full};
+use crate::durable;
+use crate::log::{End, Entry, Kind, Manifest, SearchFailed, Sparse, mark_file, segment_path};
+use crate::reader::LogReader;
+
+const CHUNK_BYTES: u64 = 1024 * 1024;
+const PART: u8 = 0;
+const LAST: u8 = 1;
+
+/// A log up to its last compacted segment, or just its start if there is none. The files are held open, so later
+/// compaction and retention do not change it.
+#[derive(Debug)]
+pub struct Prefix {
+    dir: PathBuf,
+    parts: Vec<Part>,
+    last: Bytes,
+    end: Offset,
+}
+
+#[derive(Debug)]
+struct Part {
+    file: Arc<dyn DiskFile>,
+    base: u64,
+    position: u64,
+    bytes: u64,
+}
+
+impl Prefix {
+    /// The present prefix of a log. Waits for a running compaction.
+    ///
+    /// # Errors
+    /// The disk's, also when retention removes a segment at that moment.
+    pub fn of(log: &LogReader) -> Result<Self, DiskError> {
+        let shared = log.shared();
+        let manifest = shared.manifest();
+        let segments = shared.segments().clone();
+        let compacted = segments
+            .iter()
+            .rposition(|segment| segment.sparse.is_some());
+        let mut end = segments.first().map_or(0, |segment| segment.base);
+        let (mut parts, mut table) = (Vec::new(), Vec::new());
+        for (index, segment) in segments
+            .iter()
+            .enumerate()
+            .take(compacted.map_or(0, |last| last + 1))
+        {
+            let file = segment.file(shared).map_err(|failed| match failed {
+                SearchFailed::Io(error) => error,
+                SearchFailed::Gone => {
+                    DiskError::new("open", &segment.path(shared), &ErrorKind::NotFound.into())
+                }
+            })?;
+            // The last one may still grow behind its compacted part.
+            let (next, length) = match segment.sparse {
+                Some(sparse) if Some(index) == compacted => (sparse.next, sparse.bytes),
+                Some(_) | None => (segment.next(), segment.bytes()),
+            };
+            parts.extend(
+                (0..length.max(1))
+                    .step_by(CHUNK_BYTES as usize)
+                    .map(|position| Part {
+                        file: Arc::clone(&file),
+                        base: segment.base,
+                        position,
+                        bytes: CHUNK_BYTES.min(length - position),
+                    }),
+            );
+            table.extend([segment.base, next, length]);
+            end = next;
+        }
+        let head = [
+            end,
+            manifest.cleaned_to.min(end),
+            manifest.tombstone_floor.min(end),
+        ];
+        let numbers = head.into_iter().chain(table).flat_map(u64::to_be_bytes);
+        Ok(Self {
+            dir: shared.dir.clone(),
+            parts,
+            last: std::iter::once(LAST).chain(numbers).collect(),
+            end: Offset(end),
+        })
+    }
+
+    /// Where the copy ends (exclusive).
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// How many chunks it has.
+    #[must_use]
+    pub fn chunks(&self) -> u32 {
+        u32::try_from(self.parts.len() + 1).unwrap_or(u32::MAX)
+    }
+
+    /// Reads one chunk.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn chunk(&self, index: u32) -> Result<Bytes, DiskError> {
+        let Some(part) = self.parts.get(index as usize) else {
+            return Ok(self.last.clone());
+        };
+        let mut chunk = vec![PART];
+        chunk.put_u64(part.base);
+        chunk.put_u64(part.position);
+        let mut bytes = vec![0; part.bytes as usize];
+        let path = segment_path(&self.dir, part.base, Kind::Log);
+        let read = read_full(part.file.as_ref(), &mut bytes, part.position).doing("read", &path)?;
+        chunk.extend(bytes.drain(..read));
+        Ok(chunk.into())
+    }
+}
+
+/// Stores a chunk beside the log in `dir`, which may be open. Chunks come in order, and index zero starts a new copy.
+/// After the last one the copy is checked and flushed, and ready for [`super::replace`].
+///
+/// # Errors
+/// The disk's, or `InvalidData` when the chunks do not make a log.
+pub fn stage(disk: &dyn Disk, dir: &Path, index: u32, mut chunk: &[u8]) -> Result<(), DiskError> {
+    let staged = match index {
+        0 => super::begin_replacement(disk, dir)?,
+        _ => super::staged(dir),
+    };
+    match chunk.try_get_u8() {
+        Ok(PART) if chunk.len() >= 16 => {
+            let path = segment_path(&staged, chunk.get_u64(), Kind::Log);
+            let position = chunk.get_u64();
+            let file = match position {
+                0 => durable::create(disk, &path)?,
+                _ => disk.open(&path).doing("open", &path)?,
+            };
+            if file.byte_len().doing("measure", &path)? != position {
+                return Err(invalid(&staged, "a chunk is missing"));
+            }
+            if !chunk.is_empty() {
+                file.write_at(&[IoSlice::new(chunk)], position)
+                    .doing("write", &path)?;
+            }
+            file.sync_data().doing("sync", &path)
+        }
+        Ok(LAST) if !chunk.is_empty() && chunk.len().is_multiple_of(24) => {
+            complete(disk, &staged, chunk)
+        }
+        Ok(_) | Err(_) => Err(invalid(&staged, "a chunk is malformed")),
+    }
+}
+
+fn complete(disk: &dyn Disk, staged: &Path, mut table: &[u8]) -> Result<(), DiskError> {
+    let end = table.get_u64();
+    let mut manifest = Manifest {
+        cleaned_to: table.get_u64(),
+        tombstone_floor: table.get_u64(),
+        ..Manifest::default()
+    };
+    while table.has_remaining() {
+        let (base, next, bytes) = (table.get_u64(), table.get_u64(), table.get_u64());
+        manifest.entries.push(Entry {
+            base,
+            sparse: Sparse { bytes, next },
+            serial: 0,
+        });
+    }
+    if !manifest.is_blank() {
+        manifest.write(disk, staged)?;
+    }
+    if manifest.entries.last().is_none_or(|last| last.base < end) {
+        durable::create(disk, &segment_path(staged, end, Kind::Log))?;
+    }
+    durable::replace(disk, &mark_file(staged), &End::empty(end).mark(disk))?;
+    // Damage on the sender's disk must not replace a good log.
+    let checked = crate::log::plan(disk, staged, u64::MAX);
+    checked
+        .map(drop)
+        .map_err(|refused| invalid(staged, &refused.to_string()))
+}
+
+fn invalid(staged: &Path, why: &str) -> DiskError {
+    DiskError::new(
+        "copy a log to",
+        staged,
+        &std::io::Error::new(ErrorKind::InvalidData, why),
+    )
+}

@@ -1,0 +1,149 @@
+//! Lists the records that compaction left in one replica, so that another can drop the same ones.
+//!
+//! ```text
+//! below u64 | tombstone floor u64 | per run of survivors: offsets skipped, offsets kept      (big-endian; LEB128)
+//! ```
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use felix_model::{BatchHeader, Offset, Record, Records};
+
+use crate::log::Keep;
+use crate::reader::{LogReader, ReadRefused};
+
+const PAGE_BYTES: usize = 1024 * 1024;
+
+/// A list ends early at this size, which is enough for about 12 million runs.
+const LIST_BYTES_MAX: usize = 24 * 1024 * 1024;
+
+/// Keeps the records that another replica has kept.
+#[derive(Debug)]
+pub struct Survivors {
+    below: Offset,
+    tombstone_floor: Offset,
+    run: Range<u64>,
+    rest: Bytes,
+}
+
+impl Survivors {
+    /// Lists the records in the compacted part of a log. Compaction waits meanwhile: otherwise the list could have a
+    /// value but not its deletion.
+    ///
+    /// # Errors
+    /// See [`ReadRefused`].
+    pub fn list(log: &LogReader) -> Result<Bytes, ReadRefused> {
+        let _unchanged = log.shared().manifest();
+        let (mut next, below) = (log.start(), log.cleaned_to());
+        let mut runs = Runs::default();
+        while next < below && runs.bytes.len() < LIST_BYTES_MAX {
+            let page = log.read(next, PAGE_BYTES, below)?;
+            if page.next <= next {
+                break;
+            }
+            page.batches.iter().for_each(|batch| runs.add_batch(batch));
+            next = page.next;
+        }
+        // The last run is open-ended.
+        runs.add(next.0..Offset::MAX.0);
+        runs.close();
+        let head = [next.min(below).0, log.tombstone_floor().min(next).0].map(u64::to_be_bytes);
+        Ok([head.as_flattened(), &runs.bytes].concat().into())
+    }
+
+    /// Reads a list. Where it is cut short, all further records stay.
+    #[must_use]
+    pub fn parse(mut list: Bytes) -> Option<Self> {
+        Some(Self {
+            below: Offset(list.try_get_u64().ok()?),
+            tombstone_floor: Offset(list.try_get_u64().ok()?),
+            run: 0..0,
+            rest: list,
+        })
+    }
+
+    /// How far the list reaches (exclusive).
+    #[must_use]
+    pub fn below(&self) -> Offset {
+        self.below
+    }
+
+    fn contains(&mut self, offset: u64) -> bool {
+        while self.run.end <= offset {
+            self.run = self.next_run().unwrap_or(0..u64::MAX);
+        }
+        self.run.contains(&offset)
+    }
+
+    fn next_run(&mut self) -> Option<Range<u64>> {
+        let start = self.run.end.checked_add(self.next_number()?)?;
+        Some(start..start.checked_add(self.next_number()?)?)
+    }
+
+    fn next_number(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..63).step_by(7) {
+            let byte = self.rest.try_get_u8().ok()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+}
+
+impl Keep for Survivors {
+    fn keep(&mut self, _batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
+        stay.extend(records.iter().map(|record| self.contains(record.offset.0)));
+    }
+
+    fn deletions_below(&self) -> Offset {
+        self.tombstone_floor
+    }
+}
+
+/// Encodes rising ranges, and joins those that touch.
+#[derive(Default)]
+struct Runs {
+    bytes: Vec<u8>,
+    encoded_to: u64,
+    open: Range<u64>,
+}
+
+impl Runs {
+    fn add_batch(&mut self, batch: &Bytes) {
+        let Ok(header) = BatchHeader::parse(batch) else {
+            return;
+        };
+        let records = || Records::new(batch)?.collect::<Result<Vec<_>, _>>();
+        match (header.records() < header.offsets()).then(records) {
+            Some(Ok(records)) => records
+                .iter()
+                .for_each(|record| self.add(record.offset.0..record.offset.0 + 1)),
+            Some(Err(_)) | None => self.add(header.base().0..header.next_offset().0),
+        }
+    }
+
+    fn add(&mut self, offsets: Range<u64>) {
+        if offsets.start > self.open.end {
+            self.close();
+            self.open.start = offsets.start;
+        }
+        self.open.end = self.open.end.max(offsets.end);
+    }
+
+    fn close(&mut self) {
+        for mut number in [
+            self.open.start - self.encoded_to,
+            self.open.end - self.open.start,
+        ] {
+            while number >= 0x80 {
+                self.bytes.put_u8(number as u8 | 0x80);
+                number >>= 7;
+            }
+            self.bytes.put_u8(number as u8);
+        }
+        self.encoded_to = self.open.end;
+    }
+}
