@@ -1,0 +1,248 @@
+//! Encodes messages between brokers, and promises on disk. `docs/REPLICATION.md` draws the formats.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use felix_engine::replica::{
+    Answer, Body, Chunk, Downstream, Forgotten, History, MemberId, Message, Offer, Promise, Tip,
+    Upstream,
+};
+use felix_model::{BatchHeader, Generation, Offset};
+
+use crate::limits::FRAME_BYTES_MAX;
+use crate::options::LogId;
+
+/// An empty frame, which keeps a connection alive.
+pub(crate) const PING_FRAME: [u8; 4] = [0; 4];
+
+/// The bytes are not a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a peer sent a malformed replication frame; check that all brokers run compatible versions"
+)]
+pub struct Malformed;
+
+/// Appends one frame.
+pub fn encode(log: &LogId, message: &Message, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.put_u32(0);
+    log.put(out);
+    message.put(out);
+    let length = out.len() - start - 4;
+    if let Some(mut field) = out.get_mut(start..) {
+        field.put_u32(length as u32);
+    }
+}
+
+/// Takes the next message off the front of `input`, if all of it is there. Pings are skipped.
+///
+/// # Errors
+/// See [`Malformed`]. The connection cannot be used further.
+pub fn decode(input: &mut BytesMut) -> Result<Option<(LogId, Message)>, Malformed> {
+    while input.starts_with(&PING_FRAME) {
+        input.advance(PING_FRAME.len());
+    }
+    let Some((length, rest)) = input.split_first_chunk() else {
+        return Ok(None);
+    };
+    let length = u32::from_be_bytes(*length) as usize;
+    if length > FRAME_BYTES_MAX {
+        return Err(Malformed);
+    }
+    if rest.len() < length {
+        return Ok(None);
+    }
+    input.advance(4);
+    let mut frame = input.split_to(length).freeze();
+    get(&mut frame)
+        .filter(|_| frame.is_empty())
+        .map(Some)
+        .ok_or(Malformed)
+}
+
+/// A value with a big-endian encoding.
+pub(crate) trait Field: Sized {
+    fn put(&self, out: &mut Vec<u8>);
+    fn get(input: &mut Bytes) -> Option<Self>;
+}
+
+pub(crate) fn get<T: Field>(input: &mut Bytes) -> Option<T> {
+    T::get(input)
+}
+
+macro_rules! integers {
+    ($($integer:ty: $get:ident),*) => {$(
+        impl Field for $integer {
+            fn put(&self, out: &mut Vec<u8>) {
+                out.put_slice(&self.to_be_bytes());
+            }
+
+            fn get(input: &mut Bytes) -> Option<Self> {
+                input.$get().ok()
+            }
+        }
+    )*};
+}
+
+/// A struct is its fields in the order given.
+macro_rules! structs {
+    ($($name:ident { $($field:tt),* })*) => {$(
+        impl Field for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(Field::put(&self.$field, out);)*
+            }
+
+            fn get(input: &mut Bytes) -> Option<Self> {
+                Some(Self { $($field: get(input)?),* })
+            }
+        }
+    )*};
+}
+
+/// An enum is a tag byte, then the variant's fields.
+macro_rules! variants {
+    ($name:ty: $($tag:literal => $variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?,)*) => {
+        impl Field for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {$(
+                    Self::$variant $(($($item),*))? $({ $($field),* })? => {
+                        out.put_u8($tag);
+                        $($(Field::put($item, out);)*)?
+                        $($(Field::put($field, out);)*)?
+                    }
+                )*}
+            }
+
+            fn get(input: &mut Bytes) -> Option<Self> {
+                match get::<u8>(input)? {
+                    $($tag => {
+                        $($(let $item = get(input)?;)*)?
+                        Some(Self::$variant $(($($item),*))? $({ $($field: get(input)?),* })?)
+                    })*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+integers!(u8: try_get_u8, u32: try_get_u32, u64: try_get_u64, u128: try_get_u128);
+
+structs! {
+    Offset { 0 }
+    Generation { 0 }
+    MemberId { 0 }
+    Tip { generation, end }
+    Answer { run, tip, forgotten }
+    Offer { run, history, end }
+    Chunk { copy, index, count, end, bytes }
+    Message { generation, body }
+    Promise { generation, leader, forgotten, is_dirty, history }
+}
+
+variants! { Body: 0 => Down(body), 1 => Up(body), }
+variants! { Forgotten: 0 => Nothing, 1 => Suffix, 2 => Anything, }
+variants! { Option<MemberId>: 0 => None, 1 => Some(member), }
+variants! { Option<Promise>: 0 => None, 1 => Some(promise), }
+variants! { Downstream:
+    0 => Fence,
+    1 => Offer(offer),
+    2 => Append(committed, batches),
+    3 => Chunk(chunk),
+    4 => Trim(start),
+    5 => Compact(after, survivors),
+    6 => Confirm(round),
+}
+variants! { Upstream:
+    0 => Hello(run),
+    1 => Promised(answer),
+    2 => Refused(promised),
+    3 => Resume { end, cleaned_to },
+    4 => Ack(held),
+    5 => NextChunk { copy, index },
+    6 => Confirmed(round),
+}
+
+impl Field for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u8(u8::from(*self));
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        Some(get::<u8>(input)? != 0)
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        Some((get(input)?, get(input)?))
+    }
+}
+
+impl Field for Bytes {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_bytes(self, out);
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        let length = get::<u32>(input)?;
+        take(input, length as usize)
+    }
+}
+
+impl Field for LogId {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_bytes(self.as_bytes(), out);
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        str::from_utf8(&get::<Bytes>(input)?).ok().map(Self::from)
+    }
+}
+
+impl Field for History {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u32(self.0.len() as u32);
+        self.0.iter().for_each(|entry| entry.put(out));
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        let history = Self(
+            (0..get::<u32>(input)?)
+                .map(|_| get(input))
+                .collect::<Option<_>>()?,
+        );
+        history
+            .0
+            .is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1)
+            .then_some(history)
+    }
+}
+
+/// Record batches carry their own lengths, and fill the rest of the frame.
+impl Field for Vec<Bytes> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.iter().for_each(|batch| out.put_slice(batch));
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        let mut batches = Self::new();
+        while !input.is_empty() {
+            let length = BatchHeader::parse(input).ok()?.total_bytes();
+            batches.push(take(input, length)?);
+        }
+        Some(batches)
+    }
+}
+
+pub(crate) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.put_u32(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+fn take(input: &mut Bytes, length: usize) -> Option<Bytes> {
+    (length <= input.len()).then(|| input.split_to(length))
+}

@@ -1,0 +1,138 @@
+//! What the tasks of all logs share, and the commands that they take.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use felix_engine::replica::{Assignment, Event, Extent, Input, Status};
+use felix_journal::{Completions, LogReader};
+use felix_model::{Offset, TimeMs};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use crate::leader::Leader;
+use crate::limits::{DISK_JOBS, SWEEP};
+use crate::options::{LogId, Options, Storage};
+use crate::peers::Peers;
+use crate::promises::Promises;
+
+/// A request to the task of one log. Dropping a reply channel refuses the request.
+pub(crate) enum Command {
+    Input(Input),
+    /// A completion from the journal, and which opening of the log it is about.
+    Journal(u64, Input),
+    Assign(Box<(Storage, Assignment)>),
+    Lead(Arc<dyn Completions>, oneshot::Sender<Leader>),
+    /// This and the next two carry the serial of their [`Leader`].
+    Write(u64, Bytes),
+    Confirm(u64, oneshot::Sender<()>),
+    Release(u64),
+    Status(oneshot::Sender<Status>),
+    Reader(oneshot::Sender<(LogReader, Offset)>),
+    /// The log has changed since the last sweep.
+    Sweep,
+    Stop,
+}
+
+/// The queue of one log's task. The broker's write budget and the peers' windows bound it.
+#[derive(Clone, Debug)]
+pub(crate) struct Mailbox(pub(crate) mpsc::UnboundedSender<Command>);
+
+impl Mailbox {
+    pub(crate) fn post(&self, command: Command) {
+        let _ = self.0.send(command);
+    }
+
+    /// Waits for the task to end.
+    pub(crate) async fn closed(&self) {
+        self.0.closed().await;
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) options: Options,
+    pub(crate) promises: Promises,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) events: mpsc::UnboundedSender<(LogId, Event)>,
+    pub(crate) runtime: Handle,
+    pub(crate) disk_jobs: Semaphore,
+    /// Held by the one follower that compacts.
+    pub(crate) compaction: Semaphore,
+    pub(crate) open_logs: Mutex<HashMap<LogId, Watched>>,
+}
+
+/// An open log, and how the last sweep found it.
+#[derive(Debug)]
+pub(crate) struct Watched {
+    pub(crate) reader: LogReader,
+    pub(crate) mailbox: Mailbox,
+    pub(crate) seen: (Extent, Offset),
+}
+
+impl Context {
+    pub(crate) fn start(
+        options: Options,
+        promises: Promises,
+        peers: Arc<Peers>,
+        events: mpsc::UnboundedSender<(LogId, Event)>,
+    ) -> Arc<Self> {
+        let context = Arc::new(Self {
+            options,
+            promises,
+            peers,
+            events,
+            runtime: Handle::current(),
+            disk_jobs: Semaphore::new(DISK_JOBS),
+            compaction: Semaphore::new(1),
+            open_logs: Mutex::default(),
+        });
+        tokio::spawn(sweep(Arc::downgrade(&context)));
+        context
+    }
+}
+
+/// Notices the broker's retention and compaction with one timer for all logs. Idle logs are not woken.
+async fn sweep(context: Weak<Context>) {
+    loop {
+        tokio::time::sleep(SWEEP).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+        for log in lock(&context.open_logs).values_mut() {
+            let found = (extent(&log.reader), log.reader.end());
+            if std::mem::replace(&mut log.seen, found) != found {
+                log.mailbox.post(Command::Sweep);
+            }
+        }
+    }
+}
+
+pub(crate) fn extent(log: &LogReader) -> Extent {
+    Extent {
+        start: log.start(),
+        cleaned_to: log.cleaned_to(),
+    }
+}
+
+pub(crate) fn wall_clock() -> TimeMs {
+    TimeMs(
+        SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |since| since.as_millis() as u64),
+    )
+}
+
+/// Runs disk work off the runtime. Never returns if the runtime shuts down first.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => std::future::pending().await,
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,63 @@
+//! The handle through which a broker writes to a log that it leads.
+
+use bytes::Bytes;
+use felix_journal::LogHandle;
+use felix_model::{Generation, Offset};
+use tokio::sync::oneshot;
+
+use crate::context::{Command, Mailbox};
+
+/// This broker does not lead the log now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this broker does not lead the log; look up its leader and try again")]
+pub struct NotLeading;
+
+/// The right to write to a log under one generation. Dropping it releases it.
+#[derive(Debug)]
+pub struct Leader {
+    /// The generation that every batch must carry.
+    pub generation: Generation,
+    /// The log's oldest offset when this was handed out.
+    pub start: Offset,
+    /// The log's end when this was handed out. Everything below it is committed, and the first write begins here.
+    pub end: Offset,
+    /// For reads, retention, rolling and compaction, all below the committed mark. Followers repeat retention and
+    /// compaction by themselves. Never write to it or close it.
+    pub log: LogHandle,
+    pub(crate) serial: u64,
+    pub(crate) mailbox: Mailbox,
+}
+
+impl Leader {
+    /// Queues a batch that continues the log and ends at `end` (exclusive). Never blocks and never calls the completions.
+    /// The caller bounds how much is uncommitted.
+    pub fn write(&self, batch: Bytes, end: Offset) {
+        debug_assert!(
+            felix_model::BatchHeader::parse(&batch).is_ok_and(|header| header.next_offset() == end)
+        );
+        self.mailbox.post(Command::Write(self.serial, batch));
+    }
+
+    /// Confirms with a majority that no newer leader had started when this was called. Take the value, confirm, then
+    /// answer: the read is linearizable. Concurrent calls share a round.
+    ///
+    /// # Errors
+    /// When this leader is deposed or released first, at the latest after the commit deadline.
+    pub async fn confirm(&self) -> Result<(), NotLeading> {
+        let (reply, answer) = oneshot::channel();
+        self.mailbox.post(Command::Confirm(self.serial, reply));
+        answer.await.map_err(|_| NotLeading)
+    }
+
+    /// Gives the handle up; the broker still leads. Earlier writes are still replicated and later ones are dropped. A
+    /// completion that is already under way may still arrive.
+    pub fn release(&self) {
+        self.mailbox.post(Command::Release(self.serial));
+    }
+}
+
+impl Drop for Leader {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

@@ -1,0 +1,29 @@
+//! Replicates logs between brokers.
+//!
+//! What lives here: the shell around [`felix_engine::replica`]. It runs one task per log, keeps the broker's promises on
+//! disk, and carries the messages of all logs over one mutually authenticated connection to each peer.
+//!
+//! What never lives here: the rules of the protocol, the choice of leaders, and the meaning of records.
+//!
+//! Where to begin: [`Replicas`] and [`Leader`], then `task.rs`. `docs/REPLICATION.md` has the protocol and its formats.
+
+mod cleanup;
+pub mod codec;
+mod context;
+mod leader;
+mod limits;
+mod options;
+mod peers;
+mod promises;
+mod reads;
+mod replicas;
+mod store;
+mod task;
+mod tls;
+
+pub use felix_engine::replica::{Assignment, Cause, Event, MemberId, Phase, Status};
+pub use leader::{Leader, NotLeading};
+pub use limits::COMMIT_DEADLINE;
+pub use options::{LogId, Options, Peer, Snapshots, Storage};
+pub use peers::Tunnel;
+pub use replicas::{Replicas, StartFailed};

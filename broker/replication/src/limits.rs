@@ -1,0 +1,42 @@
+//! The bounds and intervals of replication.
+
+use std::time::Duration;
+
+const MIB: usize = 1024 * 1024;
+
+/// The usual [`crate::Options::commit_deadline`]: longer than a busy disk takes to flush, shorter than clients wait.
+pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);
+
+/// Unacknowledged bytes per log and follower: 400 MB/s at a round trip of 10 ms.
+pub(crate) const WINDOW_BYTES: usize = 4 * MIB;
+/// One append. Other logs wait behind it on the connection.
+pub(crate) const APPEND_BYTES: usize = MIB / 2;
+/// The largest batch, with room for the frame's own fields.
+pub(crate) const FRAME_BYTES_MAX: usize = felix_model::limits::BATCH_BYTES_MAX + MIB;
+/// With this much queued for a peer, further messages are dropped and their logs retry.
+pub(crate) const QUEUE_BYTES_MAX: usize = 64 * MIB;
+/// With this much queued for a peer, catch-up waits, so that live writes go first.
+pub(crate) const QUEUE_BYTES_BUSY: usize = MIB;
+/// Logs that read from disk for one peer at a time.
+pub(crate) const READS_PER_PEER: usize = 4;
+/// Logs that are opened, closed or truncated at a time.
+pub(crate) const DISK_JOBS: usize = 16;
+/// Commands that a log's task takes before it acts on them.
+pub(crate) const COMMANDS_PER_TURN: usize = 256;
+/// Connections that have not proved their identity yet.
+pub(crate) const HANDSHAKES_MAX: usize = 128;
+/// The promise log is rewritten when it has grown by its own size plus this.
+pub(crate) const PROMISES_SLACK_BYTES: u64 = 64 * 1024;
+
+/// Each end of a connection sends something this often.
+pub(crate) const PING: Duration = Duration::from_millis(500);
+/// A peer that is silent for this long no longer counts as connected.
+pub(crate) const SUSPECT: Duration = Duration::from_millis(1_500);
+/// A connection that is silent for this long is replaced.
+pub(crate) const SILENCE: Duration = Duration::from_secs(5);
+/// The wait before dialling again, or retrying the disk.
+pub(crate) const RETRY: Duration = Duration::from_millis(250);
+/// How often open logs are checked for retention and compaction.
+pub(crate) const SWEEP: Duration = Duration::from_secs(1);
+/// How often a follower notes the time at which its log has grown.
+pub(crate) const DATING: Duration = Duration::from_secs(5);

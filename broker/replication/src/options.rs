@@ -1,0 +1,63 @@
+//! What a broker passes in: its own settings, its peers and its logs.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_journal::{Disk, DiskError, Journal, LogOptions, SyncMode};
+use felix_model::Offset;
+
+/// Names a log: the same on every broker, never reused, and shorter than 64 KiB.
+pub type LogId = Arc<str>;
+
+/// The settings of one broker.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Holds its key and its promises. Must be on the same disk as the logs. Created when missing.
+    pub dir: PathBuf,
+    /// The TCP address on which peers connect.
+    pub listen: SocketAddr,
+    /// Writes the logs.
+    pub journal: Arc<Journal>,
+    /// The journal's disk.
+    pub disk: Arc<dyn Disk>,
+    /// Removes snapshots that no longer describe their log.
+    pub snapshots: Arc<dyn Snapshots>,
+    /// A leader steps down when a write or read waits this long for a majority; see [`crate::COMMIT_DEADLINE`].
+    pub commit_deadline: Duration,
+}
+
+/// The snapshots that a broker keeps beside its logs.
+pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
+    /// Durably removes the snapshots of the log in `dir` that cover an offset at or above `from`. Removing more is safe.
+    ///
+    /// Called on a thread that may block, before a follower's log is truncated to `from`. Before it is replaced or
+    /// compacted, `from` is zero. After a power cut, `from` is the end that is left.
+    ///
+    /// # Errors
+    /// The disk's. The log is then left as it is.
+    fn discard(&self, dir: &Path, from: Offset) -> Result<(), DiskError>;
+}
+
+/// How to reach and recognise another broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// `host:port`.
+    pub address: String,
+    /// Its [`crate::Replicas::fingerprint`].
+    pub fingerprint: String,
+}
+
+/// Where and how this broker stores its copy of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// The log's directory. It is replaced as a whole when the log is copied anew.
+    pub dir: PathBuf,
+    /// Takes effect when the log is next opened.
+    pub options: LogOptions,
+    /// A replica holds a record once it is flushed (`OnCommit`) or written (otherwise). A change reopens the log, and its
+    /// leader asks for a new generation.
+    pub sync: SyncMode,
+}

@@ -1,0 +1,324 @@
+//! Connects to the other brokers. Each broker sends on the connection that it dialled; only pings come back on it.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+use std::{fmt, io};
+
+use bytes::BytesMut;
+use felix_engine::replica::{MemberId, Message};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+use crate::codec::{self, PING_FRAME};
+use crate::context::lock;
+use crate::limits::{
+    HANDSHAKES_MAX, PING, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, READS_PER_PEER, RETRY, SILENCE,
+    SUSPECT,
+};
+use crate::options::{LogId, Peer};
+use crate::tls::{self, Identity};
+
+/// An authenticated connection between two brokers, for the broker's own use.
+pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
+
+/// Takes what arrives from peers. It must not block.
+pub(crate) trait Inbox: fmt::Debug + Send + Sync {
+    fn received(&self, from: MemberId, log: &str, message: Message);
+    fn connected(&self, peer: MemberId);
+}
+
+/// The connections of one broker.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    identity: Identity,
+    inbox: Arc<dyn Inbox>,
+    links: Mutex<BTreeMap<MemberId, Arc<Link>>>,
+    tunnels: mpsc::Sender<(Tunnel, SocketAddr)>,
+    accepted: tokio::sync::Mutex<mpsc::Receiver<(Tunnel, SocketAddr)>>,
+    runtime: tokio::runtime::Handle,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+/// Both connections with one peer.
+#[derive(Debug)]
+struct Link {
+    id: MemberId,
+    peer: Peer,
+    /// Frames to send. None while there is no connection.
+    queue: Mutex<Option<Vec<u8>>>,
+    heard: Mutex<Instant>,
+    filled: Notify,
+    drained: Notify,
+    /// The peer has dialled, so it is worth dialling back at once.
+    seen: Notify,
+    /// Ends the inbound connection when a newer one replaces it.
+    inbound: Mutex<Option<DropGuard>>,
+    reads: Arc<Semaphore>,
+    stop: CancellationToken,
+}
+
+impl Peers {
+    pub(crate) fn start(
+        listener: TcpListener,
+        identity: Identity,
+        inbox: Arc<dyn Inbox>,
+    ) -> Arc<Self> {
+        let (tunnels, accepted) = mpsc::channel(HANDSHAKES_MAX);
+        let peers = Arc::new(Self {
+            tunnels,
+            accepted: accepted.into(),
+            identity,
+            inbox,
+            links: Mutex::default(),
+            runtime: tokio::runtime::Handle::current(),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        });
+        peers.spawn(&peers.stop, Arc::clone(&peers).listen(listener));
+        peers
+    }
+
+    pub(crate) fn set(self: &Arc<Self>, peers: BTreeMap<MemberId, Peer>) {
+        let mut links = lock(&self.links);
+        for (_, link) in links.extract_if(.., |id, link| peers.get(id) != Some(&link.peer)) {
+            link.stop.cancel();
+            link.set_queue(None);
+        }
+        for (id, peer) in peers {
+            links.entry(id).or_insert_with(|| {
+                let link = Arc::new(Link::new(id, peer, self.stop.child_token()));
+                self.spawn(&link.stop, Arc::clone(self).dial(Arc::clone(&link)));
+                link
+            });
+        }
+    }
+
+    /// Queues a message, or drops it if the peer is not connected or far behind.
+    pub(crate) fn send(&self, to: MemberId, log: &LogId, message: &Message) {
+        if let Some(link) = self.link(to)
+            && let Some(queue) = lock(&link.queue).as_mut()
+            && queue.len() < QUEUE_BYTES_MAX
+        {
+            codec::encode(log, message, queue);
+            link.filled.notify_one();
+        }
+    }
+
+    /// Waits until the connection to a peer has room for catch-up traffic.
+    pub(crate) async fn read_turn(&self, to: MemberId) -> Option<OwnedSemaphorePermit> {
+        let link = self.link(to)?;
+        let turn = Arc::clone(&link.reads).acquire_owned().await.ok();
+        let drained = link.drained.notified();
+        if lock(&link.queue)
+            .as_ref()
+            .is_some_and(|queue| queue.len() >= QUEUE_BYTES_BUSY)
+        {
+            link.stop.run_until_cancelled(drained).await;
+        }
+        turn
+    }
+
+    pub(crate) fn is_connected(&self, id: MemberId) -> bool {
+        self.link(id).is_some_and(|link| {
+            lock(&link.queue).is_some() && lock(&link.heard).elapsed() < SUSPECT
+        })
+    }
+
+    pub(crate) async fn tunnel(&self, to: MemberId) -> io::Result<Tunnel> {
+        let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
+        self.connect(&link, tls::TUNNEL).await
+    }
+
+    pub(crate) async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
+        let mut accepted = self.accepted.lock().await;
+        self.stop.run_until_cancelled(accepted.recv()).await?
+    }
+
+    pub(crate) fn stop(&self) {
+        self.stop.cancel();
+        self.tasks.close();
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.is_cancelled()
+    }
+
+    /// Waits until all sockets are closed.
+    pub(crate) async fn stopped(&self) {
+        self.tasks.wait().await;
+    }
+
+    fn link(&self, id: MemberId) -> Option<Arc<Link>> {
+        lock(&self.links).get(&id).cloned()
+    }
+
+    fn spawn(&self, stop: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn_on(
+            stop.clone().run_until_cancelled_owned(Box::pin(task)),
+            &self.runtime,
+        );
+    }
+
+    async fn dial(self: Arc<Self>, link: Arc<Link>) {
+        let mut last_failure = None;
+        loop {
+            let Err(error) = self.transmit(&link).await;
+            let was_connected = link.set_queue(None).is_some();
+            if last_failure.replace(error.kind()) != Some(error.kind()) || was_connected {
+                tracing::info!(broker = link.id.0, address = link.peer.address, %error, "no replication connection to a peer; retrying");
+            }
+            let _ = timeout(RETRY, link.seen.notified()).await;
+        }
+    }
+
+    async fn connect(&self, link: &Link, protocol: &[u8]) -> io::Result<Tunnel> {
+        let socket = timeout(SILENCE, TcpStream::connect(&link.peer.address)).await??;
+        socket.set_nodelay(true)?;
+        let handshake = self
+            .identity
+            .connect(socket, &link.peer.fingerprint, protocol);
+        Ok(timeout(SILENCE, handshake).await??.into())
+    }
+
+    async fn transmit(&self, link: &Link) -> io::Result<Infallible> {
+        let stream = self.connect(link, tls::REPLICATION).await?;
+        let (mut input, output) = tokio::io::split(stream);
+        // Only the first ping tells that the peer has accepted this broker's certificate.
+        timeout(SILENCE, input.read_u32()).await??;
+        link.set_queue(Some(Vec::new()));
+        self.inbox.connected(link.id);
+        tokio::select! {
+            ended = link.write_queue(output) => ended,
+            ended = self.read_frames(link, input) => ended,
+        }
+    }
+
+    async fn listen(self: Arc<Self>, listener: TcpListener) {
+        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        while let Ok(turn) = Arc::clone(&handshakes).acquire_owned().await {
+            let Ok((socket, address)) = listener.accept().await else {
+                sleep(RETRY).await;
+                continue;
+            };
+            let peers = Arc::clone(&self);
+            self.spawn(&self.stop, async move {
+                if let Err(error) = peers.receive(socket, turn).await {
+                    tracing::debug!(%address, %error, "inbound replication connection ended");
+                }
+            });
+        }
+    }
+
+    async fn receive(&self, socket: TcpStream, turn: OwnedSemaphorePermit) -> io::Result<()> {
+        let address = socket.peer_addr()?;
+        socket.set_nodelay(true)?;
+        let pins = lock(&self.links)
+            .values()
+            .map(|link| link.peer.fingerprint.clone())
+            .collect();
+        let (stream, pin) = timeout(SILENCE, self.identity.accept(socket, pins)).await??;
+        drop(turn);
+        if stream.get_ref().1.alpn_protocol() == Some(tls::TUNNEL) {
+            let queued = timeout(SILENCE, self.tunnels.send((stream.into(), address))).await?;
+            return queued.map_err(|_| io::ErrorKind::ConnectionAborted.into());
+        }
+        let link = lock(&self.links)
+            .values()
+            .find(|link| link.peer.fingerprint == pin)
+            .cloned();
+        let link = link.ok_or(io::ErrorKind::PermissionDenied)?;
+        let stop = link.stop.child_token();
+        *lock(&link.inbound) = Some(stop.clone().drop_guard());
+        link.seen.notify_one();
+        let (input, output) = tokio::io::split(stream);
+        tokio::select! {
+            ended = self.read_inbound(&link, input) => ended.map(drop),
+            ended = write_pings(output) => ended.map(drop),
+            () = stop.cancelled() => Ok(()),
+        }
+    }
+
+    async fn read_inbound(
+        &self,
+        link: &Link,
+        mut input: impl AsyncRead + Unpin,
+    ) -> io::Result<Infallible> {
+        // Until its first ping, the peer would drop its answers.
+        timeout(SILENCE, input.read_u32()).await??;
+        self.inbox.connected(link.id);
+        self.read_frames(link, input).await
+    }
+
+    async fn read_frames(
+        &self,
+        link: &Link,
+        mut input: impl AsyncRead + Unpin,
+    ) -> io::Result<Infallible> {
+        /// The size of a TLS record.
+        const READ_BYTES: usize = 16 * 1024;
+        let mut buffer = BytesMut::with_capacity(4 * READ_BYTES);
+        loop {
+            *lock(&link.heard) = Instant::now();
+            buffer.reserve(READ_BYTES);
+            if timeout(SILENCE, input.read_buf(&mut buffer)).await?? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            while let Some((log, message)) = codec::decode(&mut buffer).map_err(io::Error::other)? {
+                self.inbox.received(link.id, &log, message);
+            }
+        }
+    }
+}
+
+impl Link {
+    fn new(id: MemberId, peer: Peer, stop: CancellationToken) -> Self {
+        Self {
+            id,
+            peer,
+            queue: Mutex::default(),
+            heard: Mutex::new(Instant::now()),
+            filled: Notify::new(),
+            drained: Notify::new(),
+            seen: Notify::new(),
+            inbound: Mutex::default(),
+            reads: Arc::new(Semaphore::new(READS_PER_PEER)),
+            stop,
+        }
+    }
+
+    fn set_queue(&self, queue: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        let old = std::mem::replace(&mut *lock(&self.queue), queue);
+        self.drained.notify_waiters();
+        old
+    }
+
+    /// Everything that is queued during one write goes out in the next.
+    async fn write_queue(&self, mut output: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
+        let mut frames = PING_FRAME.to_vec();
+        loop {
+            output.write_all(&frames).await?;
+            output.flush().await?;
+            frames.clear();
+            frames = match timeout(PING, self.filled.notified()).await {
+                Ok(()) => self.set_queue(Some(frames)).unwrap_or_default(),
+                Err(_) => PING_FRAME.to_vec(),
+            };
+        }
+    }
+}
+
+async fn write_pings(mut output: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
+    loop {
+        output.write_all(&PING_FRAME).await?;
+        output.flush().await?;
+        sleep(PING).await;
+    }
+}

@@ -1,0 +1,252 @@
+//! All replicated logs of one broker.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use felix_engine::replica::{Assignment, Event, Fault, Input, MemberId, Message, Status};
+use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
+use felix_model::Offset;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::context::{Command, Context, Mailbox, blocking};
+use crate::leader::{Leader, NotLeading};
+use crate::options::{LogId, Options, Peer, Storage};
+use crate::peers::{Inbox, Peers, Tunnel};
+use crate::promises::{self, Promises};
+use crate::task;
+use crate::tls::{self, Identity};
+
+/// Why replication did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartFailed {
+    /// The key or the promises cannot be read or written.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The address cannot be used.
+    #[error("cannot listen for other brokers on {0}: {1}; choose another address")]
+    Listen(SocketAddr, std::io::Error),
+}
+
+/// The replicated logs of one broker. Its methods may be called from any thread.
+#[derive(Debug)]
+pub struct Replicas {
+    context: Arc<Context>,
+    logs: Arc<Logs>,
+    address: SocketAddr,
+    fingerprint: String,
+}
+
+impl Replicas {
+    /// Loads or creates the key and the promises, and listens for peers. The events of one log arrive in order.
+    ///
+    /// # Errors
+    /// See [`StartFailed`].
+    pub async fn start(
+        options: Options,
+        events: mpsc::UnboundedSender<(LogId, Event)>,
+    ) -> Result<Self, StartFailed> {
+        let cannot_listen = |error| StartFailed::Listen(options.listen, error);
+        let listener = TcpListener::bind(options.listen)
+            .await
+            .map_err(cannot_listen)?;
+        let address = listener.local_addr().map_err(cannot_listen)?;
+        let (disk, dir) = (Arc::clone(&options.disk), options.dir.clone());
+        let (promises, identity) = blocking(move || open_directory(disk, &dir)).await?;
+        let fingerprint = identity.fingerprint.clone();
+        let logs = Arc::new(Logs::default());
+        let peers = Peers::start(listener, identity, Arc::clone(&logs) as _);
+        let context = Context::start(options, promises, peers, events);
+        Ok(Self {
+            context,
+            logs,
+            address,
+            fingerprint,
+        })
+    }
+
+    /// The address it listens on.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The SHA-256 of its certificate in lower-case hex. It lasts as long as the directory.
+    #[must_use]
+    pub fn fingerprint(&self) -> &str {
+        &self.fingerprint
+    }
+
+    /// Replaces the list of brokers that it talks to. An entry for this broker is ignored. Idempotent; never blocks.
+    pub fn set_peers(&self, mut peers: BTreeMap<MemberId, Peer>) {
+        peers.retain(|_, peer| peer.fingerprint != self.fingerprint);
+        self.context.peers.set(peers);
+    }
+
+    /// Whether the connection to a peer is open and the peer was heard in the last 1.5 seconds.
+    #[must_use]
+    pub fn is_connected(&self, peer: MemberId) -> bool {
+        self.context.peers.is_connected(peer)
+    }
+
+    /// Opens a new connection to a peer, which receives it from [`Replicas::accept_tunnel`].
+    ///
+    /// # Errors
+    /// When the peer is unknown or unreachable. If it does not know this broker, the first read fails.
+    pub async fn tunnel(&self, to: MemberId) -> std::io::Result<Tunnel> {
+        self.context.peers.tunnel(to).await
+    }
+
+    /// The next tunnel that a peer has opened; none after [`Replicas::stop`].
+    pub async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
+        self.context.peers.accept_tunnel().await
+    }
+
+    /// Starts or updates this broker's replica of a log. Idempotent; never blocks. Older generations are ignored.
+    ///
+    /// Call it on every member of both sets. `me` must be new whenever the fingerprint is.
+    /// If the log is still open as a single copy, the replica waits for it to close.
+    pub fn assign(&self, log: &LogId, me: MemberId, storage: Storage, assignment: Assignment) {
+        let mut logs = self.logs.write();
+        if let Some(mailbox) = logs.get(log) {
+            mailbox.post(Command::Assign(Box::new((storage, assignment))));
+        } else if !self.context.peers.is_stopped() {
+            let mailbox = task::spawn(&self.context, log, me, storage, assignment);
+            logs.insert(Arc::clone(log), mailbox);
+        }
+    }
+
+    /// Hands out the right to write, between [`Event::Leading`] and [`Event::Deposed`]. An earlier [`Leader`] of the log
+    /// is failed unless it was released, and its writes are committed before this returns.
+    ///
+    /// `completions` is called from a runtime task, one call at a time and with no lock held. `written` and then `flushed`
+    /// report what a majority that includes this broker holds. `failed(committed, Poisoned)` is the last call.
+    ///
+    /// # Errors
+    /// At once when this broker does not lead the log.
+    pub async fn lead(
+        &self,
+        log: &LogId,
+        completions: Arc<dyn Completions>,
+    ) -> Result<Leader, NotLeading> {
+        let (reply, answer) = oneshot::channel();
+        self.logs.post(log, Command::Lead(completions, reply));
+        answer.await.map_err(|_| NotLeading)
+    }
+
+    /// The state of this broker's replica, if it has one.
+    pub async fn status(&self, log: &LogId) -> Option<Status> {
+        let (reply, answer) = oneshot::channel();
+        self.logs.post(log, Command::Status(reply));
+        answer.await.ok()
+    }
+
+    /// A reader of this broker's replica, and the offset below which it is known to be committed. Discard the reader, and
+    /// what was read with it, when [`crate::Snapshots::discard`] is called or its `cleaned_to` changes.
+    pub async fn reader(&self, log: &LogId) -> Option<(LogReader, Offset)> {
+        let (reply, answer) = oneshot::channel();
+        self.logs.post(log, Command::Reader(reply));
+        answer.await.ok()
+    }
+
+    /// Reports damage that a reader found. The replica stops leading until it has copied the log from its peers.
+    pub fn repair(&self, log: &LogId) {
+        self.logs
+            .post(log, Command::Input(Input::Failed(Fault::Damaged)));
+    }
+
+    /// Closes this broker's replica and keeps its promise. Afterwards the caller may delete the directory or assign again.
+    pub async fn remove(&self, log: &LogId) {
+        let mailbox = self.logs.write().remove(log);
+        if let Some(mailbox) = mailbox {
+            mailbox.post(Command::Stop);
+            mailbox.closed().await;
+        }
+    }
+
+    /// Like [`Replicas::remove`], for a log that was deleted on all brokers: the promise goes too.
+    pub async fn delete(&self, log: &LogId) {
+        // A promise that stays only takes space.
+        let _ = self.make_single(log).await;
+    }
+
+    /// Ends the replication of a log whose set is this broker alone. It must succeed before the broker writes to the log
+    /// by itself, also after a restart. Costs nothing for a log that is not replicated.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub async fn make_single(&self, log: &LogId) -> Result<(), DiskError> {
+        self.remove(log).await;
+        if !self.context.promises.contains(log) {
+            return Ok(());
+        }
+        // Its history would not describe what is written from now on.
+        self.context.promises.save(log, None).await
+    }
+
+    /// Closes all connections, then flushes and closes all logs. Call it before dropping the journal.
+    pub async fn stop(&self) {
+        for mailbox in self.begin_stop() {
+            mailbox.closed().await;
+        }
+        self.context.peers.stopped().await;
+    }
+
+    fn begin_stop(&self) -> Vec<Mailbox> {
+        self.context.peers.stop();
+        let logs = std::mem::take(&mut *self.logs.write());
+        logs.into_values()
+            .inspect(|mailbox| mailbox.post(Command::Stop))
+            .collect()
+    }
+}
+
+impl Drop for Replicas {
+    fn drop(&mut self) {
+        self.begin_stop();
+    }
+}
+
+fn open_directory(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Promises, Identity), DiskError> {
+    durable::create_dirs(disk.as_ref(), dir)?;
+    if durable::read(disk.as_ref(), &dir.join(promises::FILE))?.is_none() {
+        // A broker that has lost its promises must not be taken for the member that made them.
+        durable::unlink(disk.as_ref(), &dir.join(tls::FILE))?;
+    }
+    let identity = Identity::open(disk.as_ref(), dir)?;
+    Ok((Promises::open(disk, dir, identity.stamp)?, identity))
+}
+
+/// Routes commands to the task of each log.
+#[derive(Debug, Default)]
+struct Logs(RwLock<HashMap<LogId, Mailbox>>);
+
+impl Logs {
+    fn post(&self, log: &str, command: Command) {
+        if let Some(mailbox) = self.read().get(log) {
+            mailbox.post(command);
+        }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, HashMap<LogId, Mailbox>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, HashMap<LogId, Mailbox>> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inbox for Logs {
+    fn received(&self, from: MemberId, log: &str, message: Message) {
+        self.post(log, Command::Input(Input::Message(from, message)));
+    }
+
+    fn connected(&self, peer: MemberId) {
+        for mailbox in self.read().values() {
+            mailbox.post(Command::Input(Input::Connected(peer)));
+        }
+    }
+}

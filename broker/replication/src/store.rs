@@ -1,0 +1,203 @@
+//! Opens, truncates and replaces one replica's log.
+
+use std::sync::Arc;
+
+use felix_engine::replica::{DiskOp, Fault, Forgotten, Input, Opened};
+use felix_journal::backup::CopyRefused;
+use felix_journal::replica::{self, CutFailed};
+use felix_journal::{
+    Completions, DiskError, LogHandle, OpenRefused, SyncMode, TruncateRefused, WriteFailure,
+};
+use felix_model::Offset;
+
+use crate::context::{Command, Context, Mailbox, Watched, blocking, extent, lock};
+use crate::limits::{RETRY, SILENCE};
+use crate::options::{LogId, Options, Storage};
+
+/// One log on disk.
+#[derive(Clone)]
+pub(crate) struct Store {
+    pub(crate) context: Arc<Context>,
+    pub(crate) id: LogId,
+    pub(crate) mailbox: Mailbox,
+    pub(crate) storage: Storage,
+    pub(crate) log: Option<LogHandle>,
+    /// Rises when the log is closed, so that late completions can be ignored.
+    pub(crate) opening: u64,
+}
+
+/// A fault, and its description for the operator.
+pub(crate) struct Failure(pub(crate) Fault, pub(crate) String);
+
+impl Store {
+    pub(crate) async fn perform(&mut self, op: DiskOp) -> Result<Input, Failure> {
+        self.off_runtime(move |store| store.perform_here(&op)).await
+    }
+
+    /// Closes the log, which also disables the handle of a former leader.
+    pub(crate) async fn close(&mut self) -> Result<(), Failure> {
+        self.off_runtime(Self::close_here).await
+    }
+
+    async fn off_runtime<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> T + Send + 'static,
+    ) -> T {
+        let mut store = self.clone();
+        let turn = self.context.disk_jobs.acquire().await;
+        let (result, store) = blocking(move || (work(&mut store), store)).await;
+        drop(turn);
+        *self = store;
+        result
+    }
+
+    fn perform_here(&mut self, op: &DiskOp) -> Result<Input, Failure> {
+        let Options {
+            disk, snapshots, ..
+        } = &self.context.options.clone();
+        let dir = &self.storage.dir.clone();
+        if let DiskOp::Stage(chunk) = op {
+            if self.context.options.journal.is_full() {
+                return Err(Failure(Fault::Refused, "the disk is full".to_owned()));
+            }
+            replica::stage(disk.as_ref(), dir, chunk.index, &chunk.bytes)?;
+            if !chunk.is_last() {
+                return Ok(Input::Staged);
+            }
+        }
+        self.close_here()?;
+        match op {
+            DiskOp::Open => replica::finish_replacement(disk.as_ref(), dir)?,
+            DiskOp::OpenIntact => {
+                replica::finish_replacement(disk.as_ref(), dir)?;
+                if !replica::is_intact(disk.as_ref(), dir, self.storage.options)? {
+                    return Err(Failure(
+                        Fault::Missing,
+                        "flushed records are missing".to_owned(),
+                    ));
+                }
+            }
+            DiskOp::Truncate(end) => {
+                tracing::info!(log = &*self.id, %end, "truncating a replica to match its leader");
+                snapshots.discard(dir, *end)?;
+                replica::truncate(disk, dir, *end)?;
+            }
+            DiskOp::Stage(chunk) => {
+                tracing::info!(log = &*self.id, end = %chunk.end, "replacing a replica by a copy from a peer");
+                snapshots.discard(dir, Offset::ZERO)?;
+                replica::replace(disk.as_ref(), dir)?;
+            }
+        }
+        self.open().map(Input::Opened)
+    }
+
+    fn open(&mut self) -> Result<Opened, Failure> {
+        let Storage { dir, options, sync } = &self.storage;
+        let Options {
+            journal, snapshots, ..
+        } = &self.context.options;
+        let flushes = *sync == SyncMode::OnCommit;
+        let reporter = Arc::new(Reporter {
+            mailbox: self.mailbox.clone(),
+            opening: self.opening,
+            flushes,
+        });
+        let began = std::time::Instant::now();
+        let (log, recovered) = loop {
+            match journal.open_log(dir, *options, *sync, Arc::clone(&reporter) as _) {
+                // The broker is still closing what was a single copy.
+                Err(OpenRefused::InUse { .. }) if began.elapsed() < SILENCE => {
+                    std::thread::sleep(RETRY / 10)
+                }
+                opened => break opened?,
+            }
+        };
+        let (reader, end) = (log.reader(), recovered.end);
+        self.log = Some(log);
+        if self.context.promises.get(&self.id).forgotten != Forgotten::Nothing {
+            // Other records may take the offsets of those that were lost.
+            snapshots.discard(dir, end)?;
+        }
+        let extent = extent(&reader);
+        let watched = Watched {
+            reader,
+            mailbox: self.mailbox.clone(),
+            seen: (extent, end),
+        };
+        lock(&self.context.open_logs).insert(Arc::clone(&self.id), watched);
+        Ok(Opened {
+            extent,
+            end,
+            last_generation: recovered.last_generation,
+            flushes,
+        })
+    }
+
+    fn close_here(&mut self) -> Result<(), Failure> {
+        let Some(log) = self.log.take() else {
+            return Ok(());
+        };
+        self.opening += 1;
+        lock(&self.context.open_logs).remove(&self.id);
+        log.close()
+            .map_err(|error| Failure(Fault::Unflushed, error.to_string()))
+    }
+}
+
+/// Passes the journal's completions to the log's task.
+struct Reporter {
+    mailbox: Mailbox,
+    opening: u64,
+    flushes: bool,
+}
+
+impl Completions for Reporter {
+    fn written(&self, end: Offset) {
+        if !self.flushes {
+            self.mailbox
+                .post(Command::Journal(self.opening, Input::Held(end)));
+        }
+    }
+
+    fn flushed(&self, end: Offset) {
+        if self.flushes {
+            self.mailbox
+                .post(Command::Journal(self.opening, Input::Held(end)));
+        }
+    }
+
+    fn failed(&self, _from: Offset, why: WriteFailure) {
+        let fault = match why {
+            WriteFailure::Full | WriteFailure::Io => Fault::Refused,
+            WriteFailure::Poisoned => Fault::Unflushed,
+        };
+        self.mailbox
+            .post(Command::Journal(self.opening, Input::Failed(fault)));
+    }
+}
+
+impl From<DiskError> for Failure {
+    fn from(error: DiskError) -> Self {
+        Self(Fault::Refused, error.to_string())
+    }
+}
+
+impl From<OpenRefused> for Failure {
+    fn from(refused: OpenRefused) -> Self {
+        CutFailed::Open(refused).into()
+    }
+}
+
+impl From<CutFailed> for Failure {
+    fn from(failed: CutFailed) -> Self {
+        let fault = match failed {
+            CutFailed::Truncate(TruncateRefused::Io(_) | TruncateRefused::Poisoned)
+            | CutFailed::Io(_) => Fault::Refused,
+            CutFailed::Open(OpenRefused::Damaged(_))
+            | CutFailed::Copy(CopyRefused::Damaged(_))
+            | CutFailed::Truncate(_) => Fault::Damaged,
+            CutFailed::Open(_) | CutFailed::Copy(_) => Fault::Refused,
+        };
+        Self(fault, failed.to_string())
+    }
+}

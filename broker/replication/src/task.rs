@@ -1,0 +1,368 @@
+//! Runs one replica: feeds commands to its state machine and carries out the effects.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_engine::replica::{
+    Assignment, Cause, DiskOp, Effect, Event, Fault, Input, Limits, MemberId, Promise, Replica,
+};
+use felix_journal::{Completions, WriteFailure};
+use felix_model::{Offset, TimeMs};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::cleanup::Cleanup;
+use crate::context::{Command, Context, Mailbox, extent, wall_clock};
+use crate::leader::Leader;
+use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
+use crate::options::{LogId, Storage};
+use crate::reads::Reads;
+use crate::store::{Failure, Store};
+
+struct Task {
+    me: MemberId,
+    replica: Replica,
+    store: Store,
+    reads: Reads,
+    cleanup: Cleanup,
+    commands: mpsc::UnboundedReceiver<Command>,
+    started: Instant,
+    /// Callers of `lead` that wait for earlier writes to be committed.
+    waiting: VecDeque<(Arc<dyn Completions>, oneshot::Sender<Leader>)>,
+    writer: Option<Writer>,
+    /// The serial of the newest [`Leader`].
+    serial: u64,
+    /// Keeps a failure that repeats from being logged again.
+    last_failure: String,
+}
+
+/// The holder of the current [`Leader`].
+struct Writer {
+    completions: Arc<dyn Completions>,
+    committed: Offset,
+    /// Each read with the round that it waits for.
+    reads: VecDeque<(u64, oneshot::Sender<()>)>,
+}
+
+pub(crate) fn spawn(
+    context: &Arc<Context>,
+    id: &LogId,
+    me: MemberId,
+    storage: Storage,
+    assignment: Assignment,
+) -> Mailbox {
+    let (sender, commands) = mpsc::unbounded_channel();
+    let mailbox = Mailbox(sender);
+    let limits = Limits {
+        commit_deadline_ms: context.options.commit_deadline.as_millis() as u64,
+        window_bytes: WINDOW_BYTES,
+        append_bytes: APPEND_BYTES,
+    };
+    let run = RandomState::new().hash_one(id);
+    let task = Box::new(Task {
+        me,
+        replica: Replica::new(me, context.promises.get(id), assignment, limits, run),
+        store: Store {
+            context: Arc::clone(context),
+            id: Arc::clone(id),
+            mailbox: mailbox.clone(),
+            storage,
+            log: None,
+            opening: 0,
+        },
+        reads: Reads::default(),
+        cleanup: Cleanup::default(),
+        commands,
+        started: Instant::now(),
+        waiting: VecDeque::new(),
+        writer: None,
+        serial: 0,
+        last_failure: String::new(),
+    });
+    context.runtime.spawn(task.run());
+    mailbox
+}
+
+impl Task {
+    async fn run(mut self: Box<Self>) {
+        let mut next = ControlFlow::Continue(());
+        // Effects are carried out even after the last command: one of them may save that records were lost.
+        while self.carry_out().await.is_continue() && next.is_continue() {
+            next = self.take_commands().await;
+        }
+        self.fail_writer();
+        self.cleanup.cancel().await;
+        if self.store.log.is_none() {
+            return;
+        }
+        let mut promise = self.store.context.promises.get(&self.store.id);
+        if self.store.close().await.is_err() {
+            promise.lose_unflushed();
+        }
+        if std::mem::take(&mut promise.is_dirty) {
+            // If this fails the promise stays dirty, which is the cautious state.
+            let _ = self
+                .store
+                .context
+                .promises
+                .save(&self.store.id, Some(promise))
+                .await;
+        }
+    }
+
+    /// Waits for a command or the replica's timeout, then takes what is queued.
+    async fn take_commands(&mut self) -> ControlFlow<()> {
+        let first = match self.replica.next_timeout() {
+            Some(due) => {
+                let due = self.started + Duration::from_millis(due.0);
+                timeout_at(due, self.commands.recv()).await.ok().flatten()
+            }
+            None => self.commands.recv().await,
+        };
+        let now = self.now();
+        first
+            .into_iter()
+            .try_for_each(|command| self.take(now, command))?;
+        for _ in 1..COMMANDS_PER_TURN {
+            let Ok(command) = self.commands.try_recv() else {
+                break;
+            };
+            self.take(now, command)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn take(&mut self, now: TimeMs, command: Command) -> ControlFlow<()> {
+        match command {
+            Command::Input(input) => self.replica.handle(now, input),
+            Command::Journal(opening, input) if opening == self.store.opening => {
+                self.replica.handle(now, input)
+            }
+            Command::Assign(assigned) => {
+                let (storage, assignment) = *assigned;
+                if storage.sync != self.store.storage.sync {
+                    self.replica.handle(now, Input::Failed(Fault::Reconfigured));
+                }
+                self.store.storage = storage;
+                self.replica.handle(now, Input::Assign(assignment));
+            }
+            Command::Lead(completions, reply) => {
+                self.fail_writer();
+                self.waiting.push_back((completions, reply));
+            }
+            Command::Write(serial, batch) if serial == self.serial && self.writer.is_some() => {
+                self.replica.handle(now, Input::Propose(batch));
+            }
+            Command::Confirm(serial, reply) if serial == self.serial => {
+                if let Some((writer, round)) = self.writer.as_mut().zip(self.replica.confirm()) {
+                    writer.reads.push_back((round, reply));
+                }
+            }
+            Command::Release(serial) if serial == self.serial => self.writer = None,
+            Command::Status(reply) => drop(reply.send(self.replica.status())),
+            Command::Reader(reply) => {
+                let status = self.replica.status();
+                if let Some(log) = &self.store.log {
+                    let _ = reply.send((log.reader(), status.committed.min(status.end)));
+                }
+            }
+            Command::Sweep => {
+                if let Some(log) = &self.store.log {
+                    self.replica
+                        .handle(now, Input::Shrunk(extent(&log.reader())));
+                }
+                if !self.replica.is_serving() {
+                    self.cleanup.date(&self.store);
+                }
+            }
+            Command::Stop => return ControlFlow::Break(()),
+            Command::Journal(..)
+            | Command::Write(..)
+            | Command::Confirm(..)
+            | Command::Release(_) => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    async fn carry_out(&mut self) -> ControlFlow<()> {
+        let mut has_news = true;
+        while std::mem::take(&mut has_news) {
+            for effect in self.replica.poll(self.now(), wall_clock()) {
+                match effect {
+                    Effect::Save(promise) => self.save(promise).await?,
+                    Effect::Disk(op) => {
+                        self.change_log(op).await;
+                        has_news = true;
+                    }
+                    Effect::Write(batch, end) => {
+                        if let Some(log) = &self.store.log {
+                            log.write(batch, end);
+                        }
+                    }
+                    Effect::Read(to, ticket, read) => {
+                        self.reads.start(&self.store, to, ticket, read)
+                    }
+                    Effect::Send(to, message) => {
+                        self.store.context.peers.send(to, &self.store.id, &message)
+                    }
+                    Effect::Trim(start) => self.cleanup.trim(&self.store, start),
+                    Effect::Compact(list) => self.cleanup.compact(&self.store, list),
+                    Effect::Committed(end) => {
+                        self.writer.iter_mut().for_each(|writer| writer.commit(end))
+                    }
+                    Effect::Confirmed(round) => self
+                        .writer
+                        .iter_mut()
+                        .for_each(|writer| writer.confirm(round)),
+                    Effect::Event(event) => {
+                        if matches!(event, Event::Leading { .. }) {
+                            self.cleanup.cancel().await;
+                        }
+                        self.report(event);
+                    }
+                }
+            }
+        }
+        self.reads.release_copies(&self.replica);
+        self.hand_out_leader();
+        ControlFlow::Continue(())
+    }
+
+    /// Retries until the promise is on disk. Meanwhile the replica ignores its peers and declines to lead.
+    async fn save(&mut self, promise: Promise) -> ControlFlow<()> {
+        let mut declined = (promise.leader == Some(self.me)).then_some(promise.generation);
+        let mut deferred = Vec::new();
+        while self
+            .store
+            .context
+            .promises
+            .save(&self.store.id, Some(promise.clone()))
+            .await
+            .is_err()
+        {
+            if self.store.context.peers.is_stopped() {
+                return ControlFlow::Break(());
+            }
+            sleep(RETRY).await;
+            while let Ok(command) = self.commands.try_recv() {
+                match &command {
+                    Command::Stop => return ControlFlow::Break(()),
+                    Command::Assign(new) => {
+                        declined = (new.1.leader == self.me).then_some(new.1.generation);
+                        deferred.retain(|old| !matches!(old, Command::Assign(_)));
+                        deferred.push(command);
+                    }
+                    Command::Input(Input::Loaded(..) | Input::Failed(_)) | Command::Journal(..) => {
+                        deferred.push(command)
+                    }
+                    Command::Input(_)
+                    | Command::Lead(..)
+                    | Command::Write(..)
+                    | Command::Confirm(..)
+                    | Command::Release(_)
+                    | Command::Status(_)
+                    | Command::Reader(_)
+                    | Command::Sweep => {}
+                }
+            }
+            if let Some(above) = declined.take() {
+                self.report(Event::NeedsGeneration {
+                    above,
+                    cause: Cause::Disk,
+                });
+            }
+        }
+        deferred
+            .into_iter()
+            .for_each(|command| self.store.mailbox.post(command));
+        ControlFlow::Continue(())
+    }
+
+    async fn change_log(&mut self, op: DiskOp) {
+        self.cleanup.cancel().await;
+        let result = self
+            .store
+            .perform(op)
+            .await
+            .unwrap_or_else(|Failure(fault, error)| {
+                if self.last_failure != error {
+                    tracing::error!(
+                        log = &*self.store.id,
+                        error,
+                        "a replica is unavailable; it catches up from its peers once its disk works"
+                    );
+                    self.last_failure = error;
+                }
+                Input::Failed(fault)
+            });
+        self.replica.handle(self.now(), result);
+    }
+
+    fn report(&mut self, event: Event) {
+        tracing::debug!(log = &*self.store.id, ?event, "replication event");
+        if matches!(event, Event::Deposed { .. }) {
+            self.fail_writer();
+        }
+        let _ = self
+            .store
+            .context
+            .events
+            .send((Arc::clone(&self.store.id), event));
+    }
+
+    fn hand_out_leader(&mut self) {
+        if !self.replica.is_serving() {
+            self.waiting.clear();
+        }
+        while let Some((generation, end)) = self.replica.committed_end()
+            && let Some((completions, reply)) = self.waiting.pop_front()
+            && let Some(log) = self.store.log.clone()
+        {
+            self.fail_writer();
+            self.serial += 1;
+            self.writer = Some(Writer {
+                completions,
+                committed: end,
+                reads: VecDeque::new(),
+            });
+            let (start, mailbox) = (log.reader().start(), self.store.mailbox.clone());
+            let _ = reply.send(Leader {
+                generation,
+                start,
+                end,
+                log,
+                serial: self.serial,
+                mailbox,
+            });
+        }
+    }
+
+    fn fail_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer
+                .completions
+                .failed(writer.committed, WriteFailure::Poisoned);
+        }
+    }
+
+    fn now(&self) -> TimeMs {
+        TimeMs(self.started.elapsed().as_millis() as u64)
+    }
+}
+
+impl Writer {
+    fn commit(&mut self, end: Offset) {
+        self.committed = end;
+        self.completions.written(end);
+        self.completions.flushed(end);
+    }
+
+    fn confirm(&mut self, round: u64) {
+        while let Some((_, reply)) = self.reads.pop_front_if(|(awaited, _)| *awaited <= round) {
+            let _ = reply.send(());
+        }
+    }
+}
