@@ -21,6 +21,12 @@ pub(crate) const ANSWER_PARTITIONS_MAX: usize = 100_000;
 /// Parts of one request, its topics or groups, that are asked for at the same time.
 pub(crate) const GATHERED_AT_ONCE: usize = 64;
 
+/// Topics in one describe call to a broker. The reply fits a frame even if each has the most partitions.
+pub(crate) const DESCRIBED_AT_ONCE: usize = 256;
+
+/// How long Metadata waits for leader epochs before it reports partitions as leaderless. Clients then ask again.
+pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Requests of one connection that are not answered yet. librdkafka has a million by default and a handful in fact.
 pub(crate) const UNANSWERED_MAX: usize = 64;
 

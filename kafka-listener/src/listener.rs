@@ -382,7 +382,10 @@ async fn accept(
 
 async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<Arc<Tls>>, shared: Arc<Shared>) {
     let Some(tls) = tls else {
-        if greets_with_tls(&stream).await {
+        let greeting = shared
+            .draining
+            .run_until_cancelled(greets_with_tls(&stream));
+        if greeting.await == Some(true) {
             shared.metrics.handshake_failures.increment(1);
             tracing::warn!(%peer, "a client speaks TLS to a listener without tls_cert");
             return;
@@ -390,8 +393,11 @@ async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<Arc<Tls>>, share
         conn::serve(stream, peer, shared).await;
         return;
     };
-    let shaken = tls.acceptor().accept(stream);
-    match tokio::time::timeout(AUTHENTICATION_TIMEOUT, shaken).await {
+    let shaken = tokio::time::timeout(AUTHENTICATION_TIMEOUT, tls.acceptor().accept(stream));
+    let Some(shaken) = shared.draining.run_until_cancelled(shaken).await else {
+        return;
+    };
+    match shaken {
         Ok(Ok(stream)) => conn::serve(stream, peer, shared).await,
         Ok(Err(error)) => {
             shared.metrics.handshake_failures.increment(1);

@@ -43,7 +43,7 @@ def run(checks: list[Callable[[Node], None]], node: Node) -> tuple[int, int]:
     return passed, failed
 
 
-def main() -> int:
+def main(start: Callable = start) -> int:
     """Runs every check whose name has the second argument in it; all of them without one."""
     part = sys.argv[2] if len(sys.argv) > 2 else ""
     with start() as node:

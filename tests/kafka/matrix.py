@@ -22,8 +22,7 @@ import traceback
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "conformance"))
 
-from node import start  # noqa: E402
-
+import restartable  # noqa: E402
 import secure  # noqa: E402
 from clients import rows  # noqa: E402
 
@@ -113,10 +112,10 @@ def main() -> int:
     if not modules:
         parser.error("no client of that name is installed")
     wanted = [row for row in rows.ROWS if options.row in row]
-    with start() as node, secure.start() as safe:
-        clients = [module.Client(node) for module in modules]
+    with restartable.start() as machine, secure.start() as safe:
+        clients = [module.Client(machine.node) for module in modules]
         for client in clients:
-            client.secure = safe
+            client.secure, client.machine = safe, machine
         cells = everything(clients, wanted)
         for client in clients:
             getattr(client, "close", lambda: None)()

@@ -529,6 +529,17 @@ def a_login_with_the_tenant_and_a_token_has_a_life(node):
 
 
 @check
+def after_a_version_0_handshake_the_login_is_a_bare_frame(node) -> None:
+    with Wire(node) as good, Wire(node) as bad:
+        for wire, token in ((good, node.token), (bad, "nonsense")):
+            assert wire.ask(SASL_HANDSHAKE, 0, text("PLAIN"))[:2] == b"\0\0"
+            wire.send_bytes(blob(f"\0{node.tenant}\0{token}".encode()))
+        assert good.exactly(4) == blob(b"")
+        assert b"orders" in good.ask(METADATA, 0, array())
+        assert bad.is_closed()
+
+
+@check
 def a_wrong_token_is_refused_in_words_and_ends_the_connection(node):
     with Wire(node) as wire:
         wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))

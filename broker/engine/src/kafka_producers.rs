@@ -169,7 +169,7 @@ impl KafkaProducers {
                 _ => Verdict::Refuse(AppendRefused::KafkaSequence { expected: 0 }),
             };
         }
-        let mut recent = known.recent.iter().rev();
+        let mut recent = known.recent.iter().rev().take(REMEMBERED_BATCHES);
         let same = recent.find(|batch| {
             batch.epoch == produced.epoch
                 && batch.first == produced.first
@@ -244,7 +244,8 @@ mod tests {
     fn table(batches: impl IntoIterator<Item = KafkaProduced>) -> KafkaProducers {
         let mut table = KafkaProducers::new(4);
         for (base, produced) in (0..).zip(batches) {
-            table.admit(at(produced, base), Offset(base + 1));
+            // A batch is admitted before it is committed.
+            table.admit(at(produced, base), Offset(base));
         }
         table
     }
@@ -336,7 +337,7 @@ mod tests {
         let table = table((0..8).map(|batch| sent(i16::from(batch > 3), batch % 4, 1)));
         let mut again = KafkaProducers::new(4);
         for seen in table.iter() {
-            again.admit(seen, seen.end);
+            again.admit(seen, seen.base);
         }
         assert_eq!(format!("{table:?}"), format!("{again:?}"));
     }

@@ -27,6 +27,7 @@ pub(super) async fn answer(
     for topic in &request.topics {
         *named.entry(topic.name.as_str()).or_default() += 1;
     }
+    ctx.shared.names.refresh().await;
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let made = if named
@@ -56,11 +57,12 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, only_look: bool) -> Result<(), 
         .names
         .place(ctx.who.tenant(), name)
         .ok_or_else(bad_name)?;
-    let new = wanted(topic)?;
     admin::control(ctx)?;
+    // Existence comes first: Connect asks for its topics at every start, with settings that may not suit us.
     if ctx.topics().named(name).is_some() {
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
+    let new = wanted(topic)?;
     if only_look {
         return Ok(());
     }

@@ -20,6 +20,8 @@ pub(super) async fn answer(
     _head: Head,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
+    let names = request.topics.iter().map(|topic| topic.topic.as_str());
+    ctx.topics_with(names).await;
     let work = request.topics.into_iter().map(|topic| {
         let ctx = Arc::clone(&ctx);
         async move { one(&ctx, topic).await }
@@ -55,13 +57,13 @@ const fn missing(error: i16) -> EpochEnd {
 
 async fn look(ctx: &Ctx, topic: &Topic, asked: &[OffsetForLeaderPartition]) -> Vec<EpochEnd> {
     let shards = i64::from(topic.stream.shards);
-    let there = |asked: &OffsetForLeaderPartition| {
-        (0..shards).contains(&i64::from(asked.partition)) && asked.leader_epoch >= 0
-    };
+    let there =
+        |asked: &OffsetForLeaderPartition| (0..shards).contains(&i64::from(asked.partition));
     let asks = asked.iter().filter(|asked| there(asked));
     let asks = asks.map(|asked| EpochAsk {
         shard: asked.partition.unsigned_abs(),
-        of: u64::from(asked.leader_epoch.unsigned_abs()),
+        // "No epoch" gets the answer of an epoch that has not begun: no end.
+        of: u64::try_from(asked.leader_epoch).unwrap_or(u64::MAX),
         generation: u64::try_from(asked.current_leader_epoch).ok(),
     });
     let asks: Vec<EpochAsk> = asks.collect();

@@ -12,12 +12,13 @@ use uuid::Uuid;
 
 use super::admin::{self, NewTopic};
 use super::once::once;
+use super::shards::{self, Described};
 use super::{Ctx, Head, cluster_id, text};
 use crate::limits::ANSWER_PARTITIONS_MAX;
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
-    INVALID_TOPIC_EXCEPTION, POLICY_VIOLATION, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID,
-    UNKNOWN_TOPIC_OR_PARTITION,
+    CLUSTER_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION, LEADER_NOT_AVAILABLE, POLICY_VIOLATION,
+    TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
 
 /// Operations of a topic in the numbers of the protocol, with the right each needs.
@@ -47,7 +48,7 @@ pub(super) async fn answer(
     let topics = match asked {
         None => {
             ctx.shared.names.refresh().await;
-            all(&ctx, operations)
+            all(&ctx, operations).await
         }
         Some(asked) => {
             let makes = request.allow_auto_topic_creation;
@@ -71,12 +72,11 @@ pub(super) async fn answer(
     response
 }
 
-fn all(ctx: &Ctx, operations: bool) -> Vec<MetadataResponseTopic> {
+async fn all(ctx: &Ctx, operations: bool) -> Vec<MetadataResponseTopic> {
     let topics = ctx.topics();
     let seen = topics.iter().filter(|topic| ctx.who.may_see(&topic.stream));
-    let mut room = ANSWER_PARTITIONS_MAX;
-    seen.map(|topic| found(ctx, topic, operations, &mut room))
-        .collect()
+    let seen: Vec<_> = seen.cloned().collect();
+    found(ctx, &seen, operations).await
 }
 
 /// Each topic once.
@@ -112,12 +112,15 @@ async fn some(
         };
         all.push(looked);
     }
-    // Made in one go when nothing is waited for any more: it takes more memory than what it is made of.
-    let mut room = ANSWER_PARTITIONS_MAX;
-    let answers = asked.iter().zip(all).map(|(asked, looked)| match looked {
-        Ok(topic) => found(ctx, &topic, operations, &mut room),
-        Err(error) => not_found(head, asked, error),
-    });
+    let existing: Vec<_> = all.iter().flatten().cloned().collect();
+    let mut found = found(ctx, &existing, operations).await.into_iter();
+    let answers = asked
+        .iter()
+        .zip(all)
+        .filter_map(|(asked, looked)| match looked {
+            Ok(_) => found.next(),
+            Err(error) => Some(not_found(head, asked, error)),
+        });
     answers.collect()
 }
 
@@ -195,20 +198,29 @@ async fn make(ctx: &Ctx, name: &str) -> Option<Arc<Topics>> {
     }
 }
 
-/// What is told of a topic. Of one whose partitions are more than there is room for in the answer, that it exists.
-fn found(ctx: &Ctx, topic: &Topic, operations: bool, room: &mut usize) -> MetadataResponseTopic {
-    let answer = MetadataResponseTopic::default()
-        .with_name(Some(TopicName(text(&topic.name))))
-        .with_topic_id(Uuid::from_bytes(topic.id));
-    let mut answer = if takes(room, topic.stream.shards) {
-        answer.with_partitions(partitions(ctx, topic))
-    } else {
-        answer.with_error_code(POLICY_VIOLATION)
-    };
-    if operations {
-        answer.topic_authorized_operations = operations_of(ctx, topic);
-    }
-    answer
+/// Describes topics that exist. A topic whose partitions do not fit the response gets only its name and id.
+async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<MetadataResponseTopic> {
+    let mut room = ANSWER_PARTITIONS_MAX;
+    let fitting = topics
+        .iter()
+        .filter(|topic| takes(&mut room, topic.stream.shards));
+    let fitting: Vec<_> = fitting.cloned().collect();
+    let described = shards::describe(ctx, &fitting).await;
+    let mut described = fitting.iter().zip(described).peekable();
+    let answers = topics.iter().map(|topic| {
+        let mut answer = MetadataResponseTopic::default()
+            .with_name(Some(TopicName(text(&topic.name))))
+            .with_topic_id(Uuid::from_bytes(topic.id));
+        match described.next_if(|(next, _)| next.id == topic.id) {
+            Some((_, shards)) => answer.partitions = partitions(ctx, shards),
+            None => answer.error_code = POLICY_VIOLATION,
+        }
+        if operations {
+            answer.topic_authorized_operations = operations_of(ctx, topic);
+        }
+        answer
+    });
+    answers.collect()
 }
 
 /// Whether so many partitions fit into what is left of the room for them, which they then take.
@@ -220,15 +232,25 @@ fn takes(room: &mut usize, shards: u32) -> bool {
     left.is_some()
 }
 
-fn partitions(ctx: &Ctx, topic: &Topic) -> Vec<MetadataResponsePartition> {
+fn partitions(ctx: &Ctx, shards: Vec<Described>) -> Vec<MetadataResponsePartition> {
     let node = BrokerId(ctx.shared.node_id);
-    let shards = i32::try_from(topic.stream.shards).unwrap_or(i32::MAX);
-    let partitions = (0..shards).map(|shard| {
-        MetadataResponsePartition::default()
-            .with_partition_index(shard)
+    let partitions = (0..).zip(shards).map(|(index, shard)| {
+        let partition = MetadataResponsePartition::default()
+            .with_partition_index(index)
             .with_leader_id(node)
             .with_replica_nodes(vec![node])
-            .with_isr_nodes(vec![node])
+            .with_isr_nodes(vec![node]);
+        match shard {
+            Ok(shard) => {
+                partition.with_leader_epoch(shard.generation.try_into().unwrap_or(i32::MAX))
+            }
+            // The client's next request gets this error, which tells it more than a missing leader would.
+            Err(CLUSTER_AUTHORIZATION_FAILED) => partition,
+            // A leader without an epoch would make consumers skip their check for truncation.
+            Err(_) => partition
+                .with_error_code(LEADER_NOT_AVAILABLE)
+                .with_leader_id(BrokerId(-1)),
+        }
     });
     partitions.collect()
 }

@@ -22,6 +22,7 @@ mod producer_id;
 mod readable;
 mod reassignments;
 pub(crate) mod settings;
+mod shards;
 
 pub use self::readable::readable;
 

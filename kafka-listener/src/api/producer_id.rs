@@ -1,4 +1,4 @@
-//! InitProducerId: an id for an idempotent producer, or the next epoch of the one it has.
+//! InitProducerId: gives an idempotent producer a new id.
 
 use std::sync::Arc;
 
@@ -7,7 +7,8 @@ use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, Pr
 
 use super::{Ctx, Head};
 use crate::wire::codes::{
-    INVALID_PRODUCER_EPOCH, INVALID_REQUEST, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+    CLUSTER_AUTHORIZATION_FAILED, COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST,
+    TOPIC_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 };
 
 pub(super) async fn answer(
@@ -15,36 +16,33 @@ pub(super) async fn answer(
     _head: Head,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
-    let refused = |error| {
-        InitProducerIdResponse::default()
-            .with_error_code(error)
-            .with_producer_id(ProducerId(-1))
-            .with_producer_epoch(-1)
+    let (error, id, epoch) = match new_id(&ctx, &request).await {
+        Ok(id) => (0, id, 0),
+        Err(error) => (error, -1, -1),
     };
+    InitProducerIdResponse::default()
+        .with_error_code(error)
+        .with_producer_id(ProducerId(id))
+        .with_producer_epoch(epoch)
+}
+
+async fn new_id(ctx: &Ctx, request: &InitProducerIdRequest) -> Result<i64, i16> {
     if request.transactional_id.is_some() {
-        return refused(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+        return Err(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }
-    let held = (request.producer_id.0, request.producer_epoch);
-    let ask = match (u64::try_from(held.0), u16::try_from(held.1)) {
-        (Ok(id), Ok(epoch)) => RawProducerId {
-            id: Some(id),
-            epoch,
-        },
-        (Err(_), Err(_)) => RawProducerId { id: None, epoch: 0 },
-        // One of the two alone means nothing.
-        _ => return refused(INVALID_REQUEST),
-    };
+    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+        return Err(INVALID_REQUEST);
+    }
+    // The id in the request is ignored. Some clients always send 0, and producers that share an id have their
+    // batches dropped as each other's duplicates.
+    let ask = RawProducerId { id: None, epoch: 0 };
     let given = async { ctx.raw().await?.producer_id(ask).await };
-    match given.await {
-        Ok(given) => {
-            let (id, epoch) = (i64::try_from(given.id), i16::try_from(given.epoch));
-            match (id, epoch) {
-                (Ok(id), Ok(epoch)) => InitProducerIdResponse::default()
-                    .with_producer_id(ProducerId(id))
-                    .with_producer_epoch(epoch),
-                _ => refused(INVALID_PRODUCER_EPOCH),
-            }
+    match given.await.map_err(|failed| failed.raw_error().number()) {
+        Ok(given) => Ok(given.id.cast_signed()),
+        Err(TOPIC_AUTHORIZATION_FAILED | CLUSTER_AUTHORIZATION_FAILED) => {
+            Err(CLUSTER_AUTHORIZATION_FAILED)
         }
-        Err(failed) => refused(failed.raw_error().number()),
+        // Java producers up to 3.3.1 treat a timeout or a missing leader as fatal here.
+        Err(_) => Err(COORDINATOR_LOAD_IN_PROGRESS),
     }
 }

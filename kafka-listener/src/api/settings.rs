@@ -31,12 +31,17 @@ pub(super) struct Setting {
 
 /// Settings of Kafka's topics that have no effect here, with the value that says how things are. Setting one to
 /// something else is taken and means nothing, because tools set many of them by habit.
-const WITHOUT_EFFECT: [(&str, &str, Type); 19] = [
+const WITHOUT_EFFECT: [(&str, &str, Type); 26] = [
+    ("compression.gzip.level", "-1", Type::Int),
+    ("compression.lz4.level", "9", Type::Int),
+    ("compression.zstd.level", "3", Type::Int),
     ("delete.retention.ms", "86400000", Type::Long),
     ("file.delete.delay.ms", "60000", Type::Long),
     ("flush.messages", "9223372036854775807", Type::Long),
     ("flush.ms", "9223372036854775807", Type::Long),
+    ("follower.replication.throttled.replicas", "", Type::List),
     ("index.interval.bytes", "4096", Type::Int),
+    ("leader.replication.throttled.replicas", "", Type::List),
     ("local.retention.bytes", "-2", Type::Long),
     ("local.retention.ms", "-2", Type::Long),
     ("max.compaction.lag.ms", "9223372036854775807", Type::Long),
@@ -54,11 +59,20 @@ const WITHOUT_EFFECT: [(&str, &str, Type); 19] = [
     ("min.compaction.lag.ms", "0", Type::Long),
     ("min.insync.replicas", "1", Type::Int),
     ("preallocate", "false", Type::Boolean),
+    ("remote.log.copy.disable", "false", Type::Boolean),
+    ("remote.log.delete.on.disable", "false", Type::Boolean),
     ("remote.storage.enable", "false", Type::Boolean),
     ("segment.bytes", "1073741824", Type::Int),
     ("segment.index.bytes", "10485760", Type::Int),
     ("segment.jitter.ms", "0", Type::Long),
     ("segment.ms", "604800000", Type::Long),
+];
+
+/// Settings that Kafka 4 dropped. They are accepted and ignored, because tools copy them from older clusters.
+const RETIRED: [&str; 3] = [
+    "message.downconversion.enable",
+    "message.format.version",
+    "message.timestamp.difference.max.ms",
 ];
 
 /// Settings that can only be what they are, because batches stay as producers made them.
@@ -82,8 +96,12 @@ pub(super) fn of_topic(stream: &StreamRecord) -> Vec<Setting> {
         own,
         read_only: false,
     };
-    let unbounded =
-        |bound: Option<u64>| bound.map_or_else(|| "-1".to_owned(), |bound| bound.to_string());
+    let unbounded = |bound: Option<u64>| {
+        bound.map_or_else(
+            || "-1".to_owned(),
+            |bound| i64::try_from(bound).unwrap_or(i64::MAX).to_string(),
+        )
+    };
     let mut all = vec![
         own(
             "cleanup.policy",
@@ -95,7 +113,7 @@ pub(super) fn of_topic(stream: &StreamRecord) -> Vec<Setting> {
             "max.message.bytes",
             batch_bytes_max(stream).to_string(),
             Type::Int,
-            false,
+            batch_bytes_max(stream) != BATCH_BYTES_MAX,
         ),
         own(
             "message.timestamp.type",
@@ -132,13 +150,12 @@ pub(super) fn of_topic(stream: &StreamRecord) -> Vec<Setting> {
     all
 }
 
-/// The largest batch that a topic takes: one of Kafka's usual size, and larger ones where larger records are allowed.
+/// A topic's `max.message.bytes`: the stream's record limit, or Kafka's default where the stream has ours.
 pub(crate) fn batch_bytes_max(stream: &StreamRecord) -> usize {
-    let record = usize::try_from(stream.max_record_bytes).unwrap_or(BATCH_BYTES_CEILING);
-    // A batch header and a record's own fields beside what the limit counts.
-    record
-        .saturating_add(1024)
-        .clamp(BATCH_BYTES_MAX, BATCH_BYTES_CEILING)
+    match stream.max_record_bytes as usize {
+        felix_model::limits::RECORD_BYTES_DEFAULT => BATCH_BYTES_MAX,
+        limit => limit.min(BATCH_BYTES_CEILING),
+    }
 }
 
 /// Every setting that has an effect, put back to its default.
@@ -218,7 +235,8 @@ pub(super) fn set(settings: &mut Settings, name: &str, value: Option<&str>) -> R
                 let same = value.is_none_or(|value| value.eq_ignore_ascii_case(only));
                 return if same { Ok(()) } else { Err(bad(only)) };
             }
-            if !WITHOUT_EFFECT.iter().any(|(known, ..)| *known == name) {
+            if !RETIRED.contains(&name) && !WITHOUT_EFFECT.iter().any(|(known, ..)| *known == name)
+            {
                 let message = format!("there is no setting {name:?} of topics");
                 return Err(Refused::new(INVALID_CONFIG, message));
             }

@@ -70,6 +70,8 @@ struct Conn {
     peer: SocketAddr,
     ctx: Option<Arc<Ctx>>,
     exchange: Exchange,
+    /// The version of the last SaslHandshake.
+    handshake_version: i16,
     pending: Pending<Finished>,
     outbox: Outbox,
     clock: Clock,
@@ -103,6 +105,7 @@ impl Conn {
             peer,
             ctx,
             exchange: Exchange::default(),
+            handshake_version: 1,
             pending: Pending::new(|finished| finished.answer.bytes(), UNSENT_BYTES_MAX),
             outbox: Outbox::default(),
             clock: Clock::new(),
@@ -235,9 +238,15 @@ impl Conn {
         moves
     }
 
-    fn hear(&mut self, frame: Bytes, room: Taken) -> Result<(), Closed> {
-        self.shared.metrics.requests.increment(1);
-        let began = Instant::now();
+    /// Reads a frame and begins the work it asks for.
+    fn begin(&mut self, frame: Bytes) -> Result<(Begun, Weight), Closed> {
+        if self.handshake_version == 0 && self.exchange != Exchange::Idle {
+            let exchange = std::mem::take(&mut self.exchange);
+            let before = self.ctx.as_ref().map(|ctx| Arc::clone(&ctx.who));
+            let work = sasl::authenticate_bare(&self.shared, self.peer, frame, exchange, before);
+            self.judging = true;
+            return Ok((Begun::Later(work), Weight::Light));
+        }
         let length = frame.len();
         let malformed = |api: &'static str, why: &dyn std::fmt::Display| Closed::Malformed {
             api,
@@ -263,8 +272,13 @@ impl Conn {
             },
             body,
         };
-        let weight = api.weight();
-        let work = self.work(call)?;
+        Ok((self.work(call)?, api.weight()))
+    }
+
+    fn hear(&mut self, frame: Bytes, room: Taken) -> Result<(), Closed> {
+        self.shared.metrics.requests.increment(1);
+        let began = Instant::now();
+        let (work, weight) = self.begin(frame)?;
         match work {
             Begun::Now(answer) => self.pending.push_done(Finished {
                 answer,
@@ -310,6 +324,7 @@ impl Conn {
             let exchange = std::mem::take(&mut self.exchange);
             let (answer, exchange) = sasl::handshake(&call, &exchange).map_err(malformed)?;
             self.exchange = exchange;
+            self.handshake_version = version;
             return Ok(Begun::Now(answer));
         }
         if api == Api::SaslAuthenticate {

@@ -19,7 +19,6 @@ use crate::listener::{Shared, now};
 use crate::who::Who;
 use crate::wire::codes::{
     ILLEGAL_SASL_STATE, NONE, SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM,
-    UNSUPPORTED_VERSION,
 };
 
 /// How a client proves who it is.
@@ -87,8 +86,6 @@ pub(crate) fn handshake(call: &Call, before: &Exchange) -> Result<(Answer, Excha
         .iter()
         .find(|(name, _)| *name == request.mechanism.as_str());
     let (error, exchange) = match known {
-        // In version 0 bare tokens without a header would follow; nobody sends it any more.
-        _ if call.head.version < 1 => (UNSUPPORTED_VERSION, Exchange::Idle),
         _ if *before != Exchange::Idle => (ILLEGAL_SASL_STATE, Exchange::Idle),
         Some((_, mechanism)) => (NONE, Exchange::Chosen(*mechanism)),
         None => (UNSUPPORTED_SASL_MECHANISM, Exchange::Idle),
@@ -116,7 +113,7 @@ pub(crate) fn authenticate(
     let request: SaslAuthenticateRequest = decode(&call)?;
     let shared = Arc::clone(shared);
     let step = Step {
-        head: call.head,
+        head: Some(call.head),
         peer,
         before,
     };
@@ -125,8 +122,26 @@ pub(crate) fn authenticate(
     }))
 }
 
+/// Judges a login message that follows a version 0 handshake. It has no header, and neither has its response.
+pub(crate) fn authenticate_bare(
+    shared: &Arc<Shared>,
+    peer: SocketAddr,
+    message: Bytes,
+    exchange: Exchange,
+    before: Option<Arc<Who>>,
+) -> Work<Answer> {
+    let shared = Arc::clone(shared);
+    let step = Step {
+        head: None,
+        peer,
+        before,
+    };
+    Box::pin(async move { step.judge(&shared, exchange, &message).await })
+}
+
 struct Step {
-    head: Head,
+    /// Absent after a version 0 handshake.
+    head: Option<Head>,
     peer: SocketAddr,
     before: Option<Arc<Who>>,
 }
@@ -193,7 +208,7 @@ impl Step {
         let longest = LOGIN_LIFE_MAX.as_millis().try_into().unwrap_or(i64::MAX);
         let life = i64::try_from(life).unwrap_or(longest).clamp(1, longest);
         let mut body = SaslAuthenticateResponse::default().with_error_message(None);
-        if self.head.version >= 1 {
+        if self.head.as_ref().is_some_and(|head| head.version >= 1) {
             body.session_lifetime_ms = life;
         }
         let judged = Judged {
@@ -222,7 +237,17 @@ impl Step {
     }
 
     fn answer(&self, body: &SaslAuthenticateResponse, judged: Judged, close: bool) -> Answer {
-        let mut answer = encode(&self.head, body).unwrap_or_default();
+        let mut answer = match &self.head {
+            Some(head) => encode(head, body).unwrap_or_default(),
+            // A bare response has no error field: closing the connection is the refusal.
+            None if close => Answer::default(),
+            None => {
+                let length = u32::try_from(body.auth_bytes.len())
+                    .unwrap_or(0)
+                    .to_be_bytes();
+                Answer::of([&length[..], &body.auth_bytes[..]].concat().into())
+            }
+        };
         answer.close |= close;
         answer.login = Some(judged);
         answer

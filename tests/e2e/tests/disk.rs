@@ -82,6 +82,12 @@ async fn a_full_disk_refuses_writes_by_one_name_serves_reads_and_recovers_by_its
     assert!(matches!(refused.retry(), Retry::RetryAfter(wait) if !wait.is_zero()));
     let refused = client.publish("safe", vec![b'x'; 900 * 1024]).await;
     assert_eq!(refused.unwrap_err().code(), "overloaded");
+    let mut kafka = crate::kafka_wire::Wire::connect(&node.ready().kafka_bootstrap).await;
+    let error = kafka.produce("safe", &"x".repeat(900 * 1024)).await;
+    assert_eq!(
+        error,
+        kafka_protocol::ResponseError::KafkaStorageError.code()
+    );
     // Reads go on, of what was there and of nothing else.
     let mut subscription = client.subscribe("orders").from_offset(1).await.unwrap();
     for payload in &kept {

@@ -189,6 +189,20 @@ class Client(Logins):
 
         asyncio.run(run())
 
+    def survives_a_crash(self) -> None:
+        async def run() -> None:
+            topic = self.node.create_stream()
+            await self.produce(topic)
+            async with self.consumer(topic, group=rows.fresh("group")) as member, asyncio.timeout(2 * rows.PATIENCE):
+                found = [await member.getone() for _ in rows.VALUES]
+                await member.commit()
+                await asyncio.to_thread(self.machine.cut_power)
+                await self.produce(topic)
+                found += [await member.getone() for _ in rows.VALUES]
+                assert [one.offset for one in found] == list(range(len(found)))
+
+        asyncio.run(run())
+
     def shares_with_a_second_member(self):
         async def run():
             topic, group = self.node.create_stream(shards=4), rows.fresh("group")

@@ -167,6 +167,22 @@ class Client(Logins):
         self.resumes({})
         self.keeps_streams_apart()
 
+    def survives_a_crash(self) -> None:
+        topic, found = self.node.create_stream(), []
+        self.produce(topic)
+        member = self.members(topic, rows.fresh("group"), 1)[0]
+
+        def read() -> list[bytes]:
+            found.extend(one.value() for one in self.good(member.consume(100, 0.1)))
+            return found
+
+        rows.until(lambda: read() == rows.VALUES)
+        member.commit(asynchronous=False)
+        self.machine.cut_power()
+        self.produce(topic, enable_idempotence=True)
+        rows.until(lambda: read() == 2 * rows.VALUES)
+        member.close()
+
     def resumes(self, settings):
         topic, group = self.node.create_stream(), rows.fresh("group")
         self.produce(topic)

@@ -213,6 +213,23 @@ class Client(Logins):
         assert message.offset == place, (message.offset, place)
         second.close()
 
+    def survives_a_crash(self) -> None:
+        topic, found = self.node.create_stream(), []
+        self.produce(topic)
+        member = self.consumer(rows.fresh("group"))
+        member.subscribe([topic])
+
+        def read() -> list[bytes]:
+            found.extend(one.value for one in self.polled(member))
+            return found
+
+        rows.until(lambda: read() == rows.VALUES)
+        member.commit()
+        self.machine.cut_power()
+        self.produce(topic)
+        rows.until(lambda: read() == 2 * rows.VALUES)
+        member.close()
+
     def join(self, topic: str, group: str, listener=None, **settings) -> "Member":
         consumer = self.consumer(group, **settings)
         consumer.subscribe([topic], listener=listener)

@@ -162,6 +162,20 @@ class Client(Logins):
         self.kcat("-P", "-t", topic, data=b"three")
         assert self.kcat(*options, "-G", group, topic).splitlines() == [b"three"]
 
+    def survives_a_crash(self) -> None:
+        topic = self.node.create_stream()
+        self.kcat("-P", "-t", topic, data=b"before")
+        # -E keeps kcat running while no broker answers.
+        options = ["-E", "-q", "-u", "-X", "auto.offset.reset=earliest", "-G", rows.fresh("group"), topic]
+        with subprocess.Popen(["kcat", "-b", self.node.kafka_bootstrap, *options], stdout=subprocess.PIPE) as member:
+            try:
+                assert member.stdout.readline() == b"before\n"
+                self.machine.cut_power()
+                self.kcat("-P", "-t", topic, data=b"after")
+                assert b"after\n" in member.stdout
+            finally:
+                member.kill()
+
     def two_members(self, first=None, second=None) -> list[Member]:
         topic, group = self.node.create_stream(shards=4), rows.fresh("group")
         members = [Member(self.node, group, topic, **(settings or {})) for settings in (first, second)]

@@ -205,6 +205,17 @@ class Remote(Logins):
     def commits_and_resumes(self):
         self.resumes()
 
+    def survives_a_crash(self) -> None:
+        topic, count = self.node.create_stream(), len(rows.VALUES)
+        self.produce(topic)
+        member = self.join(topic, rows.fresh("group"))
+        rows.until(lambda: member.taken() == count)
+        member.commit(topic, count)
+        self.machine.cut_power()
+        self.produce(topic, idempotent=True)
+        rows.until(lambda: member.taken() == 2 * count)
+        member.leave()
+
     def resumes(self, **settings):
         topic, group = self.node.create_stream(), rows.fresh("group")
         self.produce(topic)

@@ -34,6 +34,7 @@ ROWS = {
     "keeps_its_place_as_static_member": "group: static member comes back",
     "rebalances_cooperatively": "group: cooperative rebalance",
     "consumes_with_the_consumer_protocol": "group: consumer protocol (KIP-848)",
+    "survives_a_crash": "group: reads on after kill -9 and a new leader epoch",
     "creates_and_deletes_topics": "admin: create and delete topics",
     "reads_and_changes_configs": "admin: configs",
     "deletes_records": "admin: delete records",

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_client::CallFailed;
 use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, RawFetch};
 
 use self::request::{Place, Request, TopicKey, Wanted};
@@ -17,7 +16,11 @@ use crate::conn::Work;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MAX};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
-use crate::wire::codes::{NONE, OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::wire::codes::{
+    CORRUPT_MESSAGE, FENCED_LEADER_EPOCH, INVALID_TOPIC_EXCEPTION, KAFKA_STORAGE_ERROR,
+    MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER, OFFSET_OUT_OF_RANGE,
+    TOPIC_AUTHORIZATION_FAILED, UNKNOWN_LEADER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
+};
 use crate::wire::write::Writer;
 
 /// Batches below this size are copied together with what stands around them, rather than handed to the system apart.
@@ -159,7 +162,8 @@ async fn ask(ctx: &Ctx, request: &Request, found: &[(&Wanted, &Topic)], at_once:
     if found.is_empty() {
         if !at_once {
             // Nothing is wanted at all: a client that asks again at once would never rest.
-            tokio::time::sleep(wait(request)).await;
+            let rest = tokio::time::sleep(wait(request));
+            ctx.shared.draining.run_until_cancelled(rest).await;
         }
         return Vec::new();
     }
@@ -187,22 +191,36 @@ async fn ask(ctx: &Ctx, request: &Request, found: &[(&Wanted, &Topic)], at_once:
         let raw = ctx.raw().await?;
         raw.fetch(fetch).await
     };
-    match fetched.await {
-        Ok(fetched) => {
+    match ctx.shared.draining.run_until_cancelled(fetched).await {
+        None => failed(NOT_LEADER_OR_FOLLOWER),
+        Some(Ok(fetched)) => {
             let shards = found.iter().zip(fetched.iter());
             shards
                 .map(|((wanted, _), (shard, records))| got(&wanted.place, &shard, records))
                 .collect()
         }
-        Err(why) => {
+        Some(Err(why)) => {
             tracing::debug!(%why, "a fetch failed");
-            failed(code(&why))
+            failed(why.raw_error().number())
         }
     }
 }
 
-fn code(failed: &CallFailed) -> i16 {
-    failed.raw_error().number()
+/// Maps an error to one that consumers expect in a fetch response. Any other code ends a Java consumer.
+fn expected_code(error: i16, version: i16) -> i16 {
+    match error {
+        NONE
+        | OFFSET_OUT_OF_RANGE
+        | CORRUPT_MESSAGE
+        | UNKNOWN_TOPIC_OR_PARTITION
+        | TOPIC_AUTHORIZATION_FAILED
+        | FENCED_LEADER_EPOCH
+        | UNKNOWN_LEADER_EPOCH => error,
+        UNKNOWN_TOPIC_ID if version >= 13 => error,
+        UNKNOWN_TOPIC_ID | INVALID_TOPIC_EXCEPTION => UNKNOWN_TOPIC_OR_PARTITION,
+        KAFKA_STORAGE_ERROR | MESSAGE_TOO_LARGE if version >= 6 => KAFKA_STORAGE_ERROR,
+        _ => NOT_LEADER_OR_FOLLOWER,
+    }
 }
 
 fn wait(request: &Request) -> Duration {
@@ -306,7 +324,7 @@ fn put_partition(
     parts: &mut Vec<Bytes>,
 ) {
     writer.i32(got.place.partition);
-    writer.i16(got.error);
+    writer.i16(expected_code(got.error, version));
     writer.i64(got.high_watermark);
     writer.i64(got.stable);
     if version >= 5 {

@@ -39,7 +39,14 @@ use crate::wire::codes::{COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, 
 /// The code for the call as a whole.
 async fn call<A: Asks>(ctx: &Ctx, ask: A, wait: Duration) -> Result<A::Reply, i16> {
     let called = async { ctx.raw().await?.group(ask, wait).await };
-    called.await.map_err(|failed| code(&failed))
+    let reply = if wait.is_zero() {
+        called.await
+    } else {
+        // A join or sync may wait minutes for other members, and must not hold up a shutdown.
+        let reply = ctx.shared.draining.run_until_cancelled(called).await;
+        reply.ok_or(NOT_COORDINATOR)?
+    };
+    reply.map_err(|failed| code(&failed))
 }
 
 /// A call that failed as a whole, in the words of groups.

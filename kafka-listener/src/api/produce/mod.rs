@@ -7,6 +7,7 @@ mod request;
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_client::CallFailed;
 use felix_client::raw::{Appending, RawAppend, RawAppended, RawError};
 use tokio::time::{Instant, timeout_at};
 
@@ -14,7 +15,7 @@ use self::request::{Asked, Partition, Request, TopicKey};
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length};
 use crate::api::settings::batch_bytes_max;
 use crate::conn::Work;
-use crate::limits::THROTTLE_MAX;
+use crate::limits::{BATCH_BYTES_MAX, THROTTLE_MAX};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
@@ -157,7 +158,13 @@ fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Re
     }
     let batch = asked.records.as_ref().ok_or(INVALID_RECORD)?;
     let batch = BatchHead::read(batch)?;
-    if batch.bytes > batch_bytes_max(&topic.stream) {
+    // A stream's limit is for one record, so a small one does not keep producers from batching.
+    let floor = if batch.has_one_record {
+        0
+    } else {
+        BATCH_BYTES_MAX
+    };
+    if batch.bytes > batch_bytes_max(&topic.stream).max(floor) {
         return Err(MESSAGE_TOO_LARGE);
     }
     if batch.attributes & BatchHead::TRANSACTIONAL != 0 {
@@ -173,6 +180,7 @@ fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Re
 struct BatchHead {
     bytes: usize,
     attributes: u16,
+    has_one_record: bool,
 }
 
 impl BatchHead {
@@ -207,6 +215,8 @@ impl BatchHead {
         Ok(Self {
             bytes: records.len(),
             attributes: u16::from_be_bytes(*attributes),
+            has_one_record: field(Self::BYTES - 4)
+                .is_some_and(|count| count.starts_with(&[0, 0, 0, 1])),
         })
     }
 }
@@ -254,7 +264,11 @@ fn appended_at(appended: &RawAppended) -> Done {
     }
 }
 
-fn refusal(failed: &felix_client::CallFailed) -> Done {
+fn refusal(failed: &CallFailed) -> Done {
+    if matches!(failed, CallFailed::Refused(refused) if refused.reason.as_deref() == Some("storage_full"))
+    {
+        return Done::refused(KAFKA_STORAGE_ERROR);
+    }
     let error = failed.raw_error();
     let error = if error == RawError::ThrottlingQuotaExceeded {
         // Nothing was appended: the client waits as long as it is told and sends the batch again.
@@ -355,6 +369,7 @@ fn why(error: i16) -> Option<&'static str> {
     match error {
         TRANSACTIONAL_ID_AUTHORIZATION_FAILED => Some(super::coordinator::NO_TRANSACTIONS),
         INVALID_RECORD => Some("a request has one batch of the newest format for each partition"),
+        KAFKA_STORAGE_ERROR => Some("the broker's disk is full or failing; see the broker's log"),
         _ => None,
     }
 }

@@ -1,0 +1,62 @@
+"""Runs a single Apache Kafka broker from the jars that tests/kafka/install fetched."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import harness  # noqa: F401 (makes `node` importable)
+import jvm
+import protocol
+import robot
+from clients.rows import until
+from node import free_ports, scratch
+
+START_SECONDS = 300
+
+
+@dataclass
+class Broker:
+    kafka_bootstrap: str
+
+
+@contextlib.contextmanager
+def start() -> Iterator[Broker]:
+    """Yields once the broker hands out producer ids and coordinates groups."""
+    port, controller = free_ports(2)
+    with scratch() as directory:
+        settings = {
+            "process.roles": "broker,controller",
+            "node.id": 1,
+            "controller.quorum.voters": f"1@127.0.0.1:{controller}",
+            "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}",
+            "controller.listener.names": "CONTROLLER",
+            "log.dirs": directory / "data",
+            "log.retention.ms": -1,
+            "log.cleaner.dedupe.buffer.size": 2**21,
+            # A broker that misses heartbeats on a busy machine would start a new leader epoch.
+            "broker.session.timeout.ms": 600_000,
+            "offsets.commit.timeout.ms": 60_000,
+            "offsets.topic.replication.factor": 1,
+            "offsets.topic.num.partitions": 1,
+            "group.initial.rebalance.delay.ms": 0,
+        }
+        config = directory / "server.properties"
+        config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        jvm.tool("kafka.tools.StorageTool", "format", "-t", "ZGlmZmVyZW50aWFsLXRlcw", "-c", str(config))
+        with jvm.running(directory, "kafka.Kafka", str(config)):
+            until(lambda: listens(port), START_SECONDS)
+            broker = Broker(f"127.0.0.1:{port}")
+            with robot.Wire(broker) as wire:
+                wire.socket.settimeout(START_SECONDS)
+                until(lambda: protocol.init_producer_id(wire)["error"] == 0)
+                until(lambda: wire.ask(robot.FIND_COORDINATOR, 0, robot.text("first"))[:2] == b"\0\0")
+                until(lambda: protocol.Member("first").join(wire)["error"] == 0)
+            yield broker
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -1,0 +1,198 @@
+"""Sends the same seeded requests to Apache Kafka and to Felix, and compares responses and stored records.
+
+    python tests/kafka/differential.py DIRECTORY_OF_OUR_PROGRAMS [--seeds 8] [--first 0] [--steps 300]
+
+Needs the Java part of tests/kafka/install in $FELIX_KAFKA_CLIENTS. Any difference that INTENDED does not list fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+import apache
+import protocol
+import robot
+from clients.rows import until
+from node import start
+from protocol import Member, Partition, Response
+
+Step = tuple[str, object, Response]
+
+
+@dataclasses.dataclass
+class Difference:
+    """Fields of a response that may differ when `applies(kafka, felix)` holds."""
+
+    request: str
+    fields: set[str]
+    applies: Callable[[Response, Response], bool]
+    why: str
+
+
+INTENDED: list[Difference] = [
+]
+
+
+class Session:
+    """Draws the requests of one seed for one broker. Equal responses lead to equal requests."""
+
+    def __init__(self, wire: robot.Wire, seed: int) -> None:
+        self.wire, self.random = wire, random.Random(seed)
+        self.log = Partition(wire, f"seed-{seed}")
+        self.member = Member(f"group-{seed}")
+        self.given: list[int] = []
+        # Brokers take any producer id. Fixed ones make the stored batches equal byte for byte.
+        self.producers = dict.fromkeys((7001, 7002, 7003), (0, 0))
+        self.sent: list[tuple[object, bytes]] = []
+        self.end = 0
+
+    def steps(self, count: int) -> Iterator[Step]:
+        configs = {"max.message.bytes": "2000", "retention.ms": str(2**63 - 1), "compression.gzip.level": "5"}
+        yield "create", configs, self.log.create(configs=configs)
+        until(lambda: self.log.list_offsets(-1)["error"] == 0)
+        yield "create", "again, with 3 replicas", self.log.create(replicas=3)
+        for name in ("max.message.bytes", "retention.ms", "cleanup.policy"):
+            yield "config", name, self.log.config(name)
+        yield "metadata", None, {"epoch": self.log.metadata()["epoch"]}
+        weights = {
+            self.init_producer_id: 2, self.produce: 3, self.produce_idempotent: 10, self.resend: 5, self.fetch: 6,
+            self.list_offsets: 4, self.epoch_end: 2, self.delete_records: 1, self.commit: 4, self.committed: 3,
+            self.membership: 3,
+        }  # fmt: skip
+        for step in self.random.choices(list(weights), list(weights.values()), k=count):
+            yield step()
+        yield "fetch", "everything", self.log.fetch(self.log.list_offsets(-2)["offset"])
+
+    def mostly(self, usual: int, *others: int) -> int:
+        return usual if self.random.random() < 0.85 else self.random.choice(others)
+
+    def partition(self) -> Partition:
+        return dataclasses.replace(self.log, index=self.mostly(0, 0, 1))
+
+    def offset(self) -> int:
+        return self.mostly(self.random.randint(0, self.end), -2, -1, self.end, self.end + 1)
+
+    def records(self) -> list[tuple[int, bytes]]:
+        draw = self.random
+        return [(draw.randint(1, 1000), draw.randbytes(draw.randint(0, 30))) for _ in range(draw.randint(1, 4))]
+
+    def send(self, to: Partition, what: object, batch: bytes, acks: int = -1) -> Step:
+        response = to.produce(batch, acks)
+        self.end = self.log.list_offsets(-1)["offset"]
+        return "produce", what, response | {"end": self.end}
+
+    def init_producer_id(self) -> Step:
+        named = self.random.choice([-1, -1, -2, 0, *self.given[-2:]]), self.random.choice([-1, -1, -2, 0, 32767])
+        response = protocol.init_producer_id(self.wire, *named)
+        if response["error"] == 0:
+            self.given.append(response["id"])
+            response["id"] = "new" if self.given.count(response["id"]) == 1 else "reused"
+        return "init_producer_id", named, response
+
+    def produce(self) -> Step:
+        good = protocol.batch(self.records())
+        shapes = {
+            "good": good,
+            "bad checksum": good[:-1] + b"\1",
+            "two batches": good + good,
+            "at the size limit": protocol.batch([(1, bytes(1930))]),
+            "over the size limit": protocol.batch([(1, bytes(1931))]),
+            "no sequence": protocol.batch(self.records(), (7000, 0, -1)),
+        }
+        shape, acks = self.random.choice(["good", "good", *shapes]), self.mostly(-1, 2)
+        return self.send(self.partition(), (shape, acks), shapes[shape], acks)
+
+    def produce_idempotent(self) -> Step:
+        producer, records, before = self.random.choice(list(self.producers)), self.records(), self.end
+        current, expected = self.producers[producer]
+        epoch = self.mostly(current, current, current + 1, max(current - 1, 0))
+        first = self.mostly(expected if epoch == current else 0, 0, expected + 1, abs(expected - 1), 2**31 - 2) % 2**31
+        self.sent.append(((producer, epoch, first, len(records)), protocol.batch(records, (producer, epoch, first))))
+        step = self.send(self.log, *self.sent[-1])
+        if self.end > before:
+            self.producers[producer] = (epoch, first + len(records))
+        return step
+
+    def resend(self) -> Step:
+        return self.send(self.log, *self.random.choice(self.sent[-25:])) if self.sent else self.produce()
+
+    def fetch(self) -> Step:
+        asked = self.offset(), self.random.choice([0, 1, 300, 2**20]), self.mostly(0, -1, 1), self.mostly(0, 1)
+        return "fetch", asked, self.partition().fetch(*asked)
+
+    def list_offsets(self) -> Step:
+        asked = self.random.choice([-1, -2, self.random.randint(0, 1100)]), self.mostly(0, -1, 1)
+        return "list_offsets", asked, self.partition().list_offsets(*asked)
+
+    def epoch_end(self) -> Step:
+        asked = self.random.randint(-1, 1), self.mostly(0, -1, 1)
+        return "epoch_end", asked, self.partition().epoch_end(*asked)
+
+    def delete_records(self) -> Step:
+        before = self.offset()
+        return "delete_records", before, self.partition().delete_records(before)
+
+    def caller(self) -> Member:
+        """The group's member, or now and then a caller with a wrong generation or id."""
+        generation = self.mostly(self.member.generation, -1, 0, self.member.generation + 1)
+        return Member(self.member.group, generation, [self.member.id, "", "stranger"][self.mostly(0, 1, 2)])
+
+    def commit(self) -> Step:
+        metadata = self.random.choice([None, "", "größe", "x" * 4096, "x" * 4097])
+        asked = self.caller(), self.offset(), self.mostly(0, -1, 5), metadata
+        return "commit", asked, self.partition().commit(*asked)
+
+    def committed(self) -> Step:
+        return "committed", None, self.partition().committed(self.member.group)
+
+    def membership(self) -> Step:
+        caller = self.caller()
+        requests: dict[str, Callable[[], Response]] = {
+            "join": lambda: self.member.join(self.wire),
+            "sync": lambda: caller.sync(self.wire, self.random.randbytes(4)),
+            "heartbeat": lambda: caller.heartbeat(self.wire),
+            "leave": lambda: self.member.leave(self.wire),
+        }
+        request = self.random.choice(["sync", *requests])
+        return request, caller, requests[request]()
+
+
+def compare(kafka: Iterator[Step], felix: Iterator[Step], seen: Counter[str]) -> str | None:
+    """Describes the first difference that is not intended, and counts the intended ones."""
+    for number, ((request, asked, theirs), (_, _, ours)) in enumerate(zip(kafka, felix, strict=True)):
+        differing = {name for name in theirs if theirs[name] != ours[name]}
+        for intended in INTENDED:
+            if intended.request == request and differing & intended.fields and intended.applies(theirs, ours):
+                differing -= intended.fields
+                seen[intended.why] += 1
+        if differing:
+            return f"step {number}, {request} {asked!s:.200}\n  Kafka: {theirs!s:.300}\n  Felix: {ours!s:.300}"
+    return None
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("programs")
+    parser.add_argument("--seeds", type=int, default=8)
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--steps", type=int, default=300)
+    options = parser.parse_args()
+    failed, seen = 0, Counter[str]()
+    with apache.start() as kafka, start() as felix, robot.Wire(kafka) as theirs, robot.Wire(felix) as ours:
+        for seed in range(options.first, options.first + options.seeds):
+            expected, actual = (Session(wire, seed).steps(options.steps) for wire in (theirs, ours))
+            if difference := compare(expected, actual, seen):
+                failed += 1
+                print(f"FAILED  seed {seed}, {difference}", flush=True)
+    for why, count in seen.items():
+        print(f"intended, {count} times: {why}")
+    print(f"{options.seeds - failed} passed, {failed} failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

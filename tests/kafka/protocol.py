@@ -1,0 +1,169 @@
+"""Sends single Kafka requests about one partition and decodes their responses. Works against any Kafka broker."""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from typing import Any
+
+import robot
+from robot import array, blob, text, varint
+
+Response = dict[str, Any]
+NO_PRODUCER = (-1, -1, -1)
+JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP = 11, 12, 13, 14
+CREATE_TOPICS, DELETE_RECORDS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_CONFIGS = 19, 21, 23, 32
+TIMEOUT = struct.pack(">i", 60_000)
+
+
+def batch(records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_PRODUCER) -> bytes:
+    """Encodes (timestamp, value) pairs. `producer` is id, epoch and first sequence."""
+    times = [time for time, _ in records]
+    covered = struct.pack(">hiqqqhii", 0, len(records) - 1, times[0], max(times), *producer, len(records))
+    for offset, (time, value) in enumerate(records):
+        body = b"\0" + varint(time - times[0]) + varint(offset) + varint(-1) + varint(len(value)) + value + b"\0"
+        covered += varint(len(body)) + body
+    return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, robot.crc32c(covered)) + covered
+
+
+def whole_batches(data: bytes) -> list[bytes]:
+    """Splits fetched bytes into batches. Like a client, it drops a last one that is cut short."""
+    batches = []
+    while len(data) >= (size := 12 + int.from_bytes(data[8:12], "big")):
+        batches.append(data[:size])
+        data = data[size:]
+    return batches
+
+
+class Reader:
+    """Reads the fields of a response in order."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+
+    def take(self, count: int) -> bytes:
+        taken, self.data = self.data[: max(count, 0)], self.data[max(count, 0) :]
+        return taken
+
+    def number(self, kind: str) -> int:
+        return int(struct.unpack(f">{kind}", self.take(struct.calcsize(kind)))[0])
+
+    def fields(self, **kinds: str) -> Response:
+        return {name: self.text() if kind == "text" else self.number(kind) for name, kind in kinds.items()}
+
+    def text(self) -> str | None:
+        length = self.number("h")
+        return None if length < 0 else self.take(length).decode()
+
+    def skip(self, count: int) -> Reader:
+        self.take(count)
+        return self
+
+
+@dataclass
+class Partition:
+    """One partition, as seen over one connection."""
+
+    wire: robot.Wire
+    topic: str
+    index: int = 0
+
+    def named(self, fields: bytes) -> bytes:
+        return array(text(self.topic) + array(struct.pack(">i", self.index) + fields))
+
+    def ask(self, key: int, version: int, body: bytes) -> Reader:
+        """Gives the response from after the topic's name."""
+        return Reader(self.wire.ask(key, version, body).split(text(self.topic), 1)[1])
+
+    def create(self, partitions: int = 1, replicas: int = 1, configs: dict[str, str] | None = None) -> Response:
+        pairs = array(*(text(name) + text(value) for name, value in (configs or {}).items()))
+        topic = text(self.topic) + struct.pack(">ih", partitions, replicas) + array() + pairs
+        return self.ask(CREATE_TOPICS, 4, array(topic) + TIMEOUT + b"\0").fields(error="h")
+
+    def config(self, name: str) -> Response:
+        reader = self.ask(DESCRIBE_CONFIGS, 1, array(b"\2" + text(self.topic) + array(text(name))) + b"\0")
+        return reader.skip(4).fields(name="text", value="text", read_only="b", source="b")
+
+    def metadata(self) -> Response:
+        reader = self.ask(robot.METADATA, 7, array(text(self.topic)) + b"\0").skip(1)
+        for _ in range(reader.number("i")):
+            found = reader.fields(error="h", index="i", leader="i", epoch="i")
+            for name in ("replicas", "in_sync", "offline"):
+                found[name] = [reader.number("i") for _ in range(reader.number("i"))]
+            if found["index"] == self.index:
+                return found
+        return {}
+
+    def produce(self, records: bytes, acks: int = -1) -> Response:
+        body = text(None) + struct.pack(">h", acks) + TIMEOUT + self.named(blob(records))
+        reader = self.ask(robot.PRODUCE, 7, body).skip(8)
+        return reader.fields(error="h", offset="q", append_time="q", start="q", throttle="i")
+
+    def fetch(self, offset: int, max_bytes: int = 2**24, epoch: int = -1, isolation: int = 0) -> Response:
+        head = struct.pack(">iiiibii", -1, 0, 1, 2**24, isolation, 0, -1)
+        body = head + self.named(struct.pack(">iqqi", epoch, offset, -1, max_bytes)) + array() + text("")
+        reader = self.ask(robot.FETCH, 11, body).skip(8)
+        found = reader.fields(error="h", high_watermark="q", stable="q", start="q")
+        reader.skip(16 * reader.number("i")).skip(4)
+        return found | {"batches": whole_batches(reader.take(reader.number("i")))}
+
+    def list_offsets(self, time: int, epoch: int = -1) -> Response:
+        body = struct.pack(">ib", -1, 0) + self.named(struct.pack(">iq", epoch, time))
+        return self.ask(robot.LIST_OFFSETS, 5, body).skip(8).fields(error="h", time="q", offset="q", epoch="i")
+
+    def epoch_end(self, of: int, epoch: int = -1) -> Response:
+        body = struct.pack(">i", -1) + self.named(struct.pack(">ii", epoch, of))
+        return self.ask(OFFSET_FOR_LEADER_EPOCH, 3, body).skip(4).fields(error="h", index="i", epoch="i", end="q")
+
+    def delete_records(self, before: int) -> Response:
+        body = self.named(struct.pack(">q", before)) + TIMEOUT
+        return self.ask(DELETE_RECORDS, 1, body).skip(8).fields(start="q", error="h")
+
+    def commit(self, member: Member, offset: int, epoch: int = -1, metadata: str | None = "") -> Response:
+        body = member.named() + self.named(struct.pack(">qi", offset, epoch) + text(metadata))
+        return self.ask(robot.OFFSET_COMMIT, 6, body).skip(8).fields(error="h")
+
+    def committed(self, group: str) -> Response:
+        reader = self.ask(robot.OFFSET_FETCH, 5, text(group) + self.named(b"")).skip(8)
+        return reader.fields(offset="q", epoch="i", metadata="text", error="h")
+
+
+@dataclass
+class Member:
+    """A member of a classic group, or with the defaults a consumer that only commits under its name."""
+
+    group: str
+    generation: int = -1
+    id: str = ""
+
+    def named(self) -> bytes:
+        return text(self.group) + struct.pack(">i", self.generation) + text(self.id)
+
+    def join_request(self) -> bytes:
+        protocols = array(text("range") + blob(b"\0\0" + array() + blob(b"")))
+        return text(self.group) + struct.pack(">ii", 600_000, 600_000) + text(self.id) + text("consumer") + protocols
+
+    def join(self, wire: robot.Wire) -> Response:
+        reader = Reader(wire.ask(JOIN_GROUP, 3, self.join_request())).skip(4)
+        found = reader.fields(error="h", generation="i", protocol="text")
+        if found["error"] == 0:
+            self.generation, self.id = found["generation"], reader.fields(leader="text", id="text")["id"]
+        return found
+
+    def sync(self, wire: robot.Wire, assignment: bytes) -> Response:
+        reader = Reader(wire.ask(SYNC_GROUP, 2, self.named() + array(text(self.id) + blob(assignment)))).skip(4)
+        return reader.fields(error="h") | {"assignment": reader.take(reader.number("i"))}
+
+    def heartbeat(self, wire: robot.Wire) -> Response:
+        return Reader(wire.ask(HEARTBEAT, 2, self.named())).skip(4).fields(error="h")
+
+    def leave(self, wire: robot.Wire) -> Response:
+        body = text(self.group) + text(self.id)
+        self.generation, self.id = -1, ""
+        return Reader(wire.ask(LEAVE_GROUP, 2, body)).skip(4).fields(error="h")
+
+
+def init_producer_id(wire: robot.Wire, producer: int = -1, epoch: int = -1) -> Response:
+    body = b"\0" + TIMEOUT + struct.pack(">qh", producer, epoch) + b"\0"
+    reader = Reader(wire.ask(robot.INIT_PRODUCER_ID, 4, body, flexible=True))
+    return reader.skip(5).fields(error="h", id="q", epoch="h")

@@ -1,0 +1,89 @@
+"""Checks that real Kafka clients lose and skip nothing across kills, reboots and a lost end of the log.
+
+    python tests/kafka/recovery.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
+
+Needs tests/kafka/requirements.txt, and the Java and Node parts of tests/kafka/install in $FELIX_KAFKA_CLIENTS.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import subprocess
+
+import harness
+import restartable
+from clients import confluent, java, remote
+from clients.rows import count, fresh, until
+from confluent_kafka import Consumer, TopicPartition
+from harness import check
+from restartable import Machine
+from restarts import append, connect
+
+
+def offsets(consumer: Consumer, last: int) -> list[int]:
+    """Reads up to and including the record at `last`."""
+    found: list[int] = []
+    while last not in found:
+        found += [one.offset() for one in until(lambda: confluent.Client.good(consumer.consume(200, 0.1)))]
+    return found
+
+
+@check
+def librdkafka_and_java_read_on_after_a_kill_a_reboot_and_a_lost_tail(machine: Machine) -> None:
+    topic, client = machine.node.create_stream(), confluent.Client(machine.node)
+    with contextlib.closing(java.Client(machine.node)) as jvm, contextlib.closing(client.consumer()) as consumer:
+        member = jvm.join(topic, fresh("group"))
+        consumer.assign([TopicPartition(topic, 0, 0)])
+
+        def both_read(first: int, records: int) -> None:
+            taken = member.taken()
+            assert append(connect(machine, topic), records) == first
+            assert offsets(consumer, first + records - 1) == list(range(first, first + records))
+            until(lambda: member.taken() == taken + records)
+
+        both_read(0, 20)
+        machine.restart(signal.SIGKILL)
+        both_read(20, 20)
+        machine.cut_power()
+        both_read(40, 20)
+        lose = machine.checkpoint(topic)
+        both_read(60, 40)
+        machine.cut_power(lose)
+        both_read(60, 50)
+        assert member.look()["rebalances"] == 1
+
+
+@check
+def a_group_that_committed_beyond_a_lost_tail_resumes_at_the_cut(machine: Machine) -> None:
+    log, client = connect(machine, machine.node.create_stream()), confluent.Client(machine.node)
+    append(log, 60)
+    lose = machine.checkpoint(log.topic)
+    append(log, 40)
+    group = fresh("group")
+    with contextlib.closing(client.members(log.topic, group, 1)[0]) as consumer:
+        offsets(consumer, 99)
+        consumer.commit(asynchronous=False)
+    machine.cut_power(lose)
+    append(connect(machine, log.topic), 50)
+    with contextlib.closing(client.members(log.topic, group, 1, auto_offset_reset="error")[0]) as consumer:
+        error = until(lambda: consumer.consume(1, 0.1))[0].error()
+        assert error and "truncation" in error.str(), error
+    with contextlib.closing(client.members(log.topic, group, 1)[0]) as consumer:
+        assert offsets(consumer, 109) == list(range(60, 110))
+    with contextlib.closing(java.Client(machine.node)) as jvm:
+        member = jvm.join(log.topic, group)
+        until(member.taken)
+        assert member.look()["first"] == 60
+
+
+@check
+def two_idempotent_platformatic_producers_store_every_record(machine: Machine) -> None:
+    topic, program = machine.node.create_stream(), (remote.HERE / "kafkajs" / "platformatic.mjs").read_bytes()
+    command = ["node", "--input-type=module", "-", machine.node.kafka_bootstrap, topic]
+    subprocess.run(command, input=program, cwd=remote.home("kafkajs"), check=True, timeout=100)
+    assert count(machine.node, topic) == 4000
+
+
+if __name__ == "__main__":
+    raise SystemExit(harness.main(restartable.start))

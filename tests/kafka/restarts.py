@@ -1,0 +1,96 @@
+"""Checks what Kafka requests see across stops, kills and power cuts. Needs only Python.
+
+python tests/kafka/restarts.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
+"""
+
+from __future__ import annotations
+
+import signal
+import struct
+
+import harness
+import protocol
+import restartable
+import robot
+from clients.rows import until
+from harness import check
+from protocol import Member, Partition
+from restartable import Machine
+from robot import Wire
+
+DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS = 15, 35
+
+
+def connect(machine: Machine, topic: str) -> Partition:
+    return Partition(machine.enter_context(Wire(machine.node)), topic)
+
+
+def append(log: Partition, count: int) -> int:
+    response = log.produce(protocol.batch([(1, b"value")] * count))
+    assert response["error"] == 0, response
+    return int(response["offset"])
+
+
+@check
+def every_request_agrees_on_the_leader_epoch_after_a_lost_tail(machine: Machine) -> None:
+    log = connect(machine, machine.node.create_stream())
+    append(log, 60)
+    old, lose = log.metadata()["epoch"], machine.checkpoint(log.topic)
+    append(log, 40)
+    machine.cut_power(lose)
+    log = connect(machine, log.topic)
+    new = log.metadata()["epoch"]
+    assert new > old >= 0, (old, new)
+    assert append(log, 50) == 60
+    for epoch, error in ((old, 74), (new, 0), (-1, 0), (new + 1, 75)):
+        responses = log.fetch(0, epoch=epoch), log.list_offsets(-1, epoch), log.epoch_end(old, epoch)
+        assert [one["error"] for one in responses] == [error] * 3, responses
+    assert [log.epoch_end(epoch)["end"] for epoch in (old, new, new + 1)] == [60, 110, -1]
+    assert [log.list_offsets(end)["epoch"] for end in (-2, -1)] == [old, new]
+    assert [int.from_bytes(one[12:16], "big") for one in log.fetch(0)["batches"]] == [old, new]
+    machine.restart(signal.SIGTERM)
+    assert connect(machine, log.topic).metadata()["epoch"] == new
+
+
+@check
+def producers_that_name_the_same_id_get_different_ones_and_lose_nothing(machine: Machine) -> None:
+    log = connect(machine, machine.node.create_stream())
+    for offset in range(2):
+        given = protocol.init_producer_id(log.wire, 0, 0)
+        assert log.produce(protocol.batch([(1, b"v")], (given["id"], given["epoch"], 0)))["offset"] == offset
+
+
+@check
+def offsets_sizes_and_producers_survive_a_kill(machine: Machine) -> None:
+    log = connect(machine, machine.node.create_stream())
+    sent = [protocol.batch([(1, bytes(100))], (7, 0, sequence)) for sequence in range(10)]
+    assert [log.produce(one)["offset"] for one in sent] == list(range(10))
+    assert log.produce(sent[4])["error"] == 45
+    log.delete_records(3)
+    before = log.fetch(3)
+    machine.restart(signal.SIGKILL)
+    log = connect(machine, log.topic)
+    assert log.ask(DESCRIBE_LOG_DIRS, 1, log.named(b"")).skip(8).number("q") >= 7 * len(sent[0])
+    assert log.fetch(3) == before
+    assert [log.list_offsets(end)["offset"] for end in (-2, -1)] == [3, 10]
+    assert (log.produce(sent[4])["error"], log.produce(sent[5])["offset"]) == (45, 5)
+    assert append(log, 1) == 10
+
+
+@check
+def a_stop_sends_waiting_fetches_and_joins_elsewhere(machine: Machine) -> None:
+    topic, first = machine.node.create_stream(), Member("waiting")
+    with Wire(machine.node) as fetching, Wire(machine.node) as silent, Wire(machine.node) as wire:
+        first.join(wire)
+        # The join is behind the fetch, so the rebalance shows that the listener has read both.
+        fetching.send(robot.FETCH, 11, robot.fetch(topic, 0, wait=30_000))
+        fetching.send(protocol.JOIN_GROUP, 3, Member(first.group).join_request())
+        until(lambda: first.heartbeat(wire)["error"] == 27)
+        with machine.down(signal.SIGTERM):
+            assert robot.fetched(fetching.receive()[1], topic)[0] == 6
+            assert fetching.receive()[1][4:6] == struct.pack(">h", 16)
+            assert silent.is_closed()
+
+
+if __name__ == "__main__":
+    raise SystemExit(harness.main(restartable.start))
