@@ -92,5 +92,20 @@ def a_stop_sends_waiting_fetches_and_joins_elsewhere(machine: Machine) -> None:
             assert silent.is_closed()
 
 
+@check
+def a_member_of_a_classic_group_commits_after_a_stop_and_after_a_kill(machine: Machine) -> None:
+    log, member = connect(machine, machine.node.create_stream()), Member("lasting")
+    member.join(log.wire)
+    member.sync(log.wire, b"\0\0" + robot.array() + robot.blob(b"share"))
+    describe = DESCRIBE_GROUPS, 0, robot.array(robot.text(member.group))
+    before = log.wire.ask(*describe)
+    assert b"share" in before, before
+    for offset, by in enumerate((signal.SIGTERM, signal.SIGKILL)):
+        machine.restart(by)
+        log = connect(machine, log.topic)
+        assert log.commit(member, offset) == member.heartbeat(log.wire) == {"error": 0}
+        assert log.wire.ask(*describe) == before
+
+
 if __name__ == "__main__":
     raise SystemExit(harness.main(restartable.start))

@@ -3,6 +3,7 @@
 mod cache_batches;
 mod cache_random;
 mod cache_scripts;
+mod classic_restart;
 mod groups;
 mod membership;
 #[cfg(test)]

@@ -19,7 +19,7 @@ const CONSUMER: ConsumerOptions = ConsumerOptions {
     members_max: 8,
 };
 
-const OPTIONS: TeamOptions = TeamOptions {
+pub(crate) const OPTIONS: TeamOptions = TeamOptions {
     led: LedOptions {
         session_ms_min: 1,
         session_ms_max: 100_000,
@@ -195,7 +195,7 @@ fn settle(answer: Result<Held, NotHeld>, client: &mut Client) {
     }
 }
 
-fn team() -> TeamId {
+pub(crate) fn team() -> TeamId {
     TeamId {
         tenant: "t".to_owned(),
         group: "g".to_owned(),
@@ -265,9 +265,10 @@ fn a_committed_position_survives_a_restart_and_a_deleted_group_does_not() {
     assert!(coordinator.delete(&team()).is_err());
 }
 
-fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, ticket: u64, fresh: &str) -> u32 {
+fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &str) -> u32 {
     let join = JoinLed {
         who: nobody(),
+        client: felix_engine::membership::Client::default(),
         fresh: fresh.into(),
         id_required: false,
         session_ms: 1_000,
@@ -278,10 +279,10 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, ticket: u64, fresh
             metadata: bytes::Bytes::from_static(b"m"),
         }],
     };
-    let ticket = Ticket(ticket);
+    let ticket = Ticket(now);
     let mut effects = Vec::new();
     coordinator.led(
-        TimeMs(1),
+        TimeMs(now),
         &team(),
         LedInput::Join { ticket, join },
         &mut effects,
@@ -316,9 +317,8 @@ fn a_generation_is_never_given_out_twice_also_after_a_restart() {
     let stale = commit(&member, 0, 1);
     assert!(coordinator.commit(&team(), &stale).is_err());
     let mut again = replayed(&log);
-    // Its members are gone with the restart, and what they commit is refused.
-    assert!(again.commit(&team(), &commit(&member, 1, 1)).is_err());
-    let second = join(&mut again, &mut log, 2, "m-2");
+    assert!(again.commit(&team(), &commit(&member, 1, 1)).is_ok());
+    let second = join(&mut again, &mut log, 2_000, "m-2");
     assert!(second > first, "{second}");
 }
 
@@ -338,7 +338,7 @@ fn positions_of_a_group_without_members_are_forgotten_after_their_time() {
 }
 
 #[test]
-fn a_group_that_had_members_until_a_restart_has_its_whole_time_from_there() {
+fn retention_starts_when_the_restored_members_expire() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
     let changes = coordinator
         .commit(&team(), &commit(&nobody(), -1, 7))
@@ -350,9 +350,26 @@ fn a_group_that_had_members_until_a_restart_has_its_whole_time_from_there() {
     assert!(coordinator.sweep(TimeMs(now), &|_, _| true).is_empty());
     let mut replay = Replay::new(OPTIONS);
     log.iter().for_each(|change| replay.take(change.clone()));
-    let again = replay.done(TimeMs(now));
+    let mut again = replay.done(TimeMs(now));
+    let now = now + 1_000;
+    again.tick(TimeMs(now), &mut Vec::new());
     assert!(again.sweep(TimeMs(now + 9_999), &|_, _| true).is_empty());
     assert!(!again.sweep(TimeMs(now + 10_000), &|_, _| true).is_empty());
+}
+
+#[test]
+fn an_empty_group_without_offsets_is_removed_after_ten_minutes() {
+    let mut coordinator = Coordinator::new(TeamOptions {
+        retention_ms: u64::MAX,
+        ..OPTIONS
+    });
+    join(&mut coordinator, &mut Vec::new(), 1, "m-1");
+    coordinator.tick(TimeMs(2_000), &mut Vec::new());
+    assert!(coordinator.sweep(TimeMs(601_999), &|_, _| true).is_empty());
+    assert_eq!(coordinator.sweep(TimeMs(602_000), &|_, _| true).len(), 1);
+    let changes = coordinator.commit(&team(), &commit(&nobody(), -1, 7));
+    write(&mut coordinator, &mut Vec::new(), changes.unwrap());
+    assert!(coordinator.sweep(TimeMs(602_000), &|_, _| true).is_empty());
 }
 
 #[test]

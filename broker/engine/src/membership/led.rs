@@ -1,4 +1,4 @@
-//! A group whose shards one of its members shares out: Kafka's classic groups.
+//! Runs Kafka's classic group protocol, in which one member assigns the partitions.
 //!
 //! ```text
 //!            first join              all joined, or time is up          leader's sync
@@ -17,6 +17,7 @@
 
 mod join;
 mod rounds;
+mod snapshot;
 mod sync;
 mod types;
 
@@ -28,9 +29,10 @@ use felix_model::TimeMs;
 use super::{MemberId, MembershipRefused, earlier};
 use crate::input::Ticket;
 
+pub use snapshot::{LedSnapshot, MemberSnapshot};
 pub use types::{
-    JoinLed, Joined, JoinedMember, LedAnswer, LedEffect, LedInput, LedOptions, LedState, Protocol,
-    SyncLed, Who,
+    Client, JoinLed, Joined, JoinedMember, LedAnswer, LedEffect, LedInput, LedOptions, LedState,
+    Protocol, SyncLed, Who,
 };
 
 type Answered = Result<LedAnswer, MembershipRefused>;
@@ -41,6 +43,8 @@ pub struct Led {
     options: LedOptions,
     state: LedState,
     generation: u32,
+    /// See [`LedSnapshot::revision`].
+    revision: u64,
     protocol_type: Option<MemberId>,
     /// The assignment protocol of this generation.
     protocol: Option<MemberId>,
@@ -58,6 +62,7 @@ pub struct Led {
 #[derive(Debug)]
 struct Member {
     instance: Option<MemberId>,
+    client: Client,
     session_ms: u64,
     rebalance_ms: u64,
     expires: TimeMs,
@@ -94,6 +99,7 @@ impl Led {
             options,
             state: LedState::Empty,
             generation: 0,
+            revision: 0,
             protocol_type: None,
             protocol: None,
             leader: None,
@@ -172,7 +178,7 @@ impl Led {
         }
     }
 
-    /// A group whose members a restart lost. Its next generation is newer than any that was given out.
+    /// An empty group. Its next generation is newer than any that was given out.
     pub fn after(options: LedOptions, generation: u32) -> Self {
         Self {
             generation,
@@ -230,6 +236,11 @@ impl Led {
     /// What the leader assigned to a member in this generation.
     pub fn assignment(&self, member: &MemberId) -> Option<&Bytes> {
         self.members.get(member).map(|member| &member.assignment)
+    }
+
+    /// The program and host that a member joined from.
+    pub fn client(&self, member: &MemberId) -> Option<&Client> {
+        self.members.get(member).map(|member| &member.client)
     }
 
     /// The member an asker is, once it is one and nobody took its place.

@@ -1,4 +1,4 @@
-//! Who is in a consumer group, and who of them works on which shard.
+//! Tracks the members of a consumer group and the shards assigned to each.
 //!
 //! Two state machines for two ways of sharing shards out; both hold one group, take inputs with a
 //! time and push answers, and neither has a clock:
@@ -29,8 +29,8 @@ pub use assigned::{
     Join, MemberView,
 };
 pub use led::{
-    JoinLed, Joined, JoinedMember, Led, LedAnswer, LedEffect, LedInput, LedOptions, LedState,
-    Protocol, SyncLed, Who,
+    Client, JoinLed, Joined, JoinedMember, Led, LedAnswer, LedEffect, LedInput, LedOptions,
+    LedSnapshot, LedState, MemberSnapshot, Protocol, SyncLed, Who,
 };
 
 /// Names a member within its group. Native members choose it; Kafka's are given one.

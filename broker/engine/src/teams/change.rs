@@ -4,7 +4,8 @@
 //! ```text
 //! key:   tenant_len u16, tenant, group_len u16, group, then nothing for the group itself,
 //!        or number u64, shard u32 for a position, or 12 bytes 0xff and the member's id for a member
-//! value: group:    version u8 (1), kind u8 (0 classic, 1 consumer), generation u32, type_len u16, protocol type
+//! value: group:    version u8 (1), kind u8 (0 classic, 1 consumer), generation u32, type_len u16, protocol type,
+//!                  then nothing, or what `classic_record.rs` says
 //!        position: version u8 (1), offset u64, generation i64, committed_at_ms u64, metadata to the end
 //!        member:   version u8 (1), and what `kept.rs` says
 //! ```
@@ -16,10 +17,10 @@ use felix_model::TimeMs;
 
 use super::assign::Partition;
 use super::consumer::KeptMember;
-use super::kept;
 use super::offsets::Position;
 use super::team::{Kind, TeamId};
-use crate::membership::MemberId;
+use super::{classic_record, kept};
+use crate::membership::{LedSnapshot, MemberId};
 
 const VERSION: u8 = 1;
 
@@ -35,6 +36,8 @@ pub struct Kept {
     pub generation: u32,
     /// What kind of members it has.
     pub protocol_type: String,
+    /// The members of a classic group.
+    pub classic: Option<LedSnapshot>,
 }
 
 /// One change of what is known of a group.
@@ -119,9 +122,10 @@ impl Change {
                     Kind::Consumer => 1,
                 });
                 value.put_u32(kept.generation);
-                let name = kept.protocol_type.as_bytes();
-                value.put_u16(u16::try_from(name.len()).unwrap_or(u16::MAX));
-                value.put_slice(name);
+                kept::put_text(&mut value, &kept.protocol_type);
+                if let Some(classic) = &kept.classic {
+                    classic_record::write(&mut value, classic);
+                }
             }
             Self::Position { position, .. } => {
                 let position = position.as_ref()?;
@@ -211,6 +215,9 @@ fn team_kept(mut value: &[u8]) -> Result<Kept, BadChange> {
         kind,
         generation: value.try_get_u32().map_err(bad)?,
         protocol_type: text(&mut value)?,
+        classic: (!value.is_empty())
+            .then(|| classic_record::read(&mut value))
+            .transpose()?,
     })
 }
 

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::assign::Partition;
-use super::change::{Change, Kept};
+use super::change::Change;
 use super::consumer::{Beat, Held, NotHeld, Topic, TopicName};
 use super::offsets::{CommitAsk, NotCommitted, Position};
-use super::team::{Kind, Members, Team, TeamEffect, TeamId, TeamOptions, TeamView};
+use super::team::{Kind, Members, Team, TeamEffect, TeamId, TeamOptions, TeamView, Version};
 use crate::input::Ticket;
 use crate::membership::{Led, LedAnswer, LedEffect, LedInput, MemberId, MembershipRefused};
+
+/// How long a group without members and offsets is kept. Kafka removes such groups at this interval.
+const UNUSED_GROUP_MS: u64 = 10 * 60_000;
 
 /// The groups of one shard.
 #[derive(Debug)]
@@ -44,10 +47,13 @@ impl Coordinator {
                 let options = self.options;
                 let known = self.team(&team);
                 known.protocol_type.clone_from(&kept.protocol_type);
-                known.durable = Some((kept.kind, kept.generation));
+                let version = Version::of(&kept);
+                known.durable = Some(version);
                 // A newer one may be on its way behind it.
-                let is_behind = |(_, generation)| generation > kept.generation;
-                if !known.written.is_some_and(is_behind) {
+                if !known
+                    .written
+                    .is_some_and(|written| written.is_after(version))
+                {
                     known.written = known.durable;
                 }
                 // A group with members is ahead of its log.
@@ -104,15 +110,15 @@ impl Coordinator {
         self.teams.contains_key(id)
     }
 
-    /// The log was read: whoever is in a group has its session from now on. Whoever shares out himself is not in the log, so a
-    /// group that had members may have had them until now.
+    /// Starts every member's session. The log does not say when a group became empty, so its retention starts now too.
     pub(super) fn resume(&mut self, now: TimeMs) {
         for (id, team) in &mut self.teams {
             if team.members.generation() > 0 {
                 team.empty_since = team.empty_since.max(now);
             }
-            if let Members::Consumer(consumer) = &mut team.members {
-                consumer.resume(now);
+            match &mut team.members {
+                Members::Classic(led) => led.resume(now),
+                Members::Consumer(consumer) => consumer.resume(now),
             }
             team.deadline = team.members.next_deadline();
             let deadline = team.deadline.map(|due| (due, id.clone()));
@@ -297,8 +303,7 @@ impl Coordinator {
             self.deadlines.insert((deadline, id.clone()));
         }
         known.empty_since = known.empty_since.max(now);
-        let stands = (known.members.kind(), known.members.generation());
-        let changes = to_write(id, known, stands, told);
+        let changes = to_write(id, known, told);
         if !changes.is_empty() {
             let mut then = Vec::new();
             effects.retain_mut(|effect| match effect {
@@ -310,7 +315,10 @@ impl Coordinator {
                 TeamEffect::Write { .. } => true,
             });
             effects.push(TeamEffect::Write { changes, then });
-        } else if known.members.is_empty() && stands.1 == 0 && known.positions.is_empty() {
+        } else if known.members.is_empty()
+            && known.members.generation() == 0
+            && known.positions.is_empty()
+        {
             // Nobody came in, and nothing is kept of it.
             if known.members.next_deadline().is_none() {
                 self.forget(id);
@@ -399,11 +407,11 @@ impl Coordinator {
     pub fn sweep(&self, now: TimeMs, exists: &dyn Fn(&str, u64) -> bool) -> Vec<Change> {
         let mut changes = Vec::new();
         for (id, known) in &self.teams {
-            let since = known
-                .empty_since
-                .0
-                .saturating_add(self.options.retention_ms);
-            if known.members.is_empty() && since <= now.0 {
+            let mut keep_ms = self.options.retention_ms;
+            if known.positions.is_empty() {
+                keep_ms = keep_ms.min(UNUSED_GROUP_MS);
+            }
+            if known.members.is_empty() && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
                 changes.extend(everything(id, known));
                 continue;
             }
@@ -437,7 +445,7 @@ impl Coordinator {
 /// Who is about to hear something.
 enum Told {
     Nobody,
-    /// Members of a group that shares out itself.
+    /// Members of a classic group, who learn a generation or an assignment.
     Somebody,
     /// A member of another.
     Member(MemberId),
@@ -446,7 +454,15 @@ enum Told {
 impl Told {
     fn of(effects: &[TeamEffect]) -> Self {
         let mut effects = effects.iter();
-        match effects.any(|effect| matches!(effect, TeamEffect::Answer { .. })) {
+        match effects.any(|effect| {
+            matches!(
+                effect,
+                TeamEffect::Answer {
+                    answer: Ok(LedAnswer::Joined(_) | LedAnswer::Synced { .. }),
+                    ..
+                }
+            )
+        }) {
             true => Self::Somebody,
             false => Self::Nobody,
         }
@@ -455,19 +471,16 @@ impl Told {
 
 /// What the log has to have before anybody is told. What is on its way there is written once more if somebody is to hear of
 /// it: then the log has it when it has this.
-fn to_write(id: &TeamId, known: &mut Team, stands: (Kind, u32), told: &Told) -> Vec<Change> {
+fn to_write(id: &TeamId, known: &mut Team, told: &Told) -> Vec<Change> {
     let mut changes = Vec::new();
+    let stands = known.version();
     let is_new = known.written != Some(stands);
     let is_awaited = !matches!(told, Told::Nobody) && known.durable != Some(stands);
-    if stands.1 > 0 && (is_new || is_awaited) {
+    if known.members.generation() > 0 && (is_new || is_awaited) {
         known.written = Some(stands);
         changes.push(Change::Team {
             team: id.clone(),
-            kept: Some(Kept {
-                kind: stands.0,
-                generation: stands.1,
-                protocol_type: known.protocol_type.clone(),
-            }),
+            kept: Some(known.record()),
         });
     }
     let member = match told {

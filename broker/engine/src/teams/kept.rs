@@ -1,4 +1,4 @@
-//! A member as the log has it.
+//! Encodes the record of one member of a KIP-848 group.
 //!
 //! ```text
 //! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range), instance text, rack text,
@@ -25,7 +25,7 @@ const ASSIGNOR: u8 = 4;
 const AWAY: u8 = 8;
 const RANGE: u8 = 16;
 
-const BAD: BadChange = BadChange { what: "a member" };
+pub(super) const BAD: BadChange = BadChange { what: "a member" };
 
 pub(super) fn write(to: &mut BytesMut, kept: &KeptMember) {
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
@@ -88,14 +88,14 @@ pub(super) fn read(from: &mut &[u8]) -> Result<KeptMember, BadChange> {
 }
 
 /// Of a name too long for its length there is as much as fits: such names are refused where they come in.
-fn put_text(to: &mut BytesMut, text: &str) {
+pub(super) fn put_text(to: &mut BytesMut, text: &str) {
     let end = text.floor_char_boundary(usize::from(u16::MAX));
     let text = text.get(..end).unwrap_or_default();
     to.put_u16(u16::try_from(text.len()).unwrap_or(u16::MAX));
     to.put_slice(text.as_bytes());
 }
 
-fn put_count(to: &mut BytesMut, count: usize) {
+pub(super) fn put_count(to: &mut BytesMut, count: usize) {
     to.put_u32(u32::try_from(count).unwrap_or(u32::MAX));
 }
 
@@ -113,7 +113,7 @@ fn put_partitions(to: &mut BytesMut, partitions: &BTreeSet<Partition>) {
     }
 }
 
-fn number(from: &mut &[u8]) -> Result<u32, BadChange> {
+pub(super) fn number(from: &mut &[u8]) -> Result<u32, BadChange> {
     from.try_get_u32().map_err(|_| BAD)
 }
 

@@ -6,7 +6,7 @@ use super::change::{Change, Kept};
 use super::consumer::KeptMember;
 use super::coordinator::Coordinator;
 use super::team::{Kind, Members, TeamId, TeamOptions};
-use crate::membership::MemberId;
+use crate::membership::{Led, MemberId};
 
 /// A coordinator that reads its log, and serves nobody yet.
 #[derive(Debug)]
@@ -34,7 +34,15 @@ impl Replay {
                 self.core.apply(Change::Team { team, kept });
             }
             Change::Member { team, member, kept } => self.member(&team, &member, kept),
-            change @ (Change::Team { .. } | Change::Position { .. }) => self.core.apply(change),
+            Change::Team { team, kept: None } => {
+                // The write that removed its last member may have failed.
+                let options = self.core.options();
+                if let Members::Classic(led) = &mut self.core.team(&team).members {
+                    *led = Led::after(options.led, led.generation());
+                }
+                self.core.apply(Change::Team { team, kept: None });
+            }
+            change @ Change::Position { .. } => self.core.apply(change),
         }
     }
 
@@ -53,6 +61,13 @@ impl Replay {
             && kept.kind == Kind::Consumer
         {
             consumer.restore_epoch(kept.generation);
+        } else if let Some(saved) = kept.classic.clone() {
+            *members = Members::Classic(Led::restore(
+                options.led,
+                kept.generation,
+                &kept.protocol_type,
+                saved,
+            ));
         } else {
             // It begins anew, or is of another kind from here on: whoever was in it had left.
             *members = Members::after(&options, kept.kind, kept.generation);

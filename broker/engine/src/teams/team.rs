@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::assign::Partition;
-use super::change::Change;
+use super::change::{Change, Kept};
 use super::consumer::{Consumer, ConsumerOptions, ConsumerState, KeptMember};
 use super::offsets::Position;
 use crate::input::Ticket;
@@ -92,13 +92,38 @@ pub(super) struct Team {
     pub(super) positions: BTreeMap<Partition, Position>,
     /// Members of whom it is not known that the log has them as they are.
     pub(super) unsure: BTreeSet<MemberId>,
-    /// The generation that the log has, or is about to have.
-    pub(super) written: Option<(Kind, u32)>,
-    /// The generation that the log has.
-    pub(super) durable: Option<(Kind, u32)>,
+    /// The version that the log has, or is about to have.
+    pub(super) written: Option<Version>,
+    /// The version that the log has.
+    pub(super) durable: Option<Version>,
     /// Since when it has no members.
     pub(super) empty_since: TimeMs,
     pub(super) deadline: Option<TimeMs>,
+}
+
+/// Identifies one state of a group's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Version {
+    kind: Kind,
+    generation: u32,
+    revision: u64,
+}
+
+impl Version {
+    pub(super) fn of(record: &Kept) -> Self {
+        Self {
+            kind: record.kind,
+            generation: record.generation,
+            revision: record
+                .classic
+                .as_ref()
+                .map_or(0, |classic| classic.revision),
+        }
+    }
+
+    pub(super) fn is_after(self, other: Self) -> bool {
+        (self.generation, self.revision) > (other.generation, other.revision)
+    }
 }
 
 #[derive(Debug)]
@@ -146,6 +171,30 @@ impl Members {
 }
 
 impl Team {
+    pub(super) fn version(&self) -> Version {
+        Version {
+            kind: self.members.kind(),
+            generation: self.members.generation(),
+            revision: self.as_classic().map_or(0, Led::revision),
+        }
+    }
+
+    pub(super) fn record(&self) -> Kept {
+        Kept {
+            kind: self.members.kind(),
+            generation: self.members.generation(),
+            protocol_type: self.protocol_type.clone(),
+            classic: self.as_classic().map(Led::snapshot),
+        }
+    }
+
+    fn as_classic(&self) -> Option<&Led> {
+        match &self.members {
+            Members::Classic(led) => Some(led),
+            Members::Consumer(_) => None,
+        }
+    }
+
     /// What the log is to have of members: of those who changed, and of the one that is about to be told something, if it is
     /// not known to have that.
     pub(super) fn members_to_write(

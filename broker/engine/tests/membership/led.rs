@@ -131,6 +131,7 @@ pub(crate) fn again(member: &str, protocols: &[&str]) -> JoinLed {
         .collect();
     JoinLed {
         who: id(member),
+        client: felix_engine::membership::Client::default(),
         fresh: "unused".into(),
         id_required: false,
         session_ms: 10_000,

@@ -119,6 +119,7 @@ impl Led {
         }
         let member = Member {
             instance: join.who.instance,
+            client: join.client,
             session_ms: join.session_ms,
             rebalance_ms: join.rebalance_ms,
             expires: now.plus(join.session_ms),
@@ -178,6 +179,8 @@ impl Led {
             return;
         };
         let id = join.fresh;
+        member.client = join.client;
+        self.revision += 1;
         let parked = [member.joining.take(), member.syncing.take()];
         for ticket in parked.into_iter().flatten() {
             answer(ticket, Err(MembershipRefused::Fenced), effects);
@@ -196,12 +199,12 @@ impl Led {
             self.instances.insert(instance.clone(), id.clone());
         }
         self.members.insert(id.clone(), member);
-        let led = self.leader.as_ref() == Some(before);
-        if led {
+        let leads = self.leader.as_ref() == Some(before);
+        if leads {
             self.leader = Some(id.clone());
         }
         if self.state == LedState::Stable && same && self.vote() == chosen {
-            return self.answer_join_of(&id, ticket, led, effects);
+            return self.answer_join_of(&id, ticket, leads, effects);
         }
         if let Some(member) = self.members.get_mut(&id) {
             member.joining = Some(ticket);

@@ -67,6 +67,7 @@ impl Led {
         }
         let was_empty = self.state == LedState::Empty;
         self.state = LedState::Preparing;
+        self.revision += 1;
         for member in self.members.values_mut() {
             if let Some(ticket) = member.syncing.take() {
                 // It was not silent while it waited.
@@ -84,7 +85,7 @@ impl Led {
         }
     }
 
-    fn longest_rebalance_ms(&self) -> u64 {
+    pub(super) fn longest_rebalance_ms(&self) -> u64 {
         let all = self.members.values().map(|member| member.rebalance_ms);
         all.max().unwrap_or(0)
     }
@@ -202,6 +203,7 @@ impl Led {
 
     fn empty(&mut self) {
         self.state = LedState::Empty;
+        self.revision += 1;
         self.protocol = None;
         self.protocol_type = None;
         self.leader = None;

@@ -62,6 +62,7 @@ impl Led {
     ) {
         let mut assignments: BTreeMap<MemberId, Bytes> = assignments.into_iter().collect();
         self.state = LedState::Stable;
+        self.revision += 1;
         self.round_ends = None;
         let mut waiting = Vec::new();
         for (id, member) in &mut self.members {

@@ -43,6 +43,15 @@ pub struct Who {
     pub instance: Option<MemberId>,
 }
 
+/// A member's program and host, shown to operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Client {
+    /// Its `client.id`.
+    pub id: String,
+    /// The address it connected from.
+    pub host: String,
+}
+
 /// An assignment protocol, with what the member says about itself in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
@@ -57,6 +66,8 @@ pub struct Protocol {
 pub struct JoinLed {
     /// The member id is empty for somebody new.
     pub who: Who,
+    /// Its program and host.
+    pub client: Client,
     /// The id a new member gets. Made by the caller, and never the same twice.
     pub fresh: MemberId,
     /// A new member must first be told its id and join again under it.

@@ -80,6 +80,7 @@ impl Teams {
         let (ticket, who) = (self.ticket(), self.who(at));
         let join = JoinLed {
             who,
+            client: felix_engine::membership::Client::default(),
             fresh: format!("c{at}-{}", self.next_member).as_str().into(),
             id_required: false,
             session_ms: SESSION_MS,

@@ -1,7 +1,7 @@
 //! What the core decided, as replies.
 
 use felix_engine::membership::{Joined, LedAnswer, MembershipRefused, Who};
-use felix_engine::teams::{Held, NotCommitted, NotHeld, Partition, TeamId};
+use felix_engine::teams::{Held, NotCommitted, NotHeld, Partition};
 use felix_wire::extension::raw::{
     ConsumerHeld, ConsumerTopic, KafkaCommits, KafkaForgotten, KafkaHeartbeaten, KafkaJoined,
     KafkaLeft, KafkaSynced, Left, Member, RawError,
@@ -9,20 +9,13 @@ use felix_wire::extension::raw::{
 use felix_wire::extension::requests::{Item, List, Reply as WireReply, Text};
 
 /// A call whose answer comes later.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Parked {
-    Join {
-        team: TeamId,
-        /// The program and the host of whoever joins.
-        about: (String, String),
-    },
+    Join,
     Sync,
     Beat,
     Leave,
 }
-
-/// What is remembered of a member that has joined.
-pub(super) type About = (TeamId, String, (String, String));
 
 /// A call that is answered when the log has its changes.
 #[derive(Debug)]
@@ -99,26 +92,16 @@ pub(super) fn instance(who: &Who) -> Option<Text> {
 }
 
 impl Parked {
-    /// The reply, and what is to be remembered of the member.
-    pub(super) fn answer(
-        self,
-        answer: Result<LedAnswer, MembershipRefused>,
-    ) -> (WireReply, Option<About>) {
+    pub(super) fn answer(self, answer: Result<LedAnswer, MembershipRefused>) -> WireReply {
         match (self, answer) {
-            (Self::Join { team, about }, Ok(LedAnswer::Joined(joined))) => {
-                let member = joined.member.as_str().to_owned();
-                (
-                    WireReply::KafkaJoin(in_group(joined)),
-                    Some((team, member, about)),
-                )
-            }
-            (Self::Join { .. }, answer) => (WireReply::KafkaJoin(not_joined(answer)), None),
-            (Self::Sync, answer) => (WireReply::KafkaSync(synced(answer)), None),
+            (Self::Join, Ok(LedAnswer::Joined(joined))) => WireReply::KafkaJoin(in_group(joined)),
+            (Self::Join, answer) => WireReply::KafkaJoin(not_joined(answer)),
+            (Self::Sync, answer) => WireReply::KafkaSync(synced(answer)),
             (Self::Beat, answer) => {
                 let error = answer.as_ref().err().map_or(0, |why| refused(why).number());
-                (WireReply::KafkaHeartbeat(KafkaHeartbeaten { error }), None)
+                WireReply::KafkaHeartbeat(KafkaHeartbeaten { error })
             }
-            (Self::Leave, answer) => (WireReply::KafkaLeave(left(answer)), None),
+            (Self::Leave, answer) => WireReply::KafkaLeave(left(answer)),
         }
     }
 }

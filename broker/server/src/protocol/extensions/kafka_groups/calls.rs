@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_engine::membership::{JoinLed, LedInput, MembershipRefused, Protocol, SyncLed, Who};
+use felix_engine::membership::{
+    Client, JoinLed, LedInput, MembershipRefused, Protocol, SyncLed, Who,
+};
 use felix_engine::teams::{Assignor, Beat, NotHeld, Partition, TeamId, Topic, TopicName};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError};
@@ -215,6 +217,10 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
     });
     let join = JoinLed {
         who: who(&ask.member, ask.instance.as_ref()),
+        client: Client {
+            id: cut(&ask.client),
+            host: cut(&ask.host),
+        },
         fresh: fresh.into(),
         id_required: ask.id_first,
         session_ms: ask.session_ms.into(),
@@ -222,16 +228,8 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
         protocol_type: ask.protocol_type.as_str().into(),
         protocols: protocols.collect(),
     };
-    let parked = Parked::Join {
-        team: TeamId {
-            tenant: state.principal.tenant.as_str().to_owned(),
-            group: ask.group.as_str().to_owned(),
-        },
-        about: (ask.client.to_string(), ask.host.to_string()),
-    };
-    led(state, &ask.group, parked, caller, |ticket| LedInput::Join {
-        ticket,
-        join,
+    led(state, &ask.group, Parked::Join, caller, |ticket| {
+        LedInput::Join { ticket, join }
     })
     .await
 }

@@ -22,17 +22,12 @@ use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::protocol::extensions::calls::Caller;
 
-/// Names of programs and hosts that are remembered before those of members that are gone are let go.
-const ABOUT_MAX: usize = 20_000;
-
 /// One shard's groups.
 #[derive(Debug)]
 pub(super) struct Lane {
     cell: Arc<Cell>,
     core: Mutex<Coordinator>,
     parked: Mutex<ParkedCalls>,
-    /// What members say of themselves that nobody decides by: their program and their host.
-    about: Mutex<HashMap<(TeamId, String), (String, String)>>,
     /// The next deadline may have changed, or the shard is closed.
     wake: Notify,
     /// Told by whoever finishes a write, to the shard's task. No more can be under way than calls are unanswered.
@@ -83,7 +78,6 @@ impl Lane {
             cell,
             core: Mutex::new(core),
             parked: Mutex::default(),
-            about: Mutex::default(),
             wake: Notify::new(),
             written,
         });
@@ -102,7 +96,7 @@ impl Lane {
         let calls = std::mem::take(&mut parked.calls);
         drop(parked);
         for (_, (parked, caller)) in calls {
-            caller.answer(Ok(parked.answer(Err(MembershipRefused::NotCoordinator)).0));
+            caller.answer(Ok(parked.answer(Err(MembershipRefused::NotCoordinator))));
         }
         self.wake.notify_one();
     }
@@ -222,21 +216,6 @@ impl Lane {
         }
     }
 
-    /// What a member's program and host are called.
-    pub(super) fn about(&self, team: &TeamId, member: &str) -> (String, String) {
-        let about = self.about.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (team.clone(), member.to_owned());
-        about.get(&key).cloned().unwrap_or_default()
-    }
-
-    fn remember(&self, team: TeamId, member: &str, (client, host): (String, String)) {
-        let mut about = self.about.lock().unwrap_or_else(PoisonError::into_inner);
-        if about.len() >= ABOUT_MAX {
-            about.clear();
-        }
-        about.insert((team, member.to_owned()), (client, host));
-    }
-
     /// Begins the writes, and hands back the answers.
     fn write_all(
         self: &Arc<Self>,
@@ -256,11 +235,7 @@ impl Lane {
         for (ticket, answer) in answers {
             let parked = self.parked().calls.remove(&ticket);
             if let Some((parked, caller)) = parked {
-                let (reply, about) = parked.answer(answer);
-                if let Some((team, member, about)) = about {
-                    self.remember(team, &member, about);
-                }
-                caller.answer(Ok(reply));
+                caller.answer(Ok(parked.answer(answer)));
             }
         }
     }

@@ -16,7 +16,6 @@ use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 use super::SHARDS;
 use super::answers::{instance, list, text, topics};
 use super::calls::{Unanswered, coordinator, may};
-use super::coordinator::Lane;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
@@ -48,7 +47,7 @@ pub(super) async fn describe(
         }
         let found = coordinator(state, &group, Action::GroupConsume).await;
         described.push(match found {
-            Ok((team, lane)) => lane.look(|core| classic(&lane, &team, core.view(&team).as_ref())),
+            Ok((team, lane)) => lane.look(|core| classic(&team, core.view(&team).as_ref())),
             Err(failure) => no_group(group, RawError::of(&failure.into())),
         });
     }
@@ -68,18 +67,18 @@ fn no_group(group: Text, error: RawError) -> KafkaGroup {
     }
 }
 
-fn classic(lane: &Lane, team: &TeamId, view: Option<&(&str, TeamView<'_>)>) -> KafkaGroup {
+fn classic(team: &TeamId, view: Option<&(&str, TeamView<'_>)>) -> KafkaGroup {
     let group = text(&team.group);
     let Some((protocol_type, TeamView::Classic(led))) = view else {
         return no_group(group, RawError::GroupIdNotFound);
     };
     let members = led.members().map(|(member, assignment)| {
-        let (client, host) = lane.about(team, member.who.member.as_str());
+        let client = led.client(&member.who.member).cloned().unwrap_or_default();
         KafkaMember {
             member: text(member.who.member.as_str()),
             instance: instance(&member.who),
-            client: client.into(),
-            host: host.into(),
+            client: client.id.into(),
+            host: client.host.into(),
             metadata: member.metadata,
             assignment: assignment.clone(),
         }

@@ -1,0 +1,127 @@
+//! Saves a classic group's members for the log and restores them after a restart.
+
+use bytes::Bytes;
+use felix_model::TimeMs;
+
+use super::super::MemberId;
+use super::types::{Client, LedOptions, LedState, Protocol, Who};
+use super::{Led, Member};
+
+/// A classic group without its timers and waiting requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LedSnapshot {
+    /// Rises with every change within a generation that the log must have.
+    pub revision: u64,
+    /// Whether the assignments are current. If not, a restart begins a rebalance.
+    pub is_stable: bool,
+    /// The assignment protocol of the generation.
+    pub protocol: Option<MemberId>,
+    /// The member that assigns.
+    pub leader: Option<MemberId>,
+    /// The members that have completed a join.
+    pub members: Vec<MemberSnapshot>,
+}
+
+/// One member of a [`LedSnapshot`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberSnapshot {
+    /// Its member id and instance id.
+    pub who: Who,
+    /// Its program and host.
+    pub client: Client,
+    /// Its session timeout.
+    pub session_ms: u64,
+    /// Its rebalance timeout.
+    pub rebalance_ms: u64,
+    /// The assignment protocols it offered.
+    pub protocols: Vec<Protocol>,
+    /// Its latest assignment.
+    pub assignment: Bytes,
+}
+
+impl Led {
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(crate) fn snapshot(&self) -> LedSnapshot {
+        // A newcomer may not know its id yet. Restored, it would hold up the rebalance for a whole session.
+        let joined = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.joined_in > 0);
+        let members = joined.map(|(id, member)| MemberSnapshot {
+            who: Who {
+                member: id.clone(),
+                instance: member.instance.clone(),
+            },
+            client: member.client.clone(),
+            session_ms: member.session_ms,
+            rebalance_ms: member.rebalance_ms,
+            protocols: member.protocols.clone(),
+            assignment: member.assignment.clone(),
+        });
+        LedSnapshot {
+            revision: self.revision,
+            is_stable: self.state == LedState::Stable,
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            members: members.collect(),
+        }
+    }
+
+    /// The group as it was saved. [`Self::resume`] starts its timers.
+    pub(crate) fn restore(
+        options: LedOptions,
+        generation: u32,
+        protocol_type: &str,
+        saved: LedSnapshot,
+    ) -> Self {
+        let mut group = Self::after(options, generation);
+        group.revision = saved.revision;
+        if saved.members.is_empty() {
+            return group;
+        }
+        group.state = if saved.is_stable {
+            LedState::Stable
+        } else {
+            LedState::Preparing
+        };
+        group.protocol_type = Some(protocol_type.into());
+        group.protocol = saved.protocol;
+        group.leader = saved.leader;
+        for saved in saved.members {
+            let Who {
+                member: id,
+                instance,
+            } = saved.who;
+            if let Some(instance) = &instance {
+                group.instances.insert(instance.clone(), id.clone());
+            }
+            let member = Member {
+                instance,
+                client: saved.client,
+                session_ms: saved.session_ms,
+                rebalance_ms: saved.rebalance_ms,
+                expires: TimeMs(0),
+                protocols: saved.protocols,
+                joining: None,
+                syncing: None,
+                joined_in: generation,
+                assignment: saved.assignment,
+            };
+            group.members.insert(id, member);
+        }
+        group
+    }
+
+    /// Gives every member a full session, and an open rebalance its full time.
+    pub(crate) fn resume(&mut self, now: TimeMs) {
+        for member in self.members.values_mut() {
+            member.expires = now.plus(member.session_ms);
+        }
+        if self.state == LedState::Preparing {
+            self.round_ends = Some(now.plus(self.longest_rebalance_ms()));
+        }
+    }
+}
