@@ -21,6 +21,7 @@ pub mod cache;
 mod effect;
 pub mod groups;
 mod input;
+pub mod kafka_groups;
 mod kafka_producers;
 pub mod keyed;
 pub mod membership;
@@ -31,7 +32,6 @@ pub mod replica;
 mod shard;
 pub mod state;
 mod stats;
-pub mod teams;
 mod window;
 
 /// The digest of [`Produced`], which recovery computes anew from the records.

@@ -4,25 +4,25 @@
 
 use bytes::Bytes;
 use felix_engine::Ticket;
+use felix_engine::kafka_groups::{Change, Coordinator, GroupAnswer, GroupEffect, Replay};
 use felix_engine::membership::{
-    Client, JoinLed, LedAnswer, LedInput, MembershipRefused, Protocol, SyncLed, Who,
+    ClassicAnswer, ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
 };
-use felix_engine::teams::{Change, Coordinator, Replay, TeamAnswer, TeamEffect};
 use felix_model::TimeMs;
 
-use crate::teams::{OPTIONS, team};
+use crate::kafka_groups::{OPTIONS, group_id};
 
 const SESSION_MS: u64 = 1_000;
-const REBALANCING: TeamAnswer = Err(MembershipRefused::RebalanceInProgress);
+const REBALANCING: GroupAnswer = Err(MembershipRefused::RebalanceInProgress);
 
 #[test]
 fn a_member_keeps_its_generation_and_assignment_and_gets_a_full_session() {
     let mut broker = Broker::with_stable_member("share");
     broker.restart();
     broker.now = broker.now.plus(SESSION_MS - 1);
-    assert_eq!(broker.heartbeat("a-1"), Ok(LedAnswer::Alive));
+    assert_eq!(broker.heartbeat("a-1"), Ok(ClassicAnswer::Alive));
     assert!(
-        matches!(broker.sync("a-1", ""), Ok(LedAnswer::Synced { assignment, .. }) if assignment == "share")
+        matches!(broker.sync("a-1", ""), Ok(ClassicAnswer::Synced { assignment, .. }) if assignment == "share")
     );
 }
 
@@ -32,7 +32,7 @@ fn a_restored_member_that_stays_silent_expires_for_good() {
     broker.restart();
     broker.now = broker.now.plus(SESSION_MS);
     assert_eq!(broker.core.next_deadline(), Some(broker.now));
-    broker.handle(LedInput::Tick);
+    broker.handle(ClassicInput::Tick);
     broker.restart();
     assert_eq!(
         broker.heartbeat("a-1"),
@@ -55,7 +55,7 @@ fn a_replaced_static_member_stays_fenced() {
     broker.join("a-2").unwrap().unwrap();
     broker.restart();
     assert_eq!(broker.heartbeat("a-1"), Err(MembershipRefused::Fenced));
-    assert_eq!(broker.heartbeat("a-2"), Ok(LedAnswer::Alive));
+    assert_eq!(broker.heartbeat("a-2"), Ok(ClassicAnswer::Alive));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn an_assignment_whose_write_failed_is_written_before_it_is_given_out() {
     broker.is_full = false;
     broker.sync("a-1", "share").unwrap();
     broker.restart();
-    assert_eq!(broker.heartbeat("a-1"), Ok(LedAnswer::Alive));
+    assert_eq!(broker.heartbeat("a-1"), Ok(ClassicAnswer::Alive));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_group_too_large_for_a_record_works_and_rejoins_after_a_restart() {
     let mut broker = Broker::with_stable_member(&"x".repeat(5 << 20));
     broker.restart();
     assert!(
-        matches!(broker.join("b-1"), Some(Ok(LedAnswer::Joined(joined))) if joined.generation == 2)
+        matches!(broker.join("b-1"), Some(Ok(ClassicAnswer::Joined(joined))) if joined.generation == 2)
     );
 }
 
@@ -129,8 +129,8 @@ impl Broker {
         self.core = replay.done(self.now);
     }
 
-    fn join(&mut self, member: &str) -> Option<TeamAnswer> {
-        let join = JoinLed {
+    fn join(&mut self, member: &str) -> Option<GroupAnswer> {
+        let join = ClassicJoin {
             who: Who {
                 member: "".into(),
                 ..who(member)
@@ -146,29 +146,29 @@ impl Broker {
                 metadata: "topics".into(),
             }],
         };
-        self.handle(LedInput::Join {
+        self.handle(ClassicInput::Join {
             ticket: Ticket(0),
             join,
         })
     }
 
-    fn sync(&mut self, member: &str, assignment: &str) -> TeamAnswer {
-        let sync = SyncLed {
+    fn sync(&mut self, member: &str, assignment: &str) -> GroupAnswer {
+        let sync = ClassicSync {
             who: who(member),
             generation: 1,
             protocol_type: None,
             protocol: None,
             assignments: vec![(member.into(), Bytes::from(assignment.to_owned()))],
         };
-        self.handle(LedInput::Sync {
+        self.handle(ClassicInput::Sync {
             ticket: Ticket(0),
             sync,
         })
         .unwrap()
     }
 
-    fn heartbeat(&mut self, member: &str) -> TeamAnswer {
-        self.handle(LedInput::Beat {
+    fn heartbeat(&mut self, member: &str) -> GroupAnswer {
+        self.handle(ClassicInput::Beat {
             ticket: Ticket(0),
             who: who(member),
             generation: 1,
@@ -176,15 +176,16 @@ impl Broker {
         .unwrap()
     }
 
-    fn handle(&mut self, input: LedInput) -> Option<TeamAnswer> {
+    fn handle(&mut self, input: ClassicInput) -> Option<GroupAnswer> {
         let mut effects = Vec::new();
-        self.core.led(self.now, &team(), input, &mut effects);
+        self.core
+            .classic(self.now, &group_id(), input, &mut effects);
         match effects.pop()? {
-            TeamEffect::Answer { answer, .. } => Some(answer),
-            TeamEffect::Write { .. } if self.is_full => {
+            GroupEffect::Answer { answer, .. } => Some(answer),
+            GroupEffect::Write { .. } if self.is_full => {
                 Some(Err(MembershipRefused::NotCoordinator))
             }
-            TeamEffect::Write { changes, mut then } => {
+            GroupEffect::Write { changes, mut then } => {
                 self.log.extend(changes.clone());
                 changes
                     .into_iter()

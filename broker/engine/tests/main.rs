@@ -4,7 +4,9 @@ mod cache_batches;
 mod cache_random;
 mod cache_scripts;
 mod classic_restart;
+mod consumer_restart;
 mod groups;
+mod kafka_groups;
 mod membership;
 #[cfg(test)]
 mod model;
@@ -13,5 +15,3 @@ mod random;
 mod script;
 mod scripts;
 mod state;
-mod team_members;
-mod teams;

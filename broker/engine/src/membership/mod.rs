@@ -5,8 +5,8 @@
 //!
 //! | | who decides | used by |
 //! |---|---|---|
-//! | [`Assigned`] | the broker: sticky, balanced, cooperative | members of a native group |
-//! | [`Led`] | one of the members, in bytes nobody else reads | Kafka's classic groups |
+//! | [`NativeGroup`] | the broker: sticky, balanced, cooperative | members of a native group |
+//! | [`ClassicGroup`] | one of the members, in bytes nobody else reads | Kafka's classic groups |
 //!
 //! A request that cannot be answered yet is parked under its [`Ticket`](crate::Ticket) and answered
 //! by a later input. Whoever runs the machine calls `Tick` when its `next_deadline` has come.
@@ -15,8 +15,8 @@
 //! (Kafka groups), and are read anew on every assignment.
 
 mod assign;
-mod assigned;
-mod led;
+mod classic;
+mod native;
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,13 +24,14 @@ use std::sync::Arc;
 use felix_model::TimeMs;
 
 pub use assign::balance;
-pub use assigned::{
-    Assigned, AssignedAnswer, AssignedEffect, AssignedInput, AssignedOptions, Assignment, Beat,
-    Join, MemberView,
+pub use classic::{
+    ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions,
+    ClassicSnapshot, ClassicState, ClassicSync, Client, Joined, JoinedMember, MemberSnapshot,
+    Protocol, Who,
 };
-pub use led::{
-    Client, JoinLed, Joined, JoinedMember, Led, LedAnswer, LedEffect, LedInput, LedOptions,
-    LedSnapshot, LedState, MemberSnapshot, Protocol, SyncLed, Who,
+pub use native::{
+    Assignment, Beat, Join, MemberView, NativeAnswer, NativeEffect, NativeGroup, NativeInput,
+    NativeOptions,
 };
 
 /// Names a member within its group. Native members choose it; Kafka's are given one.

@@ -1,10 +1,10 @@
 //! Who is in a group and works on what: by example, and in a world that loses and delays messages.
 
 #[cfg(test)]
-mod assigned;
+mod classic;
 #[cfg(test)]
-mod led;
+mod classic_world;
 #[cfg(test)]
-mod led_world;
+mod native;
 #[cfg(test)]
-mod world;
+mod native_world;

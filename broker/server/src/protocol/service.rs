@@ -7,7 +7,7 @@ use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
 use felix_wire::negotiate::{Features, Served};
 
-use super::extensions::kafka_groups::Teams;
+use super::extensions::kafka_groups::KafkaGroups;
 use super::login::{Login, Logins, Over};
 use super::principals::Principals;
 use crate::limits::PUBLISH_WINDOW;
@@ -19,7 +19,7 @@ use crate::operations::shared::Shared;
 pub(crate) struct Service {
     pub(crate) shared: Arc<Shared>,
     pub(crate) served: Served,
-    pub(crate) kafka_groups: Teams,
+    pub(crate) kafka_groups: KafkaGroups,
     pub(super) principals: Principals,
     pub(crate) logins: Arc<Logins>,
 }
@@ -29,7 +29,7 @@ impl Service {
         Arc::new(Self {
             shared,
             served: served(),
-            kafka_groups: Teams::default(),
+            kafka_groups: KafkaGroups::default(),
             principals: Principals::default(),
             logins: Arc::default(),
         })

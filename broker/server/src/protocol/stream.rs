@@ -58,7 +58,7 @@ pub(crate) struct StreamState {
     /// Streams this one fetches from, by their names.
     fetched: HashMap<Bytes, Arc<StreamHandle>>,
     /// Groups of the Kafka protocol that the principal was seen to have a right to.
-    pub(crate) teams: HashSet<(Action, String)>,
+    pub(crate) allowed_kafka_groups: HashSet<(Action, String)>,
     /// Fetches that wait end with this stream.
     pub(crate) gone: CancellationToken,
     /// Calls read in this turn and not handed over yet.
@@ -158,7 +158,7 @@ impl StreamState {
             cache: None,
             width: None,
             fetched: HashMap::new(),
-            teams: HashSet::new(),
+            allowed_kafka_groups: HashSet::new(),
             gone: CancellationToken::new(),
             calls: Gathered::default(),
             polls: Vec::new(),
@@ -180,7 +180,7 @@ impl StreamState {
                     // What the earlier token allowed is asked anew.
                     self.routes.clear();
                     self.fetched.clear();
-                    self.teams.clear();
+                    self.allowed_kafka_groups.clear();
                     self.principal = principal;
                 }
             }

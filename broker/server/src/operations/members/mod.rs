@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use felix_auth::{Action, Principal, Resource};
 use felix_engine::Ticket;
 use felix_engine::membership::{
-    Assigned, AssignedAnswer, AssignedEffect, AssignedInput, AssignedOptions, Assignment, Beat,
-    Join, MemberId, MembershipRefused,
+    Assignment, Beat, Join, MemberId, MembershipRefused, NativeAnswer, NativeEffect, NativeGroup,
+    NativeInput, NativeOptions,
 };
 use felix_journal::{Disk, durable};
 use felix_model::{Incarnation, StreamId, TimeMs};
@@ -120,7 +120,7 @@ struct Name {
 
 #[derive(Debug)]
 struct Group {
-    core: Assigned,
+    core: NativeGroup,
     joined: HashMap<MemberId, Joined>,
 }
 
@@ -202,7 +202,7 @@ impl Members {
         let mut effects = Vec::new();
         self.lock().by_name.retain(|_, group| {
             if group.core.next_deadline().is_some_and(|due| due <= now) {
-                group.core.handle(now, AssignedInput::Tick, &mut effects);
+                group.core.handle(now, NativeInput::Tick, &mut effects);
                 group.forget_lost();
             }
             !group.core.is_empty()
@@ -220,7 +220,7 @@ impl Members {
                 .collect();
             let mut effects = Vec::new();
             for (member, session) in lost {
-                let leave = AssignedInput::Leave {
+                let leave = NativeInput::Leave {
                     ticket: Ticket(0),
                     member,
                     session,
@@ -329,7 +329,7 @@ impl Members {
             }
         }
         let group = by_name.entry(name.clone()).or_insert_with(|| Group {
-            core: Assigned::new(self.options(), shards),
+            core: NativeGroup::new(self.options(), shards),
             joined: HashMap::new(),
         });
         let outcome = group.turn(now, sessions, from, member, op);
@@ -339,14 +339,14 @@ impl Members {
             by_name.remove(name);
         }
         match outcome {
-            Ok(AssignedAnswer::Assignment(assignment)) => Ok(assigned(assignment, shards, beat_ms)),
-            Ok(AssignedAnswer::Left) => Ok(Answer::Left { existed: true }),
+            Ok(NativeAnswer::Assignment(assignment)) => Ok(assigned(assignment, shards, beat_ms)),
+            Ok(NativeAnswer::Left) => Ok(Answer::Left { existed: true }),
             Err(refused) => Err(refusal(&refused)),
         }
     }
 
-    fn options(&self) -> AssignedOptions {
-        AssignedOptions {
+    fn options(&self) -> NativeOptions {
+        NativeOptions {
             session_ms_min: SESSION_MS_MIN,
             session_ms_max: SESSION_MS_MAX,
             members_max: MEMBERS_PER_GROUP_MAX,
@@ -364,7 +364,7 @@ impl Group {
         from: Speaks,
         member: MemberId,
         op: Op,
-    ) -> Result<AssignedAnswer, MembershipRefused> {
+    ) -> Result<NativeAnswer, MembershipRefused> {
         let ticket = Ticket(0);
         let joined = self.joined.get(&member).copied();
         let is_join = matches!(op, Op::Join { .. });
@@ -378,7 +378,7 @@ impl Group {
                     rebalance_ms: GIVE_UP_MS,
                     owned: held,
                 };
-                AssignedInput::Join { ticket, join }
+                NativeInput::Join { ticket, join }
             }
             (Op::Heartbeat { .. } | Op::Leave, None) => {
                 return Err(MembershipRefused::UnknownMember);
@@ -399,9 +399,9 @@ impl Group {
                     owned: held,
                     wait_ms: 0,
                 };
-                AssignedInput::Beat { ticket, beat }
+                NativeInput::Beat { ticket, beat }
             }
-            (Op::Leave, Some(Joined { session, .. })) => AssignedInput::Leave {
+            (Op::Leave, Some(Joined { session, .. })) => NativeInput::Leave {
                 ticket,
                 member: member.clone(),
                 session,
@@ -413,7 +413,7 @@ impl Group {
         let answer = effects.pop();
         let outcome = answer.map_or(
             Err(MembershipRefused::UnknownMember),
-            |AssignedEffect { outcome, .. }| outcome,
+            |NativeEffect { outcome, .. }| outcome,
         );
         if is_join && outcome.is_ok() {
             let joined = Joined {

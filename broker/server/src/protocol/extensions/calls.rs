@@ -137,7 +137,7 @@ enum Family {
     Groups,
     Members,
     Raw,
-    Teams,
+    KafkaGroups,
 }
 
 impl Family {
@@ -185,7 +185,7 @@ impl Family {
             | Ask::KafkaList(_)
             | Ask::KafkaDelete(_)
             | Ask::ConsumerHeartbeat(_)
-            | Ask::ConsumerDescribe(_) => Self::Teams,
+            | Ask::ConsumerDescribe(_) => Self::KafkaGroups,
         }
     }
 }
@@ -229,7 +229,7 @@ pub(crate) async fn hand_over(state: &mut StreamState, gathered: Gathered) {
             Family::Commits => commits::turn(state, turn).await,
             Family::Members => members::turn(state, turn).await,
             Family::Raw => raw::turn(state, turn).await,
-            Family::Teams => kafka_groups::calls(state, turn).await,
+            Family::KafkaGroups => kafka_groups::calls(state, turn).await,
         }
     }
 }

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use felix_engine::Ticket;
+use felix_engine::kafka_groups::GroupAnswer;
 use felix_engine::membership::{
-    JoinLed, LedAnswer, LedInput, MembershipRefused, Protocol, SyncLed, Who,
+    ClassicAnswer, ClassicInput, ClassicJoin, ClassicSync, MembershipRefused, Protocol, Who,
 };
-use felix_engine::teams::TeamAnswer;
 
 use super::{MEMBERS, SESSION_MS, Teams, WIDTH, classic};
 use crate::readings::Twin;
@@ -58,7 +58,7 @@ impl Teams {
                     machine,
                     at,
                     ticket,
-                    LedInput::Beat {
+                    ClassicInput::Beat {
                         ticket,
                         who,
                         generation,
@@ -78,7 +78,7 @@ impl Teams {
     fn joins(&mut self, machine: &mut Machine, at: usize) {
         self.next_member += 1;
         let (ticket, who) = (self.ticket(), self.who(at));
-        let join = JoinLed {
+        let join = ClassicJoin {
             who,
             client: felix_engine::membership::Client::default(),
             fresh: format!("c{at}-{}", self.next_member).as_str().into(),
@@ -93,7 +93,7 @@ impl Teams {
             }],
         };
         self.classic[at].state = State::Waits;
-        self.asks(machine, at, ticket, LedInput::Join { ticket, join });
+        self.asks(machine, at, ticket, ClassicInput::Join { ticket, join });
     }
 
     fn syncs(&mut self, machine: &mut Machine, at: usize, generation: u32, leads: &[String]) {
@@ -108,7 +108,7 @@ impl Teams {
         let assignments =
             assignments.map(|(member, share)| (member.as_str().into(), Bytes::from(share)));
         let (ticket, who) = (self.ticket(), self.who(at));
-        let sync = SyncLed {
+        let sync = ClassicSync {
             who,
             generation,
             protocol_type: None,
@@ -116,7 +116,7 @@ impl Teams {
             assignments: assignments.collect(),
         };
         self.classic[at].state = State::Syncs { generation };
-        self.asks(machine, at, ticket, LedInput::Sync { ticket, sync });
+        self.asks(machine, at, ticket, ClassicInput::Sync { ticket, sync });
     }
 
     pub(super) fn asks(
@@ -124,7 +124,7 @@ impl Teams {
         machine: &mut Machine,
         at: usize,
         ticket: Ticket,
-        input: LedInput,
+        input: ClassicInput,
     ) {
         let mut effects = Vec::new();
         let Some(serving) = &mut self.serving else {
@@ -133,11 +133,11 @@ impl Teams {
         serving.parked.insert(ticket, at);
         serving
             .core
-            .led(machine.now, &classic(), input, &mut effects);
+            .classic(machine.now, &classic(), input, &mut effects);
         self.follow(machine, effects, None);
     }
 
-    pub(super) fn answered(&mut self, machine: &mut Machine, ticket: Ticket, answer: TeamAnswer) {
+    pub(super) fn answered(&mut self, machine: &mut Machine, ticket: Ticket, answer: GroupAnswer) {
         let Some(at) = self
             .serving
             .as_mut()
@@ -148,7 +148,7 @@ impl Teams {
         let group = classic().group;
         let is_static = at + 1 == MEMBERS;
         match answer {
-            Ok(LedAnswer::Joined(joined)) => {
+            Ok(ClassicAnswer::Joined(joined)) => {
                 // One that died meanwhile hears nothing.
                 if self.classic[at].state != State::Waits {
                     return;
@@ -167,7 +167,7 @@ impl Teams {
                     },
                 };
             }
-            Ok(LedAnswer::Synced { assignment, .. }) => {
+            Ok(ClassicAnswer::Synced { assignment, .. }) => {
                 let State::Syncs { generation } = self.classic[at].state else {
                     return;
                 };
@@ -187,7 +187,7 @@ impl Teams {
                     partitions,
                 };
             }
-            Ok(LedAnswer::Alive | LedAnswer::Left(_)) => {}
+            Ok(ClassicAnswer::Alive | ClassicAnswer::Left(_)) => {}
             Err(MembershipRefused::RebalanceInProgress) => self.classic[at].state = State::Out,
             Err(_) => self.classic[at] = Classic::default(),
         }

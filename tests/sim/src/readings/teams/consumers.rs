@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use felix_engine::kafka_groups::{Beat, GroupView};
 use felix_engine::membership::Who;
-use felix_engine::teams::{Beat, TeamView};
 use felix_model::TimeMs;
 
 use super::{MEMBERS, SESSION_MS, Teams, Then, consumers, partition, topic, topic_name};
@@ -160,7 +160,7 @@ impl Teams {
     fn check_books(&mut self) {
         let view = self.serving.as_ref();
         let view = view.and_then(|serving| serving.core.view(&consumers()));
-        let Some((_, TeamView::Consumer(books))) = view else {
+        let Some((_, GroupView::Consumer(books))) = view else {
             return;
         };
         let mut owners = BTreeMap::new();

@@ -12,11 +12,11 @@ mod consumers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use felix_engine::membership::{LedInput, LedOptions, MembershipRefused, Who};
-use felix_engine::teams::{
-    Change, CommitAsk, ConsumerOptions, Coordinator, Partition, Position, Replay, TeamAnswer,
-    TeamEffect, TeamId, TeamOptions, Topic, TopicName,
+use felix_engine::kafka_groups::{
+    Change, CommitAsk, ConsumerOptions, Coordinator, GroupAnswer, GroupEffect, GroupId,
+    GroupOptions, Partition, Position, Replay, Topic, TopicName,
 };
+use felix_engine::membership::{ClassicInput, ClassicOptions, MembershipRefused, Who};
 use felix_engine::{
     AckWhen, Append, AppendRefused, CloseReason, Draft, Effect, Input, ProducerTable, Shard,
     ShardOptions, Ticket, WriteFailure,
@@ -40,8 +40,8 @@ const MEMBERS: usize = 3;
 /// How long a member may be silent.
 const SESSION_MS: u64 = 400;
 
-const OPTIONS: TeamOptions = TeamOptions {
-    led: LedOptions {
+const OPTIONS: GroupOptions = GroupOptions {
+    classic: ClassicOptions {
         session_ms_min: 1,
         session_ms_max: 100_000,
         members_max: 8,
@@ -53,8 +53,8 @@ const OPTIONS: TeamOptions = TeamOptions {
         members_max: 8,
     },
     retention_ms: u64::MAX,
-    teams_max: 8,
-    teams_of_tenant_max: 8,
+    groups_max: 8,
+    groups_of_tenant_max: 8,
 };
 
 /// The members of both groups, and the shard of their coordinator.
@@ -86,7 +86,7 @@ struct Written {
 }
 
 enum Then {
-    Members(Vec<(Ticket, TeamAnswer)>),
+    Members(Vec<(Ticket, GroupAnswer)>),
     Commit(u64),
     /// A member of the second group hears this.
     Told(News),
@@ -330,7 +330,7 @@ impl Teams {
         }
         if matches!(self.classic[at].state, State::Owns { .. }) && machine.random.percent(60) {
             let ticket = self.ticket();
-            let leave = LedInput::Leave {
+            let leave = ClassicInput::Leave {
                 ticket,
                 members: vec![self.who(at)],
             };
@@ -420,18 +420,18 @@ impl Teams {
     }
 
     /// Does what follows from a call. Who beats is told `beat` once the log has what is to be written.
-    fn follow(&mut self, machine: &mut Machine, effects: Vec<TeamEffect>, mut beat: Option<Then>) {
+    fn follow(&mut self, machine: &mut Machine, effects: Vec<GroupEffect>, mut beat: Option<Then>) {
         for effect in effects {
             match effect {
-                TeamEffect::Answer { ticket, answer } => self.answered(machine, ticket, answer),
-                TeamEffect::Write { .. } if machine.strikes(Twin::ForgetGeneration, 100) => {
-                    if let TeamEffect::Write { then, .. } = effect {
+                GroupEffect::Answer { ticket, answer } => self.answered(machine, ticket, answer),
+                GroupEffect::Write { .. } if machine.strikes(Twin::ForgetGeneration, 100) => {
+                    if let GroupEffect::Write { then, .. } = effect {
                         for (ticket, answer) in then {
                             self.answered(machine, ticket, answer);
                         }
                     }
                 }
-                TeamEffect::Write { changes, then } => {
+                GroupEffect::Write { changes, then } => {
                     let then = match beat.take() {
                         Some(beat) if then.is_empty() => beat,
                         other => {
@@ -459,18 +459,18 @@ fn append_input(ticket: Ticket, draft: Draft) -> Input {
     })
 }
 
-fn team(group: &str) -> TeamId {
-    TeamId {
+fn team(group: &str) -> GroupId {
+    GroupId {
         tenant: "t".to_owned(),
         group: group.to_owned(),
     }
 }
 
-fn classic() -> TeamId {
+fn classic() -> GroupId {
     team("classic")
 }
 
-fn consumers() -> TeamId {
+fn consumers() -> GroupId {
     team("consumer")
 }
 

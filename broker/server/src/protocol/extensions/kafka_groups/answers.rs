@@ -1,7 +1,7 @@
 //! What the core decided, as replies.
 
-use felix_engine::membership::{Joined, LedAnswer, MembershipRefused, Who};
-use felix_engine::teams::{Held, NotCommitted, NotHeld, Partition};
+use felix_engine::kafka_groups::{Held, NotCommitted, NotHeld, Partition};
+use felix_engine::membership::{ClassicAnswer, Joined, MembershipRefused, Who};
 use felix_wire::extension::raw::{
     ConsumerHeld, ConsumerTopic, KafkaCommits, KafkaForgotten, KafkaHeartbeaten, KafkaJoined,
     KafkaLeft, KafkaSynced, Left, Member, RawError,
@@ -92,9 +92,11 @@ pub(super) fn instance(who: &Who) -> Option<Text> {
 }
 
 impl Parked {
-    pub(super) fn answer(self, answer: Result<LedAnswer, MembershipRefused>) -> WireReply {
+    pub(super) fn answer(self, answer: Result<ClassicAnswer, MembershipRefused>) -> WireReply {
         match (self, answer) {
-            (Self::Join, Ok(LedAnswer::Joined(joined))) => WireReply::KafkaJoin(in_group(joined)),
+            (Self::Join, Ok(ClassicAnswer::Joined(joined))) => {
+                WireReply::KafkaJoin(in_group(joined))
+            }
             (Self::Join, answer) => WireReply::KafkaJoin(not_joined(answer)),
             (Self::Sync, answer) => WireReply::KafkaSync(synced(answer)),
             (Self::Beat, answer) => {
@@ -124,7 +126,7 @@ fn in_group(joined: Joined) -> KafkaJoined {
     }
 }
 
-fn not_joined(answer: Result<LedAnswer, MembershipRefused>) -> KafkaJoined {
+fn not_joined(answer: Result<ClassicAnswer, MembershipRefused>) -> KafkaJoined {
     let (error, member) = match answer {
         Err(MembershipRefused::IdRequired { id }) => {
             (RawError::MemberIdRequired, text(id.as_str()))
@@ -148,9 +150,9 @@ pub(super) fn refuse_join(error: RawError, member: Text) -> KafkaJoined {
     }
 }
 
-fn synced(answer: Result<LedAnswer, MembershipRefused>) -> KafkaSynced {
+fn synced(answer: Result<ClassicAnswer, MembershipRefused>) -> KafkaSynced {
     let error = match answer {
-        Ok(LedAnswer::Synced {
+        Ok(ClassicAnswer::Synced {
             protocol_type,
             protocol,
             assignment,
@@ -173,9 +175,9 @@ fn synced(answer: Result<LedAnswer, MembershipRefused>) -> KafkaSynced {
     }
 }
 
-fn left(answer: Result<LedAnswer, MembershipRefused>) -> KafkaLeft {
+fn left(answer: Result<ClassicAnswer, MembershipRefused>) -> KafkaLeft {
     match answer {
-        Ok(LedAnswer::Left(members)) => {
+        Ok(ClassicAnswer::Left(members)) => {
             let members = members.iter().map(|(who, outcome)| Left {
                 member: text(who.member.as_str()),
                 instance: instance(who),

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
+use felix_engine::kafka_groups::{Assignor, Beat, GroupId, NotHeld, Partition, Topic, TopicName};
 use felix_engine::membership::{
-    Client, JoinLed, LedInput, MembershipRefused, Protocol, SyncLed, Who,
+    ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
 };
-use felix_engine::teams::{Assignor, Beat, NotHeld, Partition, TeamId, Topic, TopicName};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError};
 use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
@@ -55,8 +55,8 @@ async fn one(state: &mut StreamState, ask: Ask, caller: Caller) -> Result<(), Un
         Ask::KafkaHeartbeat(ask) => {
             let who = who(&ask.member, ask.instance.as_ref());
             let generation = generation(ask.generation);
-            led(state, &ask.group, Parked::Beat, caller, |ticket| {
-                LedInput::Beat {
+            classic(state, &ask.group, Parked::Beat, caller, |ticket| {
+                ClassicInput::Beat {
                     ticket,
                     who,
                     generation,
@@ -68,8 +68,8 @@ async fn one(state: &mut StreamState, ask: Ask, caller: Caller) -> Result<(), Un
             let members = ask.members.iter();
             let members = members.map(|it| who(&it.member, it.instance.as_ref()));
             let members = members.collect();
-            led(state, &ask.group, Parked::Leave, caller, |ticket| {
-                LedInput::Leave { ticket, members }
+            classic(state, &ask.group, Parked::Leave, caller, |ticket| {
+                ClassicInput::Leave { ticket, members }
             })
             .await
         }
@@ -107,7 +107,7 @@ pub(super) async fn coordinator(
     state: &mut StreamState,
     group: &Text,
     action: Action,
-) -> Result<(TeamId, Arc<Lane>), Failure> {
+) -> Result<(GroupId, Arc<Lane>), Failure> {
     let group = group.as_str();
     if group.is_empty() || group.len() > NAME_BYTES_MAX {
         return Err(failure(
@@ -126,12 +126,17 @@ pub(super) async fn coordinator(
             ),
         ));
     }
-    let team = TeamId {
+    let group_id = GroupId {
         tenant: state.principal.tenant.as_str().to_owned(),
         group: group.to_owned(),
     };
     let shared = &state.conn.shared;
-    let lane = state.conn.service.kafka_groups.lane(shared, &team).await;
+    let lane = state
+        .conn
+        .service
+        .kafka_groups
+        .lane(shared, &group_id)
+        .await;
     let lane = lane.map_err(|error| {
         let why = error.to_string();
         failure(
@@ -140,14 +145,14 @@ pub(super) async fn coordinator(
             why,
         )
     })?;
-    Ok((team, lane))
+    Ok((group_id, lane))
 }
 
 /// Whether the caller may act on a group. A Kafka group is not one stream's; who may act on a group of this name on some
 /// stream of the tenant may act on it.
 pub(super) fn may(state: &mut StreamState, group: &str, action: Action) -> bool {
     let key = (action, group.to_owned());
-    if state.teams.contains(&key) {
+    if state.allowed_kafka_groups.contains(&key) {
         return true;
     }
     let catalogue = state.conn.shared.names.catalogue();
@@ -169,28 +174,28 @@ pub(super) fn may(state: &mut StreamState, group: &str, action: Action) -> bool 
         })
     });
     if allowed {
-        if state.teams.len() >= ALLOWED_MAX {
-            state.teams.clear();
+        if state.allowed_kafka_groups.len() >= ALLOWED_MAX {
+            state.allowed_kafka_groups.clear();
         }
-        state.teams.insert(key);
+        state.allowed_kafka_groups.insert(key);
     }
     allowed
 }
 
-async fn led(
+async fn classic(
     state: &mut StreamState,
     group: &Text,
     parked: Parked,
     caller: Caller,
-    input: impl FnOnce(felix_engine::Ticket) -> LedInput,
+    input: impl FnOnce(felix_engine::Ticket) -> ClassicInput,
 ) -> Result<(), Unanswered> {
     let found = coordinator(state, group, Action::GroupConsume).await;
-    let (team, lane) = match found {
+    let (group_id, lane) = match found {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
     lane.park(parked, caller, |now, core, ticket, effects| {
-        core.led(now, &team, input(ticket), effects);
+        core.classic(now, &group_id, input(ticket), effects);
     });
     Ok(())
 }
@@ -215,7 +220,7 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
         // A copy, so that the frame it came in is not kept.
         metadata: bytes::Bytes::copy_from_slice(&protocol.metadata),
     });
-    let join = JoinLed {
+    let join = ClassicJoin {
         who: who(&ask.member, ask.instance.as_ref()),
         client: Client {
             id: cut(&ask.client),
@@ -228,8 +233,8 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
         protocol_type: ask.protocol_type.as_str().into(),
         protocols: protocols.collect(),
     };
-    led(state, &ask.group, Parked::Join, caller, |ticket| {
-        LedInput::Join { ticket, join }
+    classic(state, &ask.group, Parked::Join, caller, |ticket| {
+        ClassicInput::Join { ticket, join }
     })
     .await
 }
@@ -249,15 +254,15 @@ async fn sync(state: &mut StreamState, ask: &KafkaSync, caller: Caller) -> Resul
         (share.member.as_str().into(), assignment)
     });
     let name = |name: &Text| name.as_str().into();
-    let sync = SyncLed {
+    let sync = ClassicSync {
         who: who(&ask.member, ask.instance.as_ref()),
         generation: generation(ask.generation),
         protocol_type: ask.protocol_type.as_ref().map(name),
         protocol: ask.protocol.as_ref().map(name),
         assignments: shares.collect(),
     };
-    led(state, &ask.group, Parked::Sync, caller, |ticket| {
-        LedInput::Sync { ticket, sync }
+    classic(state, &ask.group, Parked::Sync, caller, |ticket| {
+        ClassicInput::Sync { ticket, sync }
     })
     .await
 }
@@ -291,7 +296,7 @@ async fn heartbeat(
     ask: ConsumerHeartbeat,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (team, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
+    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
@@ -338,7 +343,7 @@ async fn heartbeat(
     // Of what the caller may not read, nothing is given out.
     let catalogue = state.conn.shared.names.catalogue();
     let principal = Arc::clone(&state.principal);
-    let tenant = team.tenant.clone();
+    let tenant = group_id.tenant.clone();
     let find = move |name: &TopicName| {
         let record = catalogue.stream(&tenant, &name.namespace, &name.stream)?;
         let resource = Resource::Stream {
@@ -356,7 +361,7 @@ async fn heartbeat(
     let told = |heard: Result<_, NotHeld>| reply(held(heard, OPTIONS.consumer.heartbeat_ms));
     let failed = told(Err(MembershipRefused::NotCoordinator.into()));
     lane.beat(caller, failed, |now, core, effects| {
-        told(core.beat(now, &team, beat, &find, effects))
+        told(core.beat(now, &group_id, beat, &find, effects))
     });
     Ok(())
 }

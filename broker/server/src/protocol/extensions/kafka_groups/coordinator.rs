@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use felix_engine::membership::{LedAnswer, MembershipRefused};
-use felix_engine::teams::{
-    Change, Coordinator, NotCommitted, Replay, TeamAnswer, TeamEffect, TeamId, TeamOptions,
+use felix_engine::kafka_groups::{
+    Change, Coordinator, GroupAnswer, GroupEffect, GroupId, GroupOptions, NotCommitted, Replay,
 };
+use felix_engine::membership::{ClassicAnswer, MembershipRefused};
 use felix_engine::{AppendRefused, Appended, Draft, Ticket};
 use felix_model::batch::{BatchBuilder, BatchOptions};
 use felix_model::{Records, TimeMs};
@@ -55,7 +55,7 @@ enum Then {
     Nobody,
     Answer(Reply, Caller),
     /// Members who are told of a generation.
-    Members(Vec<(Ticket, TeamAnswer)>),
+    Members(Vec<(Ticket, GroupAnswer)>),
     /// One who beats: what it is told, and what if the log does not have it.
     Beat {
         told: Box<[WireReply; 2]>,
@@ -67,7 +67,7 @@ enum Then {
 
 impl Lane {
     /// Reads the groups of a shard, and begins to serve them.
-    pub(super) async fn open(cell: Arc<Cell>, options: TeamOptions) -> Result<Arc<Self>, Failure> {
+    pub(super) async fn open(cell: Arc<Cell>, options: GroupOptions) -> Result<Arc<Self>, Failure> {
         let reading = Arc::clone(&cell);
         let read = tokio::task::spawn_blocking(move || read(&reading, options));
         let core = read
@@ -109,7 +109,7 @@ impl Lane {
     /// Lets the core hear something that is answered at once.
     pub(super) fn hear<T>(
         self: &Arc<Self>,
-        hear: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<TeamEffect>) -> T,
+        hear: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> T,
     ) -> T {
         let mut effects = Vec::new();
         let mut core = self.core();
@@ -128,18 +128,18 @@ impl Lane {
         self: &Arc<Self>,
         caller: Caller,
         failed: WireReply,
-        hear: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<TeamEffect>) -> WireReply,
+        hear: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> WireReply,
     ) {
         let mut effects = Vec::new();
         let mut core = self.core();
         let reply = hear(now(), &mut core, &mut effects);
         let mut written = None;
         effects.retain_mut(|effect| match effect {
-            TeamEffect::Write { changes, then } if written.is_none() && then.is_empty() => {
+            GroupEffect::Write { changes, then } if written.is_none() && then.is_empty() => {
                 written = Some(std::mem::take(changes));
                 false
             }
-            TeamEffect::Write { .. } | TeamEffect::Answer { .. } => true,
+            GroupEffect::Write { .. } | GroupEffect::Answer { .. } => true,
         });
         let answers = self.write_all(effects);
         match written {
@@ -159,7 +159,7 @@ impl Lane {
         self: &Arc<Self>,
         parked: Parked,
         caller: Caller,
-        hear: impl FnOnce(TimeMs, &mut Coordinator, Ticket, &mut Vec<TeamEffect>),
+        hear: impl FnOnce(TimeMs, &mut Coordinator, Ticket, &mut Vec<GroupEffect>),
     ) {
         let ticket = {
             let mut calls = self.parked();
@@ -188,15 +188,22 @@ impl Lane {
 
     /// Deletes a group that has no members, and no positions in streams of these numbers. The number of what was wrong, or 0
     /// when it is gone for good.
-    pub(super) async fn delete(self: &Arc<Self>, team: &TeamId, foreign: &HashSet<u64>) -> i16 {
+    pub(super) async fn delete(
+        self: &Arc<Self>,
+        group_id: &GroupId,
+        foreign: &HashSet<u64>,
+    ) -> i16 {
         let (tell, told) = oneshot::channel();
         {
             let core = self.core();
-            let mut positions = core.positions(team).into_iter().flat_map(BTreeMap::keys);
+            let mut positions = core
+                .positions(group_id)
+                .into_iter()
+                .flat_map(BTreeMap::keys);
             if positions.any(|partition| foreign.contains(&partition.number)) {
                 return RawError::GroupAuthorizationFailed.number();
             }
-            match core.delete(team) {
+            match core.delete(group_id) {
                 Ok(changes) => self.append(changes, Then::Tell(tell)),
                 Err(NotCommitted::Membership(_)) => return RawError::NonEmptyGroup.number(),
                 Err(why) => return not_committed(&why).number(),
@@ -219,19 +226,19 @@ impl Lane {
     /// Begins the writes, and hands back the answers.
     fn write_all(
         self: &Arc<Self>,
-        effects: Vec<TeamEffect>,
-    ) -> Vec<(Ticket, Result<LedAnswer, MembershipRefused>)> {
+        effects: Vec<GroupEffect>,
+    ) -> Vec<(Ticket, Result<ClassicAnswer, MembershipRefused>)> {
         let mut answers = Vec::new();
         for effect in effects {
             match effect {
-                TeamEffect::Answer { ticket, answer } => answers.push((ticket, answer)),
-                TeamEffect::Write { changes, then } => self.append(changes, Then::Members(then)),
+                GroupEffect::Answer { ticket, answer } => answers.push((ticket, answer)),
+                GroupEffect::Write { changes, then } => self.append(changes, Then::Members(then)),
             }
         }
         answers
     }
 
-    fn answer_all(&self, answers: Vec<(Ticket, Result<LedAnswer, MembershipRefused>)>) {
+    fn answer_all(&self, answers: Vec<(Ticket, Result<ClassicAnswer, MembershipRefused>)>) {
         for (ticket, answer) in answers {
             let parked = self.parked().calls.remove(&ticket);
             if let Some((parked, caller)) = parked {
@@ -377,7 +384,7 @@ fn draft(changes: &[Change]) -> Result<Draft, String> {
 }
 
 /// Reads all groups of a shard. Blocking.
-fn read(cell: &Cell, options: TeamOptions) -> Result<Coordinator, Failure> {
+fn read(cell: &Cell, options: GroupOptions) -> Result<Coordinator, Failure> {
     let failed = |error: &dyn std::fmt::Display| {
         tracing::error!(%error, "the groups of a shard cannot be read");
         Failure::new(Code::Storage, error.to_string()).with_retry(Retry::Retry)

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_engine::membership::LedState;
-use felix_engine::teams::{ConsumerState, TeamId, TeamState, TeamView, TopicName};
+use felix_engine::kafka_groups::{ConsumerState, GroupId, GroupState, GroupView, TopicName};
+use felix_engine::membership::ClassicState;
 use felix_model::ShardIndex;
 use felix_wire::extension::raw::{
     ConsumerDescribed, ConsumerGroup, ConsumerMember, KafkaDescribed, KafkaGroup, KafkaList,
@@ -19,16 +19,18 @@ use super::calls::{Unanswered, coordinator, may};
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-fn state_name(state: TeamState) -> &'static str {
+fn state_name(state: GroupState) -> &'static str {
     match state {
-        TeamState::Classic(LedState::Empty) | TeamState::Consumer(ConsumerState::Empty) => "Empty",
-        TeamState::Classic(LedState::Preparing) => "PreparingRebalance",
-        TeamState::Classic(LedState::Completing) => "CompletingRebalance",
-        TeamState::Classic(LedState::Stable) | TeamState::Consumer(ConsumerState::Stable) => {
+        GroupState::Classic(ClassicState::Empty) | GroupState::Consumer(ConsumerState::Empty) => {
+            "Empty"
+        }
+        GroupState::Classic(ClassicState::Preparing) => "PreparingRebalance",
+        GroupState::Classic(ClassicState::Completing) => "CompletingRebalance",
+        GroupState::Classic(ClassicState::Stable) | GroupState::Consumer(ConsumerState::Stable) => {
             "Stable"
         }
-        TeamState::Classic(LedState::Dead) => "Dead",
-        TeamState::Consumer(ConsumerState::Reconciling) => "Reconciling",
+        GroupState::Classic(ClassicState::Dead) => "Dead",
+        GroupState::Consumer(ConsumerState::Reconciling) => "Reconciling",
     }
 }
 
@@ -47,7 +49,9 @@ pub(super) async fn describe(
         }
         let found = coordinator(state, &group, Action::GroupConsume).await;
         described.push(match found {
-            Ok((team, lane)) => lane.look(|core| classic(&team, core.view(&team).as_ref())),
+            Ok((group_id, lane)) => {
+                lane.look(|core| classic(&group_id, core.view(&group_id).as_ref()))
+            }
             Err(failure) => no_group(group, RawError::of(&failure.into())),
         });
     }
@@ -67,13 +71,16 @@ fn no_group(group: Text, error: RawError) -> KafkaGroup {
     }
 }
 
-fn classic(team: &TeamId, view: Option<&(&str, TeamView<'_>)>) -> KafkaGroup {
-    let group = text(&team.group);
-    let Some((protocol_type, TeamView::Classic(led))) = view else {
+fn classic(group_id: &GroupId, view: Option<&(&str, GroupView<'_>)>) -> KafkaGroup {
+    let group = text(&group_id.group);
+    let Some((protocol_type, GroupView::Classic(classic))) = view else {
         return no_group(group, RawError::GroupIdNotFound);
     };
-    let members = led.members().map(|(member, assignment)| {
-        let client = led.client(&member.who.member).cloned().unwrap_or_default();
+    let members = classic.members().map(|(member, assignment)| {
+        let client = classic
+            .client(&member.who.member)
+            .cloned()
+            .unwrap_or_default();
         KafkaMember {
             member: text(member.who.member.as_str()),
             instance: instance(&member.who),
@@ -86,9 +93,9 @@ fn classic(team: &TeamId, view: Option<&(&str, TeamView<'_>)>) -> KafkaGroup {
     KafkaGroup {
         group,
         error: 0,
-        state: text(state_name(TeamState::Classic(led.state()))),
+        state: text(state_name(GroupState::Classic(classic.state()))),
         protocol_type: text(protocol_type),
-        protocol: text(led.protocol().map_or("", |name| name.as_str())),
+        protocol: text(classic.protocol().map_or("", |name| name.as_str())),
         members: list(members),
     }
 }
@@ -107,21 +114,21 @@ pub(super) async fn describe_consumers(
         }
         let found = coordinator(state, &group, Action::GroupConsume).await;
         described.push(match found {
-            Ok((team, lane)) => {
+            Ok((group_id, lane)) => {
                 let principal = &state.principal;
                 // Of a member that reads more than the caller may, the rest is not named.
                 let may_see = |name: &TopicName| {
                     principal.allows(
                         Action::GroupConsume,
                         &Resource::Group {
-                            tenant: &team.tenant,
+                            tenant: &group_id.tenant,
                             namespace: &name.namespace,
                             stream: &name.stream,
-                            group: &team.group,
+                            group: &group_id.group,
                         },
                     )
                 };
-                lane.look(|core| consumer(&team, core.view(&team).as_ref(), &may_see))
+                lane.look(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
             }
             Err(failure) => no_consumers(group, RawError::of(&failure.into())),
         });
@@ -146,12 +153,12 @@ fn no_consumers(group: Text, error: RawError) -> ConsumerGroup {
 }
 
 fn consumer(
-    team: &TeamId,
-    view: Option<&(&str, TeamView<'_>)>,
+    group_id: &GroupId,
+    view: Option<&(&str, GroupView<'_>)>,
     may_see: &dyn Fn(&TopicName) -> bool,
 ) -> ConsumerGroup {
-    let group = text(&team.group);
-    let Some((_, TeamView::Consumer(consumer))) = view else {
+    let group = text(&group_id.group);
+    let Some((_, GroupView::Consumer(consumer))) = view else {
         return no_consumers(group, RawError::GroupIdNotFound);
     };
     let members = consumer.members().map(|member| ConsumerMember {
@@ -177,7 +184,7 @@ fn consumer(
     ConsumerGroup {
         group,
         error: 0,
-        state: text(state_name(TeamState::Consumer(consumer.state()))),
+        state: text(state_name(GroupState::Consumer(consumer.state()))),
         epoch: consumer.epoch().into(),
         target_epoch: consumer.target_epoch().into(),
         assignor: text(consumer.assignor().name()),
@@ -209,10 +216,10 @@ pub(super) async fn list_groups(
             Err(failure) => return Err((caller, failure)),
         };
         lane.look(|core| {
-            for (group, protocol_type, view) in core.teams(&tenant) {
+            for (group, protocol_type, view) in core.groups(&tenant) {
                 let kind = match view {
-                    TeamView::Classic(_) => "classic",
-                    TeamView::Consumer(_) => "consumer",
+                    GroupView::Classic(_) => "classic",
+                    GroupView::Consumer(_) => "consumer",
                 };
                 let name = state_name(view.state());
                 if asked(&ask.states, name) && asked(&ask.types, kind) {

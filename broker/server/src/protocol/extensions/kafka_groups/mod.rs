@@ -11,8 +11,8 @@ mod offsets;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use felix_engine::membership::LedOptions;
-use felix_engine::teams::{ConsumerOptions, TeamId, TeamOptions};
+use felix_engine::kafka_groups::{ConsumerOptions, GroupId, GroupOptions};
+use felix_engine::membership::ClassicOptions;
 use felix_journal::{RetentionPolicy, SyncMode};
 use felix_meta::{Catalogue, Cleanup, StreamRecord};
 use felix_model::limits::RECORD_BYTES_MAX;
@@ -30,8 +30,8 @@ const SHARDS: u32 = 16;
 
 /// The bounds of groups. Those of members are the Kafka broker's own defaults; the first round waits a little, so that
 /// members that start together share out once.
-const OPTIONS: TeamOptions = TeamOptions {
-    led: LedOptions {
+const OPTIONS: GroupOptions = GroupOptions {
+    classic: ClassicOptions {
         session_ms_min: 6_000,
         session_ms_max: 30 * 60_000,
         members_max: 1_000,
@@ -43,13 +43,13 @@ const OPTIONS: TeamOptions = TeamOptions {
         members_max: 1_000,
     },
     retention_ms: 7 * 24 * 3_600_000,
-    teams_max: 10_000,
-    teams_of_tenant_max: 2_500,
+    groups_max: 10_000,
+    groups_of_tenant_max: 2_500,
 };
 
 /// Every coordinator of this broker.
 #[derive(Debug, Default)]
-pub(crate) struct Teams {
+pub(crate) struct KafkaGroups {
     handle: OnceLock<Arc<StreamHandle>>,
     lanes: Mutex<Vec<(ShardIndex, Arc<Lane>)>>,
     opening: tokio::sync::Mutex<()>,
@@ -79,16 +79,16 @@ fn number(stream: &StreamRecord) -> u64 {
 }
 
 /// Which shard a group belongs to.
-fn shard_of(team: &TeamId) -> ShardIndex {
-    let name = [team.tenant.as_bytes(), b"\0", team.group.as_bytes()].concat();
+fn shard_of(group_id: &GroupId) -> ShardIndex {
+    let name = [group_id.tenant.as_bytes(), b"\0", group_id.group.as_bytes()].concat();
     let shard = key_hash(&name) % u64::from(SHARDS);
     ShardIndex(u32::try_from(shard).unwrap_or(0))
 }
 
-impl Teams {
+impl KafkaGroups {
     /// The coordinator of a group.
-    async fn lane(&self, shared: &Arc<Shared>, team: &TeamId) -> Result<Arc<Lane>, Failure> {
-        self.lane_at(shared, shard_of(team)).await
+    async fn lane(&self, shared: &Arc<Shared>, group_id: &GroupId) -> Result<Arc<Lane>, Failure> {
+        self.lane_at(shared, shard_of(group_id)).await
     }
 
     /// The coordinator of a shard. One whose shard was closed is replaced by one that reads it anew.
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_group_stays_on_its_shard() {
         let shard = |tenant: &str, group: &str| {
-            shard_of(&TeamId {
+            shard_of(&GroupId {
                 tenant: tenant.to_owned(),
                 group: group.to_owned(),
             })

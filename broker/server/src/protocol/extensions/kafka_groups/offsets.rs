@@ -3,8 +3,10 @@
 use std::collections::{HashMap, HashSet};
 
 use felix_auth::{Action, Resource};
+use felix_engine::kafka_groups::{
+    CommitAsk, GroupId, GroupView, METADATA_BYTES_MAX, Partition, Position,
+};
 use felix_engine::membership::Who;
-use felix_engine::teams::{CommitAsk, METADATA_BYTES_MAX, Partition, Position, TeamId, TeamView};
 use felix_model::StreamId;
 use felix_wire::extension::raw::{
     CommittedShard, CommittedStream, KafkaCommit, KafkaCommitted, KafkaDeleted, KafkaForget,
@@ -22,17 +24,17 @@ use crate::protocol::stream::StreamState;
 /// The number and the width of a stream in which a group has positions, once the caller may have them.
 async fn numbered(
     state: &StreamState,
-    team: &TeamId,
+    group_id: &GroupId,
     namespace: &Text,
     stream: &Text,
 ) -> Result<(u64, u32), RawError> {
-    let id = StreamId::new(&team.tenant, namespace.as_str(), stream.as_str());
+    let id = StreamId::new(&group_id.tenant, namespace.as_str(), stream.as_str());
     let id = id.map_err(|_| RawError::UnknownTopicOrPartition)?;
     let resource = Resource::Group {
-        tenant: &team.tenant,
+        tenant: &group_id.tenant,
         namespace: namespace.as_str(),
         stream: stream.as_str(),
-        group: &team.group,
+        group: &group_id.group,
     };
     if !state.principal.allows(Action::GroupConsume, &resource) {
         return Err(RawError::TopicAuthorizationFailed);
@@ -49,14 +51,14 @@ pub(super) async fn commit(
     ask: &KafkaCommit,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (team, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
+    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
     let committed_at = now();
     let (mut errors, mut positions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(state, &team, &stream.namespace, &stream.stream).await;
+        let found = numbered(state, &group_id, &stream.namespace, &stream.stream).await;
         for at in stream.shards.iter() {
             let metadata = at.metadata.as_ref().map_or("", Text::as_str);
             let checked = found.and_then(|(number, width)| {
@@ -89,7 +91,7 @@ pub(super) async fn commit(
         generation: ask.generation,
         positions,
     };
-    lane.write(caller, |core| match core.commit(&team, &commit) {
+    lane.write(caller, |core| match core.commit(&group_id, &commit) {
         Ok(changes) => (changes, Reply::Commit(errors)),
         Err(why) => {
             let error = not_committed(&why).number();
@@ -106,7 +108,7 @@ pub(super) async fn fetch(
     ask: &KafkaOffsets,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (team, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
+    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
@@ -114,7 +116,7 @@ pub(super) async fn fetch(
         member: ask.member.as_ref().map_or("", Text::as_str).into(),
         instance: None,
     };
-    if let Err(why) = lane.look(|core| core.may_ask(&team, &who, ask.epoch)) {
+    if let Err(why) = lane.look(|core| core.may_ask(&group_id, &who, ask.epoch)) {
         let error = not_committed(&why).number();
         let streams = List::default();
         caller.answer(Ok(WireReply::KafkaOffsets(KafkaCommitted {
@@ -127,14 +129,14 @@ pub(super) async fn fetch(
         Some(named) => {
             let mut streams = Vec::with_capacity(named.len());
             for of in named.iter() {
-                let found = numbered(state, &team, &of.namespace, &of.stream).await;
-                streams.push(lane.look(|core| committed(&of, found, core.positions(&team))));
+                let found = numbered(state, &group_id, &of.namespace, &of.stream).await;
+                streams.push(lane.look(|core| committed(&of, found, core.positions(&group_id))));
             }
             streams
         }
         None => {
-            let held = lane.look(|core| core.positions(&team).cloned());
-            everything(state, &team, &held.unwrap_or_default())
+            let held = lane.look(|core| core.positions(&group_id).cloned());
+            everything(state, &group_id, &held.unwrap_or_default())
         }
     };
     caller.answer(Ok(WireReply::KafkaOffsets(KafkaCommitted {
@@ -181,9 +183,13 @@ fn shown(shard: u32, error: i16, position: Option<&Position>) -> CommittedShard 
 }
 
 /// Every position of a group in a stream that is there and that the caller may have.
-fn everything(state: &StreamState, team: &TeamId, positions: &Positions) -> Vec<CommittedStream> {
+fn everything(
+    state: &StreamState,
+    group_id: &GroupId,
+    positions: &Positions,
+) -> Vec<CommittedStream> {
     let catalogue = state.conn.shared.names.catalogue();
-    let Some(entry) = catalogue.tenant(&team.tenant) else {
+    let Some(entry) = catalogue.tenant(&group_id.tenant) else {
         return Vec::new();
     };
     let mut of: HashMap<u64, Vec<CommittedShard>> = HashMap::new();
@@ -196,10 +202,10 @@ fn everything(state: &StreamState, team: &TeamId, positions: &Positions) -> Vec<
         .filter_map(|record| {
             let shards = of.remove(&number(record))?;
             let resource = Resource::Group {
-                tenant: &team.tenant,
+                tenant: &group_id.tenant,
                 namespace: record.namespace.as_str(),
                 stream: record.stream.as_str(),
-                group: &team.group,
+                group: &group_id.group,
             };
             let allowed = state.principal.allows(Action::GroupConsume, &resource);
             allowed.then(|| CommittedStream {
@@ -216,14 +222,14 @@ pub(super) async fn forget(
     ask: &KafkaForget,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (team, lane) = match coordinator(state, &ask.group, Action::GroupManage).await {
+    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupManage).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
-    let read = lane.look(|core| subscribed(core.view(&team).as_ref()));
+    let read = lane.look(|core| subscribed(core.view(&group_id).as_ref()));
     let (mut errors, mut partitions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(state, &team, &stream.namespace, &stream.stream).await;
+        let found = numbered(state, &group_id, &stream.namespace, &stream.stream).await;
         let found = found.and_then(|(number, _)| {
             let is_read = read.reads(number, stream.namespace.as_str(), stream.stream.as_str());
             if is_read {
@@ -240,7 +246,7 @@ pub(super) async fn forget(
         }
     }
     lane.write(caller, |core| {
-        match core.forget_positions(&team, &partitions) {
+        match core.forget_positions(&group_id, &partitions) {
             Ok(changes) => (changes, Reply::Forget(errors)),
             Err(why) => {
                 let error = not_committed(&why).number();
@@ -269,10 +275,10 @@ impl Subscribed {
     }
 }
 
-fn subscribed(view: Option<&(&str, TeamView<'_>)>) -> Subscribed {
+fn subscribed(view: Option<&(&str, GroupView<'_>)>) -> Subscribed {
     match view {
         None => Subscribed::default(),
-        Some((_, TeamView::Consumer(consumer))) => Subscribed {
+        Some((_, GroupView::Consumer(consumer))) => Subscribed {
             numbers: consumer
                 .owners()
                 .map(|(_, partition)| partition.number)
@@ -283,10 +289,11 @@ fn subscribed(view: Option<&(&str, TeamView<'_>)>) -> Subscribed {
                 .map(|name| format!("{}.{}", name.namespace, name.stream))
                 .collect(),
         },
-        Some((protocol_type, TeamView::Classic(led))) => Subscribed {
+        Some((protocol_type, GroupView::Classic(classic))) => Subscribed {
             numbers: Vec::new(),
             names: if *protocol_type == "consumer" {
-                led.members()
+                classic
+                    .members()
                     .flat_map(|(member, _)| topics_in(&member.metadata))
                     .collect()
             } else {
@@ -326,9 +333,9 @@ pub(super) async fn delete(
         let found = coordinator(state, &group, Action::GroupManage).await;
         errors.push(match found {
             Err(failure) => RawError::of(&failure.into()).number(),
-            Ok((team, lane)) => {
-                let foreign = foreign(state, &team);
-                lane.delete(&team, &foreign).await
+            Ok((group_id, lane)) => {
+                let foreign = foreign(state, &group_id);
+                lane.delete(&group_id, &foreign).await
             }
         });
     }
@@ -340,19 +347,19 @@ pub(super) async fn delete(
 
 /// The numbers of all streams of a group's tenant that are there and in which the caller may not delete the group: nobody deletes
 /// positions in what is not his.
-fn foreign(state: &StreamState, team: &TeamId) -> HashSet<u64> {
+fn foreign(state: &StreamState, group_id: &GroupId) -> HashSet<u64> {
     let catalogue = state.conn.shared.names.catalogue();
-    let Some(entry) = catalogue.tenant(&team.tenant) else {
+    let Some(entry) = catalogue.tenant(&group_id.tenant) else {
         return HashSet::new();
     };
     let streams = entry.namespaces.values().flat_map(|it| it.streams.values());
     streams
         .filter(|record| {
             let resource = Resource::Group {
-                tenant: &team.tenant,
+                tenant: &group_id.tenant,
                 namespace: record.namespace.as_str(),
                 stream: record.stream.as_str(),
-                group: &team.group,
+                group: &group_id.group,
             };
             !state.principal.allows(Action::GroupManage, &resource)
         })

@@ -7,7 +7,7 @@ use crate::input::Ticket;
 
 /// The bounds of a group, and what is known of the time before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AssignedOptions {
+pub struct NativeOptions {
     /// Shortest session a member may ask for, in milliseconds.
     pub session_ms_min: u64,
     /// Longest session a member may ask for, in milliseconds.
@@ -55,9 +55,9 @@ pub struct Beat {
     pub wait_ms: u64,
 }
 
-/// One thing that happened. [`Assigned::handle`](super::Assigned::handle) takes them one by one.
+/// One thing that happened. [`NativeGroup::handle`](super::NativeGroup::handle) takes them one by one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AssignedInput {
+pub enum NativeInput {
     /// Somebody joins. Answered at once.
     Join {
         /// Comes back with the answer.
@@ -86,7 +86,7 @@ pub enum AssignedInput {
         /// How many.
         count: u32,
     },
-    /// [`Assigned::next_deadline`](super::Assigned::next_deadline) has come.
+    /// [`NativeGroup::next_deadline`](super::NativeGroup::next_deadline) has come.
     Tick,
     /// The group is coordinated elsewhere from now on, or its stream is gone.
     Close,
@@ -110,7 +110,7 @@ pub struct Assignment {
 
 /// How a request went well.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AssignedAnswer {
+pub enum NativeAnswer {
     /// The member is in and may work.
     Assignment(Assignment),
     /// The member is out.
@@ -119,11 +119,11 @@ pub enum AssignedAnswer {
 
 /// An answer to be given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AssignedEffect {
+pub struct NativeEffect {
     /// To which request.
     pub ticket: Ticket,
     /// What became of it.
-    pub outcome: Result<AssignedAnswer, MembershipRefused>,
+    pub outcome: Result<NativeAnswer, MembershipRefused>,
 }
 
 /// One member as an operator sees it.

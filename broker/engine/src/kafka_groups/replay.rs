@@ -2,11 +2,11 @@
 
 use felix_model::TimeMs;
 
-use super::change::{Change, Kept};
-use super::consumer::KeptMember;
+use super::change::{Change, GroupRecord};
+use super::consumer::MemberRecord;
 use super::coordinator::Coordinator;
-use super::team::{Kind, Members, TeamId, TeamOptions};
-use crate::membership::{Led, MemberId};
+use super::group::{GroupId, GroupOptions, Kind, Members};
+use crate::membership::{ClassicGroup, MemberId};
 
 /// A coordinator that reads its log, and serves nobody yet.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Replay {
 
 impl Replay {
     /// Nothing was read.
-    pub fn new(options: TeamOptions) -> Self {
+    pub fn new(options: GroupOptions) -> Self {
         Self {
             core: Coordinator::new(options),
         }
@@ -25,22 +25,32 @@ impl Replay {
     /// The next change of the log.
     pub fn take(&mut self, change: Change) {
         match change {
-            Change::Team {
-                team,
+            Change::Group {
+                group_id,
                 kept: Some(kept),
             } => {
-                self.group(&team, &kept);
+                self.group(&group_id, &kept);
                 let kept = Some(kept);
-                self.core.apply(Change::Team { team, kept });
+                self.core.apply(Change::Group { group_id, kept });
             }
-            Change::Member { team, member, kept } => self.member(&team, &member, kept),
-            Change::Team { team, kept: None } => {
+            Change::Member {
+                group_id,
+                member,
+                kept,
+            } => self.member(&group_id, &member, kept),
+            Change::Group {
+                group_id,
+                kept: None,
+            } => {
                 // The write that removed its last member may have failed.
                 let options = self.core.options();
-                if let Members::Classic(led) = &mut self.core.team(&team).members {
-                    *led = Led::after(options.led, led.generation());
+                if let Members::Classic(classic) = &mut self.core.group(&group_id).members {
+                    *classic = ClassicGroup::after(options.classic, classic.generation());
                 }
-                self.core.apply(Change::Team { team, kept: None });
+                self.core.apply(Change::Group {
+                    group_id,
+                    kept: None,
+                });
             }
             change @ Change::Position { .. } => self.core.apply(change),
         }
@@ -53,17 +63,17 @@ impl Replay {
         core
     }
 
-    fn group(&mut self, team: &TeamId, kept: &Kept) {
+    fn group(&mut self, group_id: &GroupId, kept: &GroupRecord) {
         let options = self.core.options();
-        let known = self.core.team(team);
+        let known = self.core.group(group_id);
         let members = &mut known.members;
         if let Members::Consumer(consumer) = members
             && kept.kind == Kind::Consumer
         {
             consumer.restore_epoch(kept.generation);
         } else if let Some(saved) = kept.classic.clone() {
-            *members = Members::Classic(Led::restore(
-                options.led,
+            *members = Members::Classic(ClassicGroup::restore(
+                options.classic,
                 kept.generation,
                 &kept.protocol_type,
                 saved,
@@ -74,14 +84,14 @@ impl Replay {
         }
     }
 
-    fn member(&mut self, team: &TeamId, id: &MemberId, kept: Option<KeptMember>) {
-        if kept.is_none() && !self.core.has(team) {
+    fn member(&mut self, group_id: &GroupId, id: &MemberId, kept: Option<MemberRecord>) {
+        if kept.is_none() && !self.core.has(group_id) {
             return;
         }
         let options = self.core.options();
-        let known = self.core.team(team);
-        if let (Members::Classic(led), Some(_)) = (&known.members, &kept) {
-            known.members = Members::after(&options, Kind::Consumer, led.generation());
+        let known = self.core.group(group_id);
+        if let (Members::Classic(classic), Some(_)) = (&known.members, &kept) {
+            known.members = Members::after(&options, Kind::Consumer, classic.generation());
         }
         if let Members::Consumer(consumer) = &mut known.members {
             if let Some(kept) = &kept {

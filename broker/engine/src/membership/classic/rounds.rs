@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use felix_model::TimeMs;
 
 use super::super::{MemberId, MembershipRefused};
-use super::types::{LedEffect, LedState};
-use super::{Led, answer};
+use super::types::{ClassicEffect, ClassicState};
+use super::{ClassicGroup, answer};
 use crate::input::Ticket;
 
-impl Led {
+impl ClassicGroup {
     /// Removes who was silent for too long. Somebody whose request waits here is not silent.
-    pub(super) fn pass(&mut self, now: TimeMs, effects: &mut Vec<LedEffect>) {
+    pub(super) fn pass(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         self.promised.retain(|_, until| *until > now);
         let lost: Vec<MemberId> = self
             .members
@@ -29,10 +29,10 @@ impl Led {
     }
 
     /// Ends the open round if everybody it waits for is there, or its time is up.
-    pub(super) fn end_round(&mut self, now: TimeMs, effects: &mut Vec<LedEffect>) {
+    pub(super) fn end_round(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         let is_over = self.round_ends.is_some_and(|ends| ends <= now);
         match self.state {
-            LedState::Preparing => {
+            ClassicState::Preparing => {
                 let all_joined = self.gathering.is_none()
                     && self.promised.is_empty()
                     && self.members.values().all(|member| member.joining.is_some());
@@ -40,7 +40,7 @@ impl Led {
                     self.complete(now, effects);
                 }
             }
-            LedState::Completing if is_over => {
+            ClassicState::Completing if is_over => {
                 let generation = self.generation;
                 self.keep_only(
                     |member| member.syncing.is_some() || member.joined_in != generation,
@@ -48,7 +48,10 @@ impl Led {
                 );
                 self.after_loss(now, effects);
             }
-            LedState::Completing | LedState::Empty | LedState::Stable | LedState::Dead => {}
+            ClassicState::Completing
+            | ClassicState::Empty
+            | ClassicState::Stable
+            | ClassicState::Dead => {}
         }
     }
 
@@ -61,12 +64,12 @@ impl Led {
     }
 
     /// Opens a round, unless one is open: everybody is to join again.
-    pub(super) fn prepare(&mut self, now: TimeMs, effects: &mut Vec<LedEffect>) {
-        if self.state == LedState::Preparing {
+    pub(super) fn prepare(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
+        if self.state == ClassicState::Preparing {
             return;
         }
-        let was_empty = self.state == LedState::Empty;
-        self.state = LedState::Preparing;
+        let was_empty = self.state == ClassicState::Empty;
+        self.state = ClassicState::Preparing;
         self.revision += 1;
         for member in self.members.values_mut() {
             if let Some(ticket) = member.syncing.take() {
@@ -91,7 +94,7 @@ impl Led {
     }
 
     /// Everybody who is going to join has: the next generation begins.
-    fn complete(&mut self, now: TimeMs, effects: &mut Vec<LedEffect>) {
+    fn complete(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         self.gathering = None;
         self.round_ends = None;
         // An instance keeps its place until its session is over.
@@ -110,7 +113,7 @@ impl Led {
         self.generation += 1;
         self.protocol = self.vote();
         self.elect();
-        self.state = LedState::Completing;
+        self.state = ClassicState::Completing;
         self.round_ends = Some(now.plus(self.longest_rebalance_ms()));
         let generation = self.generation;
         let joined: Vec<(MemberId, Ticket)> = self
@@ -157,7 +160,11 @@ impl Led {
         Some(name.clone())
     }
 
-    fn keep_only(&mut self, stays: impl Fn(&super::Member) -> bool, effects: &mut Vec<LedEffect>) {
+    fn keep_only(
+        &mut self,
+        stays: impl Fn(&super::Member) -> bool,
+        effects: &mut Vec<ClassicEffect>,
+    ) {
         let missing: Vec<MemberId> = self
             .members
             .iter()
@@ -170,7 +177,7 @@ impl Led {
     }
 
     /// Takes a member out. What waits for it hears that it is unknown.
-    pub(super) fn forget(&mut self, id: &MemberId, effects: &mut Vec<LedEffect>) {
+    pub(super) fn forget(&mut self, id: &MemberId, effects: &mut Vec<ClassicEffect>) {
         let Some(member) = self.members.remove(id) else {
             return;
         };
@@ -186,9 +193,9 @@ impl Led {
     }
 
     /// Somebody is gone: what it had is shared out anew.
-    pub(super) fn after_loss(&mut self, now: TimeMs, effects: &mut Vec<LedEffect>) {
+    pub(super) fn after_loss(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         match self.state {
-            LedState::Completing | LedState::Stable => {
+            ClassicState::Completing | ClassicState::Stable => {
                 if self.members.is_empty() {
                     self.generation += 1;
                     self.empty();
@@ -196,13 +203,13 @@ impl Led {
                     self.prepare(now, effects);
                 }
             }
-            LedState::Preparing if self.members.is_empty() => self.empty(),
-            LedState::Preparing | LedState::Empty | LedState::Dead => {}
+            ClassicState::Preparing if self.members.is_empty() => self.empty(),
+            ClassicState::Preparing | ClassicState::Empty | ClassicState::Dead => {}
         }
     }
 
     fn empty(&mut self) {
-        self.state = LedState::Empty;
+        self.state = ClassicState::Empty;
         self.revision += 1;
         self.protocol = None;
         self.protocol_type = None;
@@ -211,7 +218,7 @@ impl Led {
         self.gathering = None;
     }
 
-    pub(super) fn close(&mut self, effects: &mut Vec<LedEffect>) {
+    pub(super) fn close(&mut self, effects: &mut Vec<ClassicEffect>) {
         for member in std::mem::take(&mut self.members).into_values() {
             for ticket in [member.joining, member.syncing].into_iter().flatten() {
                 answer(ticket, Err(MembershipRefused::NotCoordinator), effects);
@@ -220,6 +227,6 @@ impl Led {
         self.instances.clear();
         self.promised.clear();
         self.empty();
-        self.state = LedState::Dead;
+        self.state = ClassicState::Dead;
     }
 }

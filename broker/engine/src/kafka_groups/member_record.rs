@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::assign::{Assignor, Partition};
 use super::change::{BadChange, text};
-use super::consumer::{KeptMember, Topic, TopicName};
+use super::consumer::{MemberRecord, Topic, TopicName};
 
 const INSTANCE: u8 = 1;
 const RACK: u8 = 2;
@@ -27,7 +27,7 @@ const RANGE: u8 = 16;
 
 pub(super) const BAD: BadChange = BadChange { what: "a member" };
 
-pub(super) fn write(to: &mut BytesMut, kept: &KeptMember) {
+pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     to.put_u8(
         flag(kept.instance.is_some(), INSTANCE)
@@ -60,7 +60,7 @@ pub(super) fn write(to: &mut BytesMut, kept: &KeptMember) {
     }
 }
 
-pub(super) fn read(from: &mut &[u8]) -> Result<KeptMember, BadChange> {
+pub(super) fn read(from: &mut &[u8]) -> Result<MemberRecord, BadChange> {
     let flags = from.try_get_u8().map_err(|_| BAD)?;
     let has = |flag| flags & flag != 0;
     let instance = has(INSTANCE).then(|| text(from)).transpose()?;
@@ -70,7 +70,7 @@ pub(super) fn read(from: &mut &[u8]) -> Result<KeptMember, BadChange> {
     } else {
         Assignor::Uniform
     };
-    Ok(KeptMember {
+    Ok(MemberRecord {
         instance: instance.map(Into::into),
         rack,
         assignor: has(ASSIGNOR).then_some(assignor),
@@ -156,7 +156,7 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    use super::super::{Change, TeamId};
+    use super::super::{Change, GroupId};
     use super::*;
 
     fn some_partitions() -> impl Strategy<Value = BTreeSet<Partition>> {
@@ -165,7 +165,7 @@ mod tests {
         prop::collection::btree_set(partition, 0..6)
     }
 
-    fn members() -> impl Strategy<Value = KeptMember> {
+    fn members() -> impl Strategy<Value = MemberRecord> {
         let topic = (any::<u64>(), any::<u32>());
         let topic = topic.prop_map(|(number, width)| Topic { number, width });
         let name = ("[a-z]{0,3}", "[ä-ü]{1,3}");
@@ -184,7 +184,7 @@ mod tests {
             prop::option::of(assignor),
             any::<(u64, u32, u32, bool)>(),
         );
-        (texts, sets, rest).prop_map(|(texts, sets, (reads, assignor, numbers))| KeptMember {
+        (texts, sets, rest).prop_map(|(texts, sets, (reads, assignor, numbers))| MemberRecord {
             instance: texts.0.map(Into::into),
             rack: texts.1,
             rebalance_ms: numbers.0,
@@ -207,8 +207,8 @@ mod tests {
             kept in members(),
             cut: prop::sample::Index,
         ) {
-            let team = TeamId { tenant: "t".to_owned(), group: "g".to_owned() };
-            let change = Change::Member { team, member: "m".into(), kept: Some(kept) };
+            let group_id = GroupId { tenant: "t".to_owned(), group: "g".to_owned() };
+            let change = Change::Member { group_id, member: "m".into(), kept: Some(kept) };
             let value = change.value().unwrap_or_default();
             let read = Change::read(&change.key(), Some(&value));
             prop_assert_eq!(read.as_ref(), Ok(&change));

@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use felix_engine::membership::{LedInput, LedOptions, Who};
-use felix_engine::teams::{
-    Assignor, Beat, Change, CommitAsk, Consumer, ConsumerOptions, Coordinator, Held, NotHeld,
-    Partition, Position, Replay, TeamEffect, TeamId, TeamOptions, Topic, TopicName,
+use felix_engine::kafka_groups::{
+    Assignor, Beat, Change, CommitAsk, Consumer, ConsumerOptions, Coordinator, GroupEffect,
+    GroupId, GroupOptions, Held, NotHeld, Partition, Position, Replay, Topic, TopicName,
 };
-use felix_engine::{Ticket, membership::JoinLed};
+use felix_engine::membership::{ClassicInput, ClassicOptions, Who};
+use felix_engine::{Ticket, membership::ClassicJoin};
 use felix_model::TimeMs;
 use proptest::prelude::*;
 
@@ -19,8 +19,8 @@ const CONSUMER: ConsumerOptions = ConsumerOptions {
     members_max: 8,
 };
 
-pub(crate) const OPTIONS: TeamOptions = TeamOptions {
-    led: LedOptions {
+pub(crate) const OPTIONS: GroupOptions = GroupOptions {
+    classic: ClassicOptions {
         session_ms_min: 1,
         session_ms_max: 100_000,
         members_max: 8,
@@ -28,8 +28,8 @@ pub(crate) const OPTIONS: TeamOptions = TeamOptions {
     },
     consumer: CONSUMER,
     retention_ms: 10_000,
-    teams_max: 100,
-    teams_of_tenant_max: 40,
+    groups_max: 100,
+    groups_of_tenant_max: 40,
 };
 
 fn topic(name: &TopicName) -> Option<Topic> {
@@ -195,8 +195,8 @@ fn settle(answer: Result<Held, NotHeld>, client: &mut Client) {
     }
 }
 
-pub(crate) fn team() -> TeamId {
-    TeamId {
+pub(crate) fn group_id() -> GroupId {
+    GroupId {
         tenant: "t".to_owned(),
         group: "g".to_owned(),
     }
@@ -251,22 +251,22 @@ fn nobody() -> Who {
 fn a_committed_position_survives_a_restart_and_a_deleted_group_does_not() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
     let changes = coordinator
-        .commit(&team(), &commit(&nobody(), -1, 7))
+        .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
     // Not before the log has it.
-    assert!(coordinator.positions(&team()).is_none());
+    assert!(coordinator.positions(&group_id()).is_none());
     write(&mut coordinator, &mut log, changes);
     let again = replayed(&log);
-    assert_eq!(again.positions(&team()).unwrap()[&PARTITION].offset, 7);
-    let changes = coordinator.delete(&team()).unwrap();
+    assert_eq!(again.positions(&group_id()).unwrap()[&PARTITION].offset, 7);
+    let changes = coordinator.delete(&group_id()).unwrap();
     write(&mut coordinator, &mut log, changes);
-    assert!(coordinator.view(&team()).is_none());
-    assert!(replayed(&log).view(&team()).is_none());
-    assert!(coordinator.delete(&team()).is_err());
+    assert!(coordinator.view(&group_id()).is_none());
+    assert!(replayed(&log).view(&group_id()).is_none());
+    assert!(coordinator.delete(&group_id()).is_err());
 }
 
 fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &str) -> u32 {
-    let join = JoinLed {
+    let join = ClassicJoin {
         who: nobody(),
         client: felix_engine::membership::Client::default(),
         fresh: fresh.into(),
@@ -281,25 +281,25 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
     };
     let ticket = Ticket(now);
     let mut effects = Vec::new();
-    coordinator.led(
+    coordinator.classic(
         TimeMs(now),
-        &team(),
-        LedInput::Join { ticket, join },
+        &group_id(),
+        ClassicInput::Join { ticket, join },
         &mut effects,
     );
     let mut generation = 0;
     for effect in effects {
         match effect {
             // Nobody hears of a generation before the log has it.
-            TeamEffect::Write { changes, then } => {
+            GroupEffect::Write { changes, then } => {
                 write(coordinator, log, changes);
                 for (_, answer) in then {
-                    if let Ok(felix_engine::membership::LedAnswer::Joined(joined)) = answer {
+                    if let Ok(felix_engine::membership::ClassicAnswer::Joined(joined)) = answer {
                         generation = joined.generation;
                     }
                 }
             }
-            TeamEffect::Answer { answer, .. } => panic!("it was answered at once: {answer:?}"),
+            GroupEffect::Answer { answer, .. } => panic!("it was answered at once: {answer:?}"),
         }
     }
     generation
@@ -315,9 +315,9 @@ fn a_generation_is_never_given_out_twice_also_after_a_restart() {
         instance: None,
     };
     let stale = commit(&member, 0, 1);
-    assert!(coordinator.commit(&team(), &stale).is_err());
+    assert!(coordinator.commit(&group_id(), &stale).is_err());
     let mut again = replayed(&log);
-    assert!(again.commit(&team(), &commit(&member, 1, 1)).is_ok());
+    assert!(again.commit(&group_id(), &commit(&member, 1, 1)).is_ok());
     let second = join(&mut again, &mut log, 2_000, "m-2");
     assert!(second > first, "{second}");
 }
@@ -326,7 +326,7 @@ fn a_generation_is_never_given_out_twice_also_after_a_restart() {
 fn positions_of_a_group_without_members_are_forgotten_after_their_time() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
     let changes = coordinator
-        .commit(&team(), &commit(&nobody(), -1, 7))
+        .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
     write(&mut coordinator, &mut log, changes);
     assert!(coordinator.sweep(TimeMs(10_000), &|_, _| true).is_empty());
@@ -334,14 +334,14 @@ fn positions_of_a_group_without_members_are_forgotten_after_their_time() {
     assert_eq!(coordinator.sweep(TimeMs(1), &|_, _| false).len(), 1);
     let changes = coordinator.sweep(TimeMs(10_001), &|_, _| true);
     write(&mut coordinator, &mut log, changes);
-    assert!(replayed(&log).view(&team()).is_none());
+    assert!(replayed(&log).view(&group_id()).is_none());
 }
 
 #[test]
 fn retention_starts_when_the_restored_members_expire() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
     let changes = coordinator
-        .commit(&team(), &commit(&nobody(), -1, 7))
+        .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
     write(&mut coordinator, &mut log, changes);
     join(&mut coordinator, &mut log, 1, "m-1");
@@ -359,7 +359,7 @@ fn retention_starts_when_the_restored_members_expire() {
 
 #[test]
 fn an_empty_group_without_offsets_is_removed_after_ten_minutes() {
-    let mut coordinator = Coordinator::new(TeamOptions {
+    let mut coordinator = Coordinator::new(GroupOptions {
         retention_ms: u64::MAX,
         ..OPTIONS
     });
@@ -367,7 +367,7 @@ fn an_empty_group_without_offsets_is_removed_after_ten_minutes() {
     coordinator.tick(TimeMs(2_000), &mut Vec::new());
     assert!(coordinator.sweep(TimeMs(601_999), &|_, _| true).is_empty());
     assert_eq!(coordinator.sweep(TimeMs(602_000), &|_, _| true).len(), 1);
-    let changes = coordinator.commit(&team(), &commit(&nobody(), -1, 7));
+    let changes = coordinator.commit(&group_id(), &commit(&nobody(), -1, 7));
     write(&mut coordinator, &mut Vec::new(), changes.unwrap());
     assert!(coordinator.sweep(TimeMs(602_000), &|_, _| true).is_empty());
 }
@@ -375,7 +375,7 @@ fn an_empty_group_without_offsets_is_removed_after_ten_minutes() {
 #[test]
 fn one_tenant_leaves_room_for_the_groups_of_others() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
-    let of = |tenant: &str, number: usize| TeamId {
+    let of = |tenant: &str, number: usize| GroupId {
         tenant: tenant.to_owned(),
         group: format!("g{number}"),
     };
@@ -385,7 +385,7 @@ fn one_tenant_leaves_room_for_the_groups_of_others() {
         write(&mut coordinator, &mut log, changes);
         made += 1;
     }
-    assert_eq!(made, OPTIONS.teams_of_tenant_max);
+    assert_eq!(made, OPTIONS.groups_of_tenant_max);
     let changes = coordinator.commit(&of("u", 0), &ask).unwrap();
     write(&mut coordinator, &mut log, changes);
     // What is deleted makes room, and what is there is used on.

@@ -15,7 +15,7 @@
 //!
 //! The members are remembered in memory only. A broker that starts anew learns who holds what from
 //! the members as they join again, and for as long as one of them may still be working unheard
-//! ([`AssignedOptions::quiet_until`]) gives nobody a shard that nobody reported.
+//! ([`NativeOptions::quiet_until`]) gives nobody a shard that nobody reported.
 
 mod turn;
 mod types;
@@ -28,16 +28,15 @@ use super::{MemberId, MembershipRefused, earlier};
 use crate::input::Ticket;
 
 pub use types::{
-    AssignedAnswer, AssignedEffect, AssignedInput, AssignedOptions, Assignment, Beat, Join,
-    MemberView,
+    Assignment, Beat, Join, MemberView, NativeAnswer, NativeEffect, NativeInput, NativeOptions,
 };
 
-type Answered = Result<AssignedAnswer, MembershipRefused>;
+type Answered = Result<NativeAnswer, MembershipRefused>;
 
 /// One group whose shards the broker shares out.
 #[derive(Debug)]
-pub struct Assigned {
-    options: AssignedOptions,
+pub struct NativeGroup {
+    options: NativeOptions,
     shards: Vec<Shard>,
     members: BTreeMap<MemberId, Member>,
     /// Grows whenever a target changes or somebody is given a shard, so that of two assignments the
@@ -108,9 +107,9 @@ impl Member {
     }
 }
 
-impl Assigned {
+impl NativeGroup {
     /// A group over `shards` shards without members.
-    pub fn new(options: AssignedOptions, shards: u32) -> Self {
+    pub fn new(options: NativeOptions, shards: u32) -> Self {
         Self {
             options,
             shards: vec![Shard::default(); shards as usize],
@@ -123,20 +122,20 @@ impl Assigned {
     }
 
     /// Advances by one input and pushes the answers that can be given now. `now` must not go back.
-    pub fn handle(&mut self, now: TimeMs, input: AssignedInput, effects: &mut Vec<AssignedEffect>) {
+    pub fn handle(&mut self, now: TimeMs, input: NativeInput, effects: &mut Vec<NativeEffect>) {
         // Time passes for everybody before anybody acts.
         self.pass(now, effects);
         match input {
-            AssignedInput::Join { ticket, join } => match self.join(now, join, effects) {
+            NativeInput::Join { ticket, join } => match self.join(now, join, effects) {
                 Ok(member) => self.answer(&member, ticket, effects),
                 Err(refused) => answer(ticket, Err(refused), effects),
             },
-            AssignedInput::Beat { ticket, beat } => {
+            NativeInput::Beat { ticket, beat } => {
                 if let Err(refused) = self.beat(now, ticket, &beat, effects) {
                     answer(ticket, Err(refused), effects);
                 }
             }
-            AssignedInput::Leave {
+            NativeInput::Leave {
                 ticket,
                 member,
                 session,
@@ -145,16 +144,16 @@ impl Assigned {
                 if left.is_ok() {
                     self.remove(now, &member, &MembershipRefused::UnknownMember, effects);
                 }
-                answer(ticket, left.map(|()| AssignedAnswer::Left), effects);
+                answer(ticket, left.map(|()| NativeAnswer::Left), effects);
             }
-            AssignedInput::Shards { count } => self.resize(now, count),
-            AssignedInput::Tick => {}
-            AssignedInput::Close => self.close(effects),
+            NativeInput::Shards { count } => self.resize(now, count),
+            NativeInput::Tick => {}
+            NativeInput::Close => self.close(effects),
         }
         self.settle(effects);
     }
 
-    /// When [`AssignedInput::Tick`] is due, if nothing else happens before.
+    /// When [`NativeInput::Tick`] is due, if nothing else happens before.
     pub fn next_deadline(&self) -> Option<TimeMs> {
         let members = self.members.values().flat_map(|member| {
             let parked = member.parked.map(|parked| parked.until);
@@ -214,7 +213,7 @@ impl Assigned {
         &mut self,
         now: TimeMs,
         join: Join,
-        effects: &mut Vec<AssignedEffect>,
+        effects: &mut Vec<NativeEffect>,
     ) -> Result<MemberId, MembershipRefused> {
         self.admissible(&join)?;
         let Join {
@@ -256,7 +255,7 @@ impl Assigned {
     }
 
     fn admissible(&self, join: &Join) -> Result<(), MembershipRefused> {
-        let AssignedOptions {
+        let NativeOptions {
             session_ms_min: min,
             session_ms_max: max,
             members_max: limit,
@@ -285,7 +284,7 @@ impl Assigned {
         now: TimeMs,
         ticket: Ticket,
         beat: &Beat,
-        effects: &mut Vec<AssignedEffect>,
+        effects: &mut Vec<NativeEffect>,
     ) -> Result<(), MembershipRefused> {
         let Beat {
             member: id,
@@ -331,6 +330,6 @@ impl Assigned {
     }
 }
 
-fn answer(ticket: Ticket, outcome: Answered, effects: &mut Vec<AssignedEffect>) {
-    effects.push(AssignedEffect { ticket, outcome });
+fn answer(ticket: Ticket, outcome: Answered, effects: &mut Vec<NativeEffect>) {
+    effects.push(NativeEffect { ticket, outcome });
 }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use felix_model::TimeMs;
 
 use super::super::MemberId;
-use super::types::{Client, LedOptions, LedState, Protocol, Who};
-use super::{Led, Member};
+use super::types::{ClassicOptions, ClassicState, Client, Protocol, Who};
+use super::{ClassicGroup, Member};
 
 /// A classic group without its timers and waiting requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LedSnapshot {
+pub struct ClassicSnapshot {
     /// Rises with every change within a generation that the log must have.
     pub revision: u64,
     /// Whether the assignments are current. If not, a restart begins a rebalance.
@@ -22,7 +22,7 @@ pub struct LedSnapshot {
     pub members: Vec<MemberSnapshot>,
 }
 
-/// One member of a [`LedSnapshot`].
+/// One member of a [`ClassicSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberSnapshot {
     /// Its member id and instance id.
@@ -39,12 +39,12 @@ pub struct MemberSnapshot {
     pub assignment: Bytes,
 }
 
-impl Led {
+impl ClassicGroup {
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    pub(crate) fn snapshot(&self) -> LedSnapshot {
+    pub(crate) fn snapshot(&self) -> ClassicSnapshot {
         // A newcomer may not know its id yet. Restored, it would hold up the rebalance for a whole session.
         let joined = self
             .members
@@ -61,9 +61,9 @@ impl Led {
             protocols: member.protocols.clone(),
             assignment: member.assignment.clone(),
         });
-        LedSnapshot {
+        ClassicSnapshot {
             revision: self.revision,
-            is_stable: self.state == LedState::Stable,
+            is_stable: self.state == ClassicState::Stable,
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
             members: members.collect(),
@@ -72,10 +72,10 @@ impl Led {
 
     /// The group as it was saved. [`Self::resume`] starts its timers.
     pub(crate) fn restore(
-        options: LedOptions,
+        options: ClassicOptions,
         generation: u32,
         protocol_type: &str,
-        saved: LedSnapshot,
+        saved: ClassicSnapshot,
     ) -> Self {
         let mut group = Self::after(options, generation);
         group.revision = saved.revision;
@@ -83,9 +83,9 @@ impl Led {
             return group;
         }
         group.state = if saved.is_stable {
-            LedState::Stable
+            ClassicState::Stable
         } else {
-            LedState::Preparing
+            ClassicState::Preparing
         };
         group.protocol_type = Some(protocol_type.into());
         group.protocol = saved.protocol;
@@ -120,7 +120,7 @@ impl Led {
         for member in self.members.values_mut() {
             member.expires = now.plus(member.session_ms);
         }
-        if self.state == LedState::Preparing {
+        if self.state == ClassicState::Preparing {
             self.round_ends = Some(now.plus(self.longest_rebalance_ms()));
         }
     }

@@ -7,10 +7,12 @@ use felix_model::TimeMs;
 use super::assign::Partition;
 use super::change::Change;
 use super::consumer::{Beat, Held, NotHeld, Topic, TopicName};
+use super::group::{Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Version};
 use super::offsets::{CommitAsk, NotCommitted, Position};
-use super::team::{Kind, Members, Team, TeamEffect, TeamId, TeamOptions, TeamView, Version};
 use crate::input::Ticket;
-use crate::membership::{Led, LedAnswer, LedEffect, LedInput, MemberId, MembershipRefused};
+use crate::membership::{
+    ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId, MembershipRefused,
+};
 
 /// How long a group without members and offsets is kept. Kafka removes such groups at this interval.
 const UNUSED_GROUP_MS: u64 = 10 * 60_000;
@@ -18,20 +20,20 @@ const UNUSED_GROUP_MS: u64 = 10 * 60_000;
 /// The groups of one shard.
 #[derive(Debug)]
 pub struct Coordinator {
-    options: TeamOptions,
-    teams: BTreeMap<TeamId, Team>,
+    options: GroupOptions,
+    groups: BTreeMap<GroupId, Group>,
     /// How many of them each tenant has.
     tenants: BTreeMap<String, usize>,
     /// When groups have to be looked at next.
-    deadlines: BTreeSet<(TimeMs, TeamId)>,
+    deadlines: BTreeSet<(TimeMs, GroupId)>,
 }
 
 impl Coordinator {
     /// No group at all.
-    pub fn new(options: TeamOptions) -> Self {
+    pub fn new(options: GroupOptions) -> Self {
         Self {
             options,
-            teams: BTreeMap::new(),
+            groups: BTreeMap::new(),
             tenants: BTreeMap::new(),
             deadlines: BTreeSet::new(),
         }
@@ -40,12 +42,12 @@ impl Coordinator {
     /// Takes over what the log has now, in the order of the log. Members are ahead of it.
     pub fn apply(&mut self, change: Change) {
         match change {
-            Change::Team {
-                team,
+            Change::Group {
+                group_id,
                 kept: Some(kept),
             } => {
                 let options = self.options;
-                let known = self.team(&team);
+                let known = self.group(&group_id);
                 known.protocol_type.clone_from(&kept.protocol_type);
                 let version = Version::of(&kept);
                 known.durable = Some(version);
@@ -61,78 +63,85 @@ impl Coordinator {
                     known.members = Members::after(&options, kept.kind, kept.generation);
                 }
             }
-            Change::Team { team, kept: None } => {
-                if let Some(known) = self.teams.get_mut(&team) {
+            Change::Group {
+                group_id,
+                kept: None,
+            } => {
+                if let Some(known) = self.groups.get_mut(&group_id) {
                     known.written = None;
                     known.durable = None;
                     if known.members.is_empty() && known.positions.is_empty() {
-                        self.forget(&team);
+                        self.forget(&group_id);
                     }
                 }
             }
             Change::Position {
-                team,
+                group_id,
                 partition,
                 position: Some(position),
             } => {
-                let known = self.team(&team);
+                let known = self.group(&group_id);
                 known.empty_since = known.empty_since.max(position.committed_at);
                 known.positions.insert(partition, position);
             }
             Change::Position {
-                team,
+                group_id,
                 partition,
                 position: None,
             } => {
-                if let Some(known) = self.teams.get_mut(&team) {
+                if let Some(known) = self.groups.get_mut(&group_id) {
                     known.positions.remove(&partition);
                     if known.positions.is_empty()
                         && known.members.is_empty()
                         && known.written.is_none()
                     {
-                        self.forget(&team);
+                        self.forget(&group_id);
                     }
                 }
             }
-            Change::Member { team, member, kept } => {
-                if let Some(known) = self.teams.get_mut(&team) {
+            Change::Member {
+                group_id,
+                member,
+                kept,
+            } => {
+                if let Some(known) = self.groups.get_mut(&group_id) {
                     known.member_written(&member, kept.as_ref());
                 }
             }
         }
     }
 
-    pub(super) fn options(&self) -> TeamOptions {
+    pub(super) fn options(&self) -> GroupOptions {
         self.options
     }
 
-    pub(super) fn has(&self, id: &TeamId) -> bool {
-        self.teams.contains_key(id)
+    pub(super) fn has(&self, id: &GroupId) -> bool {
+        self.groups.contains_key(id)
     }
 
     /// Starts every member's session. The log does not say when a group became empty, so its retention starts now too.
     pub(super) fn resume(&mut self, now: TimeMs) {
-        for (id, team) in &mut self.teams {
-            if team.members.generation() > 0 {
-                team.empty_since = team.empty_since.max(now);
+        for (id, group) in &mut self.groups {
+            if group.members.generation() > 0 {
+                group.empty_since = group.empty_since.max(now);
             }
-            match &mut team.members {
-                Members::Classic(led) => led.resume(now),
+            match &mut group.members {
+                Members::Classic(classic) => classic.resume(now),
                 Members::Consumer(consumer) => consumer.resume(now),
             }
-            team.deadline = team.members.next_deadline();
-            let deadline = team.deadline.map(|due| (due, id.clone()));
+            group.deadline = group.members.next_deadline();
+            let deadline = group.deadline.map(|due| (due, id.clone()));
             self.deadlines.extend(deadline);
         }
     }
 
-    pub(super) fn team(&mut self, id: &TeamId) -> &mut Team {
-        let options = self.options.led;
+    pub(super) fn group(&mut self, id: &GroupId) -> &mut Group {
+        let options = self.options.classic;
         let tenants = &mut self.tenants;
-        self.teams.entry(id.clone()).or_insert_with(|| {
+        self.groups.entry(id.clone()).or_insert_with(|| {
             *tenants.entry(id.tenant.clone()).or_default() += 1;
-            Team {
-                members: Members::Classic(Led::new(options)),
+            Group {
+                members: Members::Classic(ClassicGroup::new(options)),
                 protocol_type: String::new(),
                 positions: BTreeMap::new(),
                 unsure: BTreeSet::new(),
@@ -146,22 +155,22 @@ impl Coordinator {
 
     /// Whether a tenant may have one group more. One alone does not take the room of all.
     fn has_room(&self, tenant: &str) -> Result<(), MembershipRefused> {
-        let limit = self.options.teams_of_tenant_max;
+        let limit = self.options.groups_of_tenant_max;
         if self.tenants.get(tenant).is_some_and(|has| *has >= limit) {
             return Err(MembershipRefused::Full { limit });
         }
-        let limit = self.options.teams_max;
-        if self.teams.len() >= limit {
+        let limit = self.options.groups_max;
+        if self.groups.len() >= limit {
             return Err(MembershipRefused::Full { limit });
         }
         Ok(())
     }
 
-    fn forget(&mut self, id: &TeamId) {
-        let Some(team) = self.teams.remove(id) else {
+    fn forget(&mut self, id: &GroupId) {
+        let Some(group) = self.groups.remove(id) else {
             return;
         };
-        if let Some(deadline) = team.deadline {
+        if let Some(deadline) = group.deadline {
             self.deadlines.remove(&(deadline, id.clone()));
         }
         if let Some(has) = self.tenants.get_mut(&id.tenant) {
@@ -173,22 +182,22 @@ impl Coordinator {
     }
 
     /// A call of a member of a group whose members share out. A join makes a group that is not there.
-    pub fn led(
+    pub fn classic(
         &mut self,
         now: TimeMs,
-        id: &TeamId,
-        input: LedInput,
-        effects: &mut Vec<TeamEffect>,
+        id: &GroupId,
+        input: ClassicInput,
+        effects: &mut Vec<GroupEffect>,
     ) {
         let ticket = ticket(&input);
-        let refuse = |refused, effects: &mut Vec<TeamEffect>| {
+        let refuse = |refused, effects: &mut Vec<GroupEffect>| {
             if let Some(ticket) = ticket {
                 let answer = Err(refused);
-                effects.push(TeamEffect::Answer { ticket, answer });
+                effects.push(GroupEffect::Answer { ticket, answer });
             }
         };
-        let joins = matches!(input, LedInput::Join { .. });
-        if !self.teams.contains_key(id) {
+        let joins = matches!(input, ClassicInput::Join { .. });
+        if !self.groups.contains_key(id) {
             let allowed = if joins {
                 self.has_room(&id.tenant)
             } else {
@@ -199,20 +208,20 @@ impl Coordinator {
             }
         }
         let options = self.options;
-        let known = self.team(id);
+        let known = self.group(id);
         if let Members::Consumer(consumer) = &known.members
             && joins
             && consumer.is_empty()
         {
             known.members = Members::after(&options, Kind::Classic, consumer.epoch());
         }
-        let Members::Classic(led) = &mut known.members else {
+        let Members::Classic(classic) = &mut known.members else {
             return refuse(MembershipRefused::InconsistentProtocol, effects);
         };
         let mut answers = Vec::new();
-        led.handle(now, input, &mut answers);
+        classic.handle(now, input, &mut answers);
         effects.extend(answers.into_iter().map(answered));
-        if let Some(protocol_type) = led.protocol_type() {
+        if let Some(protocol_type) = classic.protocol_type() {
             known.protocol_type = protocol_type.as_str().to_owned();
         }
         let told = Told::of(effects);
@@ -226,25 +235,25 @@ impl Coordinator {
     pub fn beat(
         &mut self,
         now: TimeMs,
-        id: &TeamId,
+        id: &GroupId,
         beat: Beat,
         find: &dyn Fn(&TopicName) -> Option<Topic>,
-        effects: &mut Vec<TeamEffect>,
+        effects: &mut Vec<GroupEffect>,
     ) -> Result<Held, NotHeld> {
         let joins = beat.epoch == 0;
-        if !self.teams.contains_key(id) {
+        if !self.groups.contains_key(id) {
             if !joins {
                 return Err(MembershipRefused::UnknownMember.into());
             }
             self.has_room(&id.tenant)?;
         }
         let options = self.options;
-        let known = self.team(id);
-        if let Members::Classic(led) = &known.members {
-            if !led.is_empty() {
+        let known = self.group(id);
+        if let Members::Classic(classic) = &known.members {
+            if !classic.is_empty() {
                 return Err(NotHeld::OtherKind);
             }
-            known.members = Members::after(&options, Kind::Consumer, led.generation());
+            known.members = Members::after(&options, Kind::Consumer, classic.generation());
             known.protocol_type = "consumer".to_owned();
         }
         let Members::Consumer(consumer) = &mut known.members else {
@@ -257,21 +266,21 @@ impl Coordinator {
     }
 
     /// Lets time pass for every group whose time has come.
-    pub fn tick(&mut self, now: TimeMs, effects: &mut Vec<TeamEffect>) {
+    pub fn tick(&mut self, now: TimeMs, effects: &mut Vec<GroupEffect>) {
         while let Some((_, id)) = self
             .deadlines
             .first()
             .filter(|(due, _)| *due <= now)
             .cloned()
         {
-            let Some(known) = self.teams.get_mut(&id) else {
+            let Some(known) = self.groups.get_mut(&id) else {
                 self.deadlines.pop_first();
                 continue;
             };
             match &mut known.members {
-                Members::Classic(led) => {
+                Members::Classic(classic) => {
                     let mut answers = Vec::new();
-                    led.handle(now, LedInput::Tick, &mut answers);
+                    classic.handle(now, ClassicInput::Tick, &mut answers);
                     effects.extend(answers.into_iter().map(answered));
                 }
                 Members::Consumer(consumer) => consumer.pass(now),
@@ -287,8 +296,8 @@ impl Coordinator {
     }
 
     /// After members of a group were heard: its deadline, and what the log has to have.
-    fn follow(&mut self, now: TimeMs, id: &TeamId, told: &Told, effects: &mut Vec<TeamEffect>) {
-        let Some(known) = self.teams.get_mut(id) else {
+    fn follow(&mut self, now: TimeMs, id: &GroupId, told: &Told, effects: &mut Vec<GroupEffect>) {
+        let Some(known) = self.groups.get_mut(id) else {
             return;
         };
         if let Some(before) = known.deadline.take() {
@@ -307,14 +316,14 @@ impl Coordinator {
         if !changes.is_empty() {
             let mut then = Vec::new();
             effects.retain_mut(|effect| match effect {
-                TeamEffect::Answer { ticket, answer } => {
-                    let answer = std::mem::replace(answer, Ok(LedAnswer::Alive));
+                GroupEffect::Answer { ticket, answer } => {
+                    let answer = std::mem::replace(answer, Ok(ClassicAnswer::Alive));
                     then.push((*ticket, answer));
                     false
                 }
-                TeamEffect::Write { .. } => true,
+                GroupEffect::Write { .. } => true,
             });
-            effects.push(TeamEffect::Write { changes, then });
+            effects.push(GroupEffect::Write { changes, then });
         } else if known.members.is_empty()
             && known.members.generation() == 0
             && known.positions.is_empty()
@@ -330,14 +339,14 @@ impl Coordinator {
     ///
     /// # Errors
     /// Why it is not. Nothing changed.
-    pub fn commit(&self, id: &TeamId, ask: &CommitAsk) -> Result<Vec<Change>, NotCommitted> {
+    pub fn commit(&self, id: &GroupId, ask: &CommitAsk) -> Result<Vec<Change>, NotCommitted> {
         let outside = ask.generation < 0 && ask.who.member.is_empty();
-        match self.teams.get(id).map(|team| &team.members) {
+        match self.groups.get(id).map(|group| &group.members) {
             None if outside => self.has_room(&id.tenant)?,
             None => return Err(MembershipRefused::UnknownMember.into()),
-            Some(Members::Classic(led)) => {
+            Some(Members::Classic(classic)) => {
                 let generation = (!outside).then(|| u32::try_from(ask.generation).unwrap_or(0));
-                led.may_commit(&ask.who, generation)?;
+                classic.may_commit(&ask.who, generation)?;
             }
             Some(Members::Consumer(consumer)) => {
                 consumer.may_commit(&ask.who, ask.generation)?;
@@ -347,7 +356,7 @@ impl Coordinator {
             .positions
             .iter()
             .map(|(partition, position)| Change::Position {
-                team: id.clone(),
+                group_id: id.clone(),
                 partition: *partition,
                 position: Some(position.clone()),
             });
@@ -355,8 +364,8 @@ impl Coordinator {
     }
 
     /// The positions of a group; none of one that is not there.
-    pub fn positions(&self, id: &TeamId) -> Option<&BTreeMap<Partition, Position>> {
-        self.teams.get(id).map(|team| &team.positions)
+    pub fn positions(&self, id: &GroupId) -> Option<&BTreeMap<Partition, Position>> {
+        self.groups.get(id).map(|group| &group.positions)
     }
 
     /// Whether a member may ask for positions as one.
@@ -365,11 +374,11 @@ impl Coordinator {
     /// Why not.
     pub fn may_ask(
         &self,
-        id: &TeamId,
+        id: &GroupId,
         who: &crate::membership::Who,
         epoch: i64,
     ) -> Result<(), NotCommitted> {
-        match self.teams.get(id).map(|team| &team.members) {
+        match self.groups.get(id).map(|group| &group.members) {
             Some(Members::Consumer(consumer)) if epoch >= 0 => consumer.may_commit(who, epoch),
             Some(_) | None => Ok(()),
         }
@@ -381,10 +390,10 @@ impl Coordinator {
     /// [`NotCommitted::NoGroup`].
     pub fn forget_positions(
         &self,
-        id: &TeamId,
+        id: &GroupId,
         partitions: &[Partition],
     ) -> Result<Vec<Change>, NotCommitted> {
-        let known = self.teams.get(id).ok_or(NotCommitted::NoGroup)?;
+        let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
         let there = partitions
             .iter()
             .filter(|partition| known.positions.contains_key(partition));
@@ -395,8 +404,8 @@ impl Coordinator {
     ///
     /// # Errors
     /// [`NotCommitted::NoGroup`], or that it has members.
-    pub fn delete(&self, id: &TeamId) -> Result<Vec<Change>, NotCommitted> {
-        let known = self.teams.get(id).ok_or(NotCommitted::NoGroup)?;
+    pub fn delete(&self, id: &GroupId) -> Result<Vec<Change>, NotCommitted> {
+        let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
         if !known.members.is_empty() {
             return Err(MembershipRefused::RebalanceInProgress.into());
         }
@@ -406,7 +415,7 @@ impl Coordinator {
     /// What is to be forgotten because nobody has used it for long, or because its stream is gone.
     pub fn sweep(&self, now: TimeMs, exists: &dyn Fn(&str, u64) -> bool) -> Vec<Change> {
         let mut changes = Vec::new();
-        for (id, known) in &self.teams {
+        for (id, known) in &self.groups {
             let mut keep_ms = self.options.retention_ms;
             if known.positions.is_empty() {
                 keep_ms = keep_ms.min(UNUSED_GROUP_MS);
@@ -423,22 +432,22 @@ impl Coordinator {
     }
 
     /// The groups of a tenant, by name.
-    pub fn teams(&self, tenant: &str) -> impl Iterator<Item = (&str, &str, TeamView<'_>)> {
-        let first = TeamId {
+    pub fn groups(&self, tenant: &str) -> impl Iterator<Item = (&str, &str, GroupView<'_>)> {
+        let first = GroupId {
             tenant: tenant.to_owned(),
             group: String::new(),
         };
         let tenant = tenant.to_owned();
-        self.teams
+        self.groups
             .range(first..)
             .take_while(move |(id, _)| id.tenant == tenant)
-            .map(|(id, team)| (&*id.group, &*team.protocol_type, team.view()))
+            .map(|(id, group)| (&*id.group, &*group.protocol_type, group.view()))
     }
 
     /// One group, and what kind of members it has.
-    pub fn view(&self, id: &TeamId) -> Option<(&str, TeamView<'_>)> {
-        let team = self.teams.get(id)?;
-        Some((&team.protocol_type, team.view()))
+    pub fn view(&self, id: &GroupId) -> Option<(&str, GroupView<'_>)> {
+        let group = self.groups.get(id)?;
+        Some((&group.protocol_type, group.view()))
     }
 }
 
@@ -452,13 +461,13 @@ enum Told {
 }
 
 impl Told {
-    fn of(effects: &[TeamEffect]) -> Self {
+    fn of(effects: &[GroupEffect]) -> Self {
         let mut effects = effects.iter();
         match effects.any(|effect| {
             matches!(
                 effect,
-                TeamEffect::Answer {
-                    answer: Ok(LedAnswer::Joined(_) | LedAnswer::Synced { .. }),
+                GroupEffect::Answer {
+                    answer: Ok(ClassicAnswer::Joined(_) | ClassicAnswer::Synced { .. }),
                     ..
                 }
             )
@@ -471,15 +480,15 @@ impl Told {
 
 /// What the log has to have before anybody is told. What is on its way there is written once more if somebody is to hear of
 /// it: then the log has it when it has this.
-fn to_write(id: &TeamId, known: &mut Team, told: &Told) -> Vec<Change> {
+fn to_write(id: &GroupId, known: &mut Group, told: &Told) -> Vec<Change> {
     let mut changes = Vec::new();
     let stands = known.version();
     let is_new = known.written != Some(stands);
     let is_awaited = !matches!(told, Told::Nobody) && known.durable != Some(stands);
     if known.members.generation() > 0 && (is_new || is_awaited) {
         known.written = Some(stands);
-        changes.push(Change::Team {
-            team: id.clone(),
+        changes.push(Change::Group {
+            group_id: id.clone(),
             kept: Some(known.record()),
         });
     }
@@ -489,33 +498,33 @@ fn to_write(id: &TeamId, known: &mut Team, told: &Told) -> Vec<Change> {
     };
     let members = known.members_to_write(member);
     changes.extend(members.into_iter().map(|(member, kept)| Change::Member {
-        team: id.clone(),
+        group_id: id.clone(),
         member,
         kept,
     }));
     changes
 }
 
-fn answered(effect: LedEffect) -> TeamEffect {
-    TeamEffect::Answer {
+fn answered(effect: ClassicEffect) -> GroupEffect {
+    GroupEffect::Answer {
         ticket: effect.ticket,
         answer: effect.outcome,
     }
 }
 
-fn ticket(input: &LedInput) -> Option<Ticket> {
+fn ticket(input: &ClassicInput) -> Option<Ticket> {
     match input {
-        LedInput::Join { ticket, .. }
-        | LedInput::Sync { ticket, .. }
-        | LedInput::Beat { ticket, .. }
-        | LedInput::Leave { ticket, .. } => Some(*ticket),
-        LedInput::Tick | LedInput::Close => None,
+        ClassicInput::Join { ticket, .. }
+        | ClassicInput::Sync { ticket, .. }
+        | ClassicInput::Beat { ticket, .. }
+        | ClassicInput::Leave { ticket, .. } => Some(*ticket),
+        ClassicInput::Tick | ClassicInput::Close => None,
     }
 }
 
-fn deleted(team: &TeamId, partition: Partition) -> Change {
+fn deleted(group_id: &GroupId, partition: Partition) -> Change {
     Change::Position {
-        team: team.clone(),
+        group_id: group_id.clone(),
         partition,
         position: None,
     }
@@ -523,17 +532,17 @@ fn deleted(team: &TeamId, partition: Partition) -> Change {
 
 /// Deletes the positions first: a group is there until nothing of it is. Members are gone before it is; the log may not have
 /// that yet.
-fn everything(id: &TeamId, known: &Team) -> Vec<Change> {
+fn everything(id: &GroupId, known: &Group) -> Vec<Change> {
     let positions = known.positions.keys();
     let mut changes: Vec<Change> = positions.map(|partition| deleted(id, *partition)).collect();
     let members = known.unsure.iter().cloned();
     changes.extend(members.map(|member| Change::Member {
-        team: id.clone(),
+        group_id: id.clone(),
         member,
         kept: None,
     }));
-    changes.push(Change::Team {
-        team: id.clone(),
+    changes.push(Change::Group {
+        group_id: id.clone(),
         kept: None,
     });
     changes

@@ -11,18 +11,20 @@ mod change;
 mod classic_record;
 mod consumer;
 mod coordinator;
-mod kept;
+mod group;
+mod member_record;
 mod offsets;
 mod replay;
-mod team;
 
 pub use self::assign::{Assignor, Partition, Wish, share_out};
-pub use self::change::{BadChange, Change, Kept};
+pub use self::change::{BadChange, Change, GroupRecord};
 pub use self::consumer::{
-    Beat, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState, Held, KeptMember, NotHeld,
-    Topic, TopicName,
+    Beat, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState, Held, MemberRecord,
+    NotHeld, Topic, TopicName,
 };
 pub use self::coordinator::Coordinator;
+pub use self::group::{
+    GroupAnswer, GroupEffect, GroupId, GroupOptions, GroupState, GroupView, Kind,
+};
 pub use self::offsets::{CommitAsk, METADATA_BYTES_MAX, NotCommitted, Position};
 pub use self::replay::Replay;
-pub use self::team::{Kind, TeamAnswer, TeamEffect, TeamId, TeamOptions, TeamState, TeamView};

@@ -2,12 +2,12 @@
 
 use felix_engine::Ticket;
 use felix_engine::membership::{
-    Assigned, AssignedAnswer, AssignedEffect, AssignedInput, AssignedOptions, Assignment, Beat,
-    Join, MembershipRefused,
+    Assignment, Beat, Join, MembershipRefused, NativeAnswer, NativeEffect, NativeGroup,
+    NativeInput, NativeOptions,
 };
 use felix_model::TimeMs;
 
-pub(crate) const OPTIONS: AssignedOptions = AssignedOptions {
+pub(crate) const OPTIONS: NativeOptions = NativeOptions {
     session_ms_min: 1_000,
     session_ms_max: 60_000,
     members_max: 3,
@@ -16,30 +16,27 @@ pub(crate) const OPTIONS: AssignedOptions = AssignedOptions {
 };
 
 struct Group {
-    core: Assigned,
+    core: NativeGroup,
     now: u64,
     tickets: u64,
 }
 
-type Outcome = Result<AssignedAnswer, MembershipRefused>;
+type Outcome = Result<NativeAnswer, MembershipRefused>;
 
 impl Group {
     fn new(shards: u32) -> Self {
         Self::with(OPTIONS, shards)
     }
 
-    fn with(options: AssignedOptions, shards: u32) -> Self {
+    fn with(options: NativeOptions, shards: u32) -> Self {
         Self {
-            core: Assigned::new(options, shards),
+            core: NativeGroup::new(options, shards),
             now: 100,
             tickets: 0,
         }
     }
 
-    fn give(
-        &mut self,
-        make: impl FnOnce(Ticket) -> AssignedInput,
-    ) -> (Ticket, Vec<AssignedEffect>) {
+    fn give(&mut self, make: impl FnOnce(Ticket) -> NativeInput) -> (Ticket, Vec<NativeEffect>) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let mut effects = Vec::new();
@@ -56,7 +53,7 @@ impl Group {
             rebalance_ms: 30_000,
             owned: owned.to_vec(),
         };
-        let (ticket, effects) = self.give(|ticket| AssignedInput::Join { ticket, join });
+        let (ticket, effects) = self.give(|ticket| NativeInput::Join { ticket, join });
         at_once(ticket, effects)
     }
 
@@ -75,7 +72,7 @@ impl Group {
         generation: u64,
         owned: &[u32],
         wait_ms: u64,
-    ) -> (Ticket, Vec<AssignedEffect>) {
+    ) -> (Ticket, Vec<NativeEffect>) {
         let beat = Beat {
             member: name.into(),
             session: 1,
@@ -83,12 +80,12 @@ impl Group {
             owned: owned.to_vec(),
             wait_ms,
         };
-        self.give(|ticket| AssignedInput::Beat { ticket, beat })
+        self.give(|ticket| NativeInput::Beat { ticket, beat })
     }
 
     fn leave(&mut self, name: &str) -> Outcome {
         let member = name.into();
-        let (ticket, effects) = self.give(|ticket| AssignedInput::Leave {
+        let (ticket, effects) = self.give(|ticket| NativeInput::Leave {
             ticket,
             member,
             session: 1,
@@ -96,18 +93,18 @@ impl Group {
         at_once(ticket, effects)
     }
 
-    fn tick(&mut self, now: u64) -> Vec<AssignedEffect> {
+    fn tick(&mut self, now: u64) -> Vec<NativeEffect> {
         self.now = now;
-        self.give(|_| AssignedInput::Tick).1
+        self.give(|_| NativeInput::Tick).1
     }
 }
 
-fn outcome(ticket: Ticket, effects: Vec<AssignedEffect>) -> Option<Outcome> {
+fn outcome(ticket: Ticket, effects: Vec<NativeEffect>) -> Option<Outcome> {
     let found = effects.into_iter().find(|effect| effect.ticket == ticket);
     found.map(|effect| effect.outcome)
 }
 
-fn at_once(ticket: Ticket, effects: Vec<AssignedEffect>) -> Outcome {
+fn at_once(ticket: Ticket, effects: Vec<NativeEffect>) -> Outcome {
     match outcome(ticket, effects) {
         Some(outcome) => outcome,
         None => panic!("{ticket:?} is not answered at once"),
@@ -116,7 +113,7 @@ fn at_once(ticket: Ticket, effects: Vec<AssignedEffect>) -> Outcome {
 
 fn assignment(outcome: Outcome) -> Assignment {
     match outcome {
-        Ok(AssignedAnswer::Assignment(assignment)) => assignment,
+        Ok(NativeAnswer::Assignment(assignment)) => assignment,
         other => panic!("{other:?} is no assignment"),
     }
 }
@@ -183,7 +180,7 @@ fn a_beat_waits_for_news_and_no_longer_than_a_third_of_the_session() {
         rebalance_ms: 30_000,
         owned: vec![],
     };
-    let (_, effects) = group.give(|ticket| AssignedInput::Join { ticket, join });
+    let (_, effects) = group.give(|ticket| NativeInput::Join { ticket, join });
     assert_eq!(assignment(outcome(waiting, effects).unwrap()).shards, [0]);
 }
 
@@ -238,7 +235,7 @@ fn a_process_under_the_same_name_takes_over_and_the_other_is_told() {
 fn after_a_restart_nothing_is_given_out_that_an_unheard_member_may_work_on() {
     let quiet_until = TimeMs(10_000);
     let mut group = Group::with(
-        AssignedOptions {
+        NativeOptions {
             quiet_until,
             ..OPTIONS
         },
@@ -256,7 +253,7 @@ fn after_a_restart_nothing_is_given_out_that_an_unheard_member_may_work_on() {
     assert_eq!(group.core.holder(3), Some(&"b".into()));
 
     let mut group = Group::with(
-        AssignedOptions {
+        NativeOptions {
             quiet_until,
             ..OPTIONS
         },
@@ -285,7 +282,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
         rebalance_ms: 1,
         owned: vec![7, u32::MAX],
     };
-    let refused = group.give(|ticket| AssignedInput::Join { ticket, join }).1;
+    let refused = group.give(|ticket| NativeInput::Join { ticket, join }).1;
     let invalid = MembershipRefused::InvalidSession {
         asked: 999,
         min: 1_000,
@@ -309,7 +306,7 @@ fn a_closed_group_sends_everybody_away() {
     let mut group = Group::new(2);
     let a = group.join("a", &[]);
     let (waiting, _) = group.park("a", a.generation, &[0, 1], 3_000);
-    let effects = group.give(|_| AssignedInput::Close).1;
+    let effects = group.give(|_| NativeInput::Close).1;
     let away = Err(MembershipRefused::NotCoordinator);
     assert_eq!(outcome(waiting, effects), Some(away.clone()));
     assert_eq!(group.try_join("a", 2, &[]), away);
@@ -321,7 +318,7 @@ fn more_shards_are_shared_out_as_they_come() {
     let mut group = Group::new(1);
     let a = group.join("a", &[]);
     let b = group.join("b", &[]);
-    group.give(|_| AssignedInput::Shards { count: 4 });
+    group.give(|_| NativeInput::Shards { count: 4 });
     assert_eq!(
         assignment(group.beat("a", a.generation, &[0])).shards.len(),
         2

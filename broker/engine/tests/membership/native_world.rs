@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use felix_engine::Ticket;
 use felix_engine::membership::{
-    Assigned, AssignedAnswer, AssignedInput, AssignedOptions, Assignment, Beat, Join,
-    MembershipRefused,
+    Assignment, Beat, Join, MembershipRefused, NativeAnswer, NativeGroup, NativeInput,
+    NativeOptions,
 };
 use felix_model::TimeMs;
 use proptest::prelude::*;
 
 const SESSION_MS: u64 = 9_000;
 const REBALANCE_MS: u64 = 20_000;
-const OPTIONS: AssignedOptions = AssignedOptions {
+const OPTIONS: NativeOptions = NativeOptions {
     session_ms_min: 1_000,
     session_ms_max: SESSION_MS,
     members_max: 16,
@@ -93,15 +93,15 @@ impl Member {
     }
 }
 
-type Outcome = Result<AssignedAnswer, MembershipRefused>;
+type Outcome = Result<NativeAnswer, MembershipRefused>;
 
 struct World {
     dice: Dice,
     now: u64,
     shards: u32,
-    core: Assigned,
+    core: NativeGroup,
     members: BTreeMap<String, Member>,
-    requests: Vec<(String, Ticket, AssignedInput)>,
+    requests: Vec<(String, Ticket, NativeInput)>,
     answers: Vec<(Ticket, Outcome)>,
     owner: BTreeMap<Ticket, String>,
     tickets: u64,
@@ -115,7 +115,7 @@ impl World {
             dice: Dice(seed | 1),
             now: 1,
             shards,
-            core: Assigned::new(OPTIONS, shards),
+            core: NativeGroup::new(OPTIONS, shards),
             members: names.collect(),
             requests: Vec::new(),
             answers: Vec::new(),
@@ -152,7 +152,7 @@ impl World {
             .next_deadline()
             .is_some_and(|due| due.0 <= self.now)
         {
-            self.give(AssignedInput::Tick);
+            self.give(NativeInput::Tick);
         }
         for member in self.members.values_mut() {
             if member.alive && member.joined && !member.has_lease(self.now) {
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    fn give(&mut self, input: AssignedInput) {
+    fn give(&mut self, input: NativeInput) {
         let mut effects = Vec::new();
         self.core.handle(TimeMs(self.now), input, &mut effects);
         for effect in effects {
@@ -191,7 +191,7 @@ impl World {
                 owned,
                 wait_ms: self.dice.below(3) * 1_500,
             };
-            AssignedInput::Beat { ticket, beat }
+            NativeInput::Beat { ticket, beat }
         } else {
             member.session = self.tickets;
             member.generation = 0;
@@ -202,7 +202,7 @@ impl World {
                 rebalance_ms: REBALANCE_MS,
                 owned,
             };
-            AssignedInput::Join { ticket, join }
+            NativeInput::Join { ticket, join }
         };
         member.asked = Some((ticket, now));
         self.owner.insert(ticket, name.to_owned());
@@ -242,8 +242,8 @@ impl World {
             return;
         };
         match outcome {
-            Ok(AssignedAnswer::Assignment(assignment)) => member.follow(now, sent, &assignment),
-            Ok(AssignedAnswer::Left) => {}
+            Ok(NativeAnswer::Assignment(assignment)) => member.follow(now, sent, &assignment),
+            Ok(NativeAnswer::Left) => {}
             // It goes on with what it has until its lease is over, and joins anew.
             Err(MembershipRefused::UnknownMember) => member.joined = false,
             Err(_) => member.stop(),
@@ -263,8 +263,8 @@ impl World {
                 // was on its way to it arrives; answers that left it may.
                 self.requests.clear();
                 let quiet_until = TimeMs(self.now + SESSION_MS);
-                self.core = Assigned::new(
-                    AssignedOptions {
+                self.core = NativeGroup::new(
+                    NativeOptions {
                         quiet_until,
                         ..OPTIONS
                     },
@@ -286,7 +286,7 @@ impl World {
                 };
                 member.stop();
                 member.asked = None;
-                let input = AssignedInput::Leave {
+                let input = NativeInput::Leave {
                     ticket: Ticket(self.tickets),
                     member: name.into(),
                     session: std::mem::take(&mut member.session),

@@ -4,15 +4,15 @@
 
 use std::collections::BTreeSet;
 
-use felix_engine::membership::{LedOptions, Who};
-use felix_engine::teams::{
-    Beat, Change, ConsumerOptions, Coordinator, Held, NotHeld, Partition, Replay, TeamEffect,
-    TeamId, TeamOptions, Topic, TopicName,
+use felix_engine::kafka_groups::{
+    Beat, Change, ConsumerOptions, Coordinator, GroupEffect, GroupId, GroupOptions, Held, NotHeld,
+    Partition, Replay, Topic, TopicName,
 };
+use felix_engine::membership::{ClassicOptions, Who};
 use felix_model::TimeMs;
 
-const OPTIONS: TeamOptions = TeamOptions {
-    led: LedOptions {
+const OPTIONS: GroupOptions = GroupOptions {
+    classic: ClassicOptions {
         session_ms_min: 1,
         session_ms_max: 100_000,
         members_max: 8,
@@ -24,8 +24,8 @@ const OPTIONS: TeamOptions = TeamOptions {
         members_max: 8,
     },
     retention_ms: 10_000,
-    teams_max: 100,
-    teams_of_tenant_max: 100,
+    groups_max: 100,
+    groups_of_tenant_max: 100,
 };
 
 fn topic(_: &TopicName) -> Option<Topic> {
@@ -35,8 +35,8 @@ fn topic(_: &TopicName) -> Option<Topic> {
     })
 }
 
-fn team() -> TeamId {
-    TeamId {
+fn group_id() -> GroupId {
+    GroupId {
         tenant: "t".to_owned(),
         group: "g".to_owned(),
     }
@@ -122,10 +122,10 @@ impl Served {
         let mut effects = Vec::new();
         let answer = self
             .core
-            .beat(TimeMs(now), &team(), member.ask(), &topic, &mut effects);
+            .beat(TimeMs(now), &group_id(), member.ask(), &topic, &mut effects);
         let changes = effects.into_iter().flat_map(|effect| match effect {
-            TeamEffect::Write { changes, .. } => changes,
-            TeamEffect::Answer { .. } => Vec::new(),
+            GroupEffect::Write { changes, .. } => changes,
+            GroupEffect::Answer { .. } => Vec::new(),
         });
         (answer, changes.collect())
     }
@@ -362,8 +362,8 @@ fn with_a_group_go_members_of_which_the_log_does_not_know_that_they_left() {
     let (answer, lost) = served.ask(2, &a);
     answer.unwrap();
     assert!(!lost.is_empty());
-    let changes = served.core.delete(&team()).unwrap();
+    let changes = served.core.delete(&group_id()).unwrap();
     served.write(changes);
     let served = served.restart(3);
-    assert_eq!(served.core.teams("t").count(), 0);
+    assert_eq!(served.core.groups("t").count(), 0);
 }

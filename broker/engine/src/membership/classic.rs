@@ -29,21 +29,21 @@ use felix_model::TimeMs;
 use super::{MemberId, MembershipRefused, earlier};
 use crate::input::Ticket;
 
-pub use snapshot::{LedSnapshot, MemberSnapshot};
+pub use snapshot::{ClassicSnapshot, MemberSnapshot};
 pub use types::{
-    Client, JoinLed, Joined, JoinedMember, LedAnswer, LedEffect, LedInput, LedOptions, LedState,
-    Protocol, SyncLed, Who,
+    ClassicAnswer, ClassicEffect, ClassicInput, ClassicJoin, ClassicOptions, ClassicState,
+    ClassicSync, Client, Joined, JoinedMember, Protocol, Who,
 };
 
-type Answered = Result<LedAnswer, MembershipRefused>;
+type Answered = Result<ClassicAnswer, MembershipRefused>;
 
 /// One group whose shards one of its members shares out.
 #[derive(Debug)]
-pub struct Led {
-    options: LedOptions,
-    state: LedState,
+pub struct ClassicGroup {
+    options: ClassicOptions,
+    state: ClassicState,
     generation: u32,
-    /// See [`LedSnapshot::revision`].
+    /// See [`ClassicSnapshot::revision`].
     revision: u64,
     protocol_type: Option<MemberId>,
     /// The assignment protocol of this generation.
@@ -92,12 +92,12 @@ impl Member {
     }
 }
 
-impl Led {
+impl ClassicGroup {
     /// A group without members.
-    pub fn new(options: LedOptions) -> Self {
+    pub fn new(options: ClassicOptions) -> Self {
         Self {
             options,
-            state: LedState::Empty,
+            state: ClassicState::Empty,
             generation: 0,
             revision: 0,
             protocol_type: None,
@@ -112,41 +112,41 @@ impl Led {
     }
 
     /// Advances by one input and pushes the answers that can be given now. `now` must not go back.
-    pub fn handle(&mut self, now: TimeMs, input: LedInput, effects: &mut Vec<LedEffect>) {
+    pub fn handle(&mut self, now: TimeMs, input: ClassicInput, effects: &mut Vec<ClassicEffect>) {
         self.pass(now, effects);
         match input {
-            LedInput::Join { ticket, join } => {
+            ClassicInput::Join { ticket, join } => {
                 if let Err(refused) = self.join(now, ticket, join, effects) {
                     answer(ticket, Err(refused), effects);
                 }
             }
-            LedInput::Sync { ticket, sync } => {
+            ClassicInput::Sync { ticket, sync } => {
                 if let Err(refused) = self.sync(now, ticket, sync, effects) {
                     answer(ticket, Err(refused), effects);
                 }
             }
-            LedInput::Beat {
+            ClassicInput::Beat {
                 ticket,
                 who,
                 generation,
             } => {
                 let beat = self.beat(now, &who, generation);
-                answer(ticket, beat.map(|()| LedAnswer::Alive), effects);
+                answer(ticket, beat.map(|()| ClassicAnswer::Alive), effects);
             }
-            LedInput::Leave { ticket, members } => {
+            ClassicInput::Leave { ticket, members } => {
                 let left = members
                     .into_iter()
                     .map(|who| self.leave(now, who, effects))
                     .collect();
-                answer(ticket, Ok(LedAnswer::Left(left)), effects);
+                answer(ticket, Ok(ClassicAnswer::Left(left)), effects);
             }
-            LedInput::Tick => {}
-            LedInput::Close => self.close(effects),
+            ClassicInput::Tick => {}
+            ClassicInput::Close => self.close(effects),
         }
         self.end_round(now, effects);
     }
 
-    /// When [`LedInput::Tick`] is due, if nothing else happens before.
+    /// When [`ClassicInput::Tick`] is due, if nothing else happens before.
     pub fn next_deadline(&self) -> Option<TimeMs> {
         let silent = self.members.values().filter(|member| !member.is_waiting());
         let expiries = silent.map(|member| Some(member.expires));
@@ -163,9 +163,9 @@ impl Led {
     pub fn may_commit(&self, who: &Who, generation: Option<u32>) -> Result<(), MembershipRefused> {
         let Some(generation) = generation else {
             return match self.state {
-                LedState::Empty => Ok(()),
-                LedState::Dead => Err(MembershipRefused::NotCoordinator),
-                LedState::Preparing | LedState::Completing | LedState::Stable => {
+                ClassicState::Empty => Ok(()),
+                ClassicState::Dead => Err(MembershipRefused::NotCoordinator),
+                ClassicState::Preparing | ClassicState::Completing | ClassicState::Stable => {
                     Err(MembershipRefused::UnknownMember)
                 }
             };
@@ -173,13 +173,16 @@ impl Led {
         self.member(who)?;
         self.same_generation(generation)?;
         match self.state {
-            LedState::Completing => Err(MembershipRefused::RebalanceInProgress),
-            LedState::Empty | LedState::Preparing | LedState::Stable | LedState::Dead => Ok(()),
+            ClassicState::Completing => Err(MembershipRefused::RebalanceInProgress),
+            ClassicState::Empty
+            | ClassicState::Preparing
+            | ClassicState::Stable
+            | ClassicState::Dead => Ok(()),
         }
     }
 
     /// An empty group. Its next generation is newer than any that was given out.
-    pub fn after(options: LedOptions, generation: u32) -> Self {
+    pub fn after(options: ClassicOptions, generation: u32) -> Self {
         Self {
             generation,
             ..Self::new(options)
@@ -209,7 +212,7 @@ impl Led {
     }
 
     /// Where the group stands.
-    pub fn state(&self) -> LedState {
+    pub fn state(&self) -> ClassicState {
         self.state
     }
 
@@ -245,7 +248,7 @@ impl Led {
 
     /// The member an asker is, once it is one and nobody took its place.
     fn member(&self, who: &Who) -> Result<&Member, MembershipRefused> {
-        if self.state == LedState::Dead {
+        if self.state == ClassicState::Dead {
             return Err(MembershipRefused::NotCoordinator);
         }
         if let Some(instance) = &who.instance {
@@ -270,6 +273,6 @@ impl Led {
     }
 }
 
-fn answer(ticket: Ticket, outcome: Answered, effects: &mut Vec<LedEffect>) {
-    effects.push(LedEffect { ticket, outcome });
+fn answer(ticket: Ticket, outcome: Answered, effects: &mut Vec<ClassicEffect>) {
+    effects.push(ClassicEffect { ticket, outcome });
 }

@@ -6,17 +6,17 @@ use bytes::Bytes;
 use felix_model::TimeMs;
 
 use super::super::{MemberId, MembershipRefused};
-use super::types::{LedAnswer, LedEffect, LedState, SyncLed, Who};
-use super::{Led, answer};
+use super::types::{ClassicAnswer, ClassicEffect, ClassicState, ClassicSync, Who};
+use super::{ClassicGroup, answer};
 use crate::input::Ticket;
 
-impl Led {
+impl ClassicGroup {
     pub(super) fn sync(
         &mut self,
         now: TimeMs,
         ticket: Ticket,
-        sync: SyncLed,
-        effects: &mut Vec<LedEffect>,
+        sync: ClassicSync,
+        effects: &mut Vec<ClassicEffect>,
     ) -> Result<(), MembershipRefused> {
         self.member(&sync.who)?;
         self.same_generation(sync.generation)?;
@@ -35,9 +35,9 @@ impl Led {
         };
         member.expires = now.plus(member.session_ms);
         match state {
-            LedState::Empty | LedState::Dead => Err(MembershipRefused::UnknownMember),
-            LedState::Preparing => Err(MembershipRefused::RebalanceInProgress),
-            LedState::Completing => {
+            ClassicState::Empty | ClassicState::Dead => Err(MembershipRefused::UnknownMember),
+            ClassicState::Preparing => Err(MembershipRefused::RebalanceInProgress),
+            ClassicState::Completing => {
                 if let Some(before) = member.syncing.replace(ticket) {
                     answer(before, Err(MembershipRefused::RebalanceInProgress), effects);
                 }
@@ -46,7 +46,7 @@ impl Led {
                 }
                 Ok(())
             }
-            LedState::Stable => {
+            ClassicState::Stable => {
                 self.answer_sync(&sync.who.member, ticket, effects);
                 Ok(())
             }
@@ -58,10 +58,10 @@ impl Led {
         &mut self,
         now: TimeMs,
         assignments: Vec<(MemberId, Bytes)>,
-        effects: &mut Vec<LedEffect>,
+        effects: &mut Vec<ClassicEffect>,
     ) {
         let mut assignments: BTreeMap<MemberId, Bytes> = assignments.into_iter().collect();
-        self.state = LedState::Stable;
+        self.state = ClassicState::Stable;
         self.revision += 1;
         self.round_ends = None;
         let mut waiting = Vec::new();
@@ -77,8 +77,8 @@ impl Led {
         }
     }
 
-    fn answer_sync(&self, id: &MemberId, ticket: Ticket, effects: &mut Vec<LedEffect>) {
-        let synced = LedAnswer::Synced {
+    fn answer_sync(&self, id: &MemberId, ticket: Ticket, effects: &mut Vec<ClassicEffect>) {
+        let synced = ClassicAnswer::Synced {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             assignment: self.assignment(id).cloned().unwrap_or_default(),
@@ -98,9 +98,12 @@ impl Led {
             member.expires = now.plus(member.session_ms);
         }
         match self.state {
-            LedState::Preparing => Err(MembershipRefused::RebalanceInProgress),
+            ClassicState::Preparing => Err(MembershipRefused::RebalanceInProgress),
             // A member that was told its generation may beat before it has its assignment.
-            LedState::Completing | LedState::Stable | LedState::Empty | LedState::Dead => Ok(()),
+            ClassicState::Completing
+            | ClassicState::Stable
+            | ClassicState::Empty
+            | ClassicState::Dead => Ok(()),
         }
     }
 
@@ -108,7 +111,7 @@ impl Led {
         &mut self,
         now: TimeMs,
         mut who: Who,
-        effects: &mut Vec<LedEffect>,
+        effects: &mut Vec<ClassicEffect>,
     ) -> (Who, Result<(), MembershipRefused>) {
         // An operator removes an instance by its name alone.
         if who.member.is_empty()

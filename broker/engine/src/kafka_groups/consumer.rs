@@ -5,7 +5,7 @@
 //! partition is given to a member only when no other has it, or has to give it back and did not say that it did. So each has
 //! one owner, and an epoch that a member does not have gets it nothing.
 //!
-//! What is decided about members is written ([`KeptMember`]): one that does not hear of a restart goes on working on what it
+//! What is decided about members is written ([`MemberRecord`]): one that does not hear of a restart goes on working on what it
 //! has, so the group must not have forgotten that it does. Whoever runs this takes what was [`Consumer::touched`] into the log
 //! before a member hears of it.
 
@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use felix_model::TimeMs;
 
-pub use self::member::KeptMember;
 use self::member::Member;
+pub use self::member::MemberRecord;
 pub use self::types::{
     Beat, ConsumerMemberView, ConsumerOptions, ConsumerState, Held, NotHeld, Topic, TopicName,
 };
@@ -252,7 +252,7 @@ impl Consumer {
         self.members.insert(
             who.member.clone(),
             Member {
-                kept: KeptMember {
+                kept: MemberRecord {
                     instance: who.instance.clone(),
                     rack: beat.rack,
                     rebalance_ms,
@@ -349,7 +349,7 @@ impl Consumer {
     }
 
     /// A member that was `old` has no name, or another one, from here on.
-    fn give_up_name(&mut self, id: &MemberId, old: &KeptMember, next: Option<&MemberId>) {
+    fn give_up_name(&mut self, id: &MemberId, old: &MemberRecord, next: Option<&MemberId>) {
         if let Some(instance) = &old.instance
             && next != Some(instance)
             && self.instances.get(instance) == Some(id)
@@ -403,7 +403,7 @@ impl Consumer {
     }
 
     /// What the log is to have of a member, if it is one.
-    pub(super) fn kept(&self, id: &MemberId) -> Option<&KeptMember> {
+    pub(super) fn kept(&self, id: &MemberId) -> Option<&MemberRecord> {
         self.members.get(id).map(|member| &member.kept)
     }
 
@@ -416,7 +416,7 @@ impl Consumer {
     ///
     /// Who has a partition or an instance by a later record has it: it got it when nobody had it any more, and that the one
     /// before gave it up is in a record that the log did not get.
-    pub(super) fn restore(&mut self, id: &MemberId, kept: Option<KeptMember>) {
+    pub(super) fn restore(&mut self, id: &MemberId, kept: Option<MemberRecord>) {
         let Some(kept) = kept else {
             if let Some(gone) = self.members.remove(id) {
                 self.give_up_name(id, &gone.kept, None);

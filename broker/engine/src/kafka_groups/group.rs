@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::assign::Partition;
-use super::change::{Change, Kept};
-use super::consumer::{Consumer, ConsumerOptions, ConsumerState, KeptMember};
+use super::change::{Change, GroupRecord};
+use super::consumer::{Consumer, ConsumerOptions, ConsumerState, MemberRecord};
 use super::offsets::Position;
 use crate::input::Ticket;
-use crate::membership::{Led, LedAnswer, LedOptions, LedState, MemberId, MembershipRefused};
+use crate::membership::{
+    ClassicAnswer, ClassicGroup, ClassicOptions, ClassicState, MemberId, MembershipRefused,
+};
 
 /// A group: a tenant's, by its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TeamId {
+pub struct GroupId {
     /// The tenant.
     pub tenant: String,
     /// The group.
@@ -31,49 +33,49 @@ pub enum Kind {
 
 /// The bounds of groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TeamOptions {
+pub struct GroupOptions {
     /// Of those whose members share out.
-    pub led: LedOptions,
+    pub classic: ClassicOptions,
     /// Of those in which the broker does.
     pub consumer: ConsumerOptions,
     /// How long positions of a group without members are kept, in milliseconds.
     pub retention_ms: u64,
     /// Groups that one shard may have.
-    pub teams_max: usize,
+    pub groups_max: usize,
     /// Groups of them that one tenant may have.
-    pub teams_of_tenant_max: usize,
+    pub groups_of_tenant_max: usize,
 }
 
 /// Where a group stands, whatever its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TeamState {
+pub enum GroupState {
     /// A classic group's.
-    Classic(LedState),
+    Classic(ClassicState),
     /// Another's.
     Consumer(ConsumerState),
 }
 
 /// A group as an operator sees it.
 #[derive(Debug)]
-pub enum TeamView<'a> {
+pub enum GroupView<'a> {
     /// One whose members share out.
-    Classic(&'a Led),
+    Classic(&'a ClassicGroup),
     /// One in which the broker does.
     Consumer(&'a Consumer),
 }
 
 /// The answer to a parked call.
-pub type TeamAnswer = Result<LedAnswer, MembershipRefused>;
+pub type GroupAnswer = Result<ClassicAnswer, MembershipRefused>;
 
 /// What follows from a call.
 #[derive(Debug)]
-pub enum TeamEffect {
+pub enum GroupEffect {
     /// Answer a call about members.
     Answer {
         /// Which call.
         ticket: Ticket,
         /// What became of it.
-        answer: TeamAnswer,
+        answer: GroupAnswer,
     },
     /// Append these to the log. When it has them, apply them and then answer these calls: a generation that a member was
     /// told of is never given out again, also not after a restart.
@@ -81,12 +83,12 @@ pub enum TeamEffect {
         /// What the log is to have.
         changes: Vec<Change>,
         /// Whom it concerns.
-        then: Vec<(Ticket, TeamAnswer)>,
+        then: Vec<(Ticket, GroupAnswer)>,
     },
 }
 
 #[derive(Debug)]
-pub(super) struct Team {
+pub(super) struct Group {
     pub(super) members: Members,
     pub(super) protocol_type: String,
     pub(super) positions: BTreeMap<Partition, Position>,
@@ -110,7 +112,7 @@ pub(super) struct Version {
 }
 
 impl Version {
-    pub(super) fn of(record: &Kept) -> Self {
+    pub(super) fn of(record: &GroupRecord) -> Self {
         Self {
             kind: record.kind,
             generation: record.generation,
@@ -128,22 +130,22 @@ impl Version {
 
 #[derive(Debug)]
 pub(super) enum Members {
-    Classic(Led),
+    Classic(ClassicGroup),
     Consumer(Consumer),
 }
 
 impl Members {
     /// Nobody, in a group of a kind that gave out generations up to `generation`.
-    pub(super) fn after(options: &TeamOptions, kind: Kind, generation: u32) -> Self {
+    pub(super) fn after(options: &GroupOptions, kind: Kind, generation: u32) -> Self {
         match kind {
-            Kind::Classic => Self::Classic(Led::after(options.led, generation)),
+            Kind::Classic => Self::Classic(ClassicGroup::after(options.classic, generation)),
             Kind::Consumer => Self::Consumer(Consumer::new(options.consumer, generation)),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Self::Classic(led) => led.is_empty(),
+            Self::Classic(classic) => classic.is_empty(),
             Self::Consumer(consumer) => consumer.is_empty(),
         }
     }
@@ -157,40 +159,40 @@ impl Members {
 
     pub(super) fn generation(&self) -> u32 {
         match self {
-            Self::Classic(led) => led.generation(),
+            Self::Classic(classic) => classic.generation(),
             Self::Consumer(consumer) => consumer.epoch(),
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<TimeMs> {
         match self {
-            Self::Classic(led) => led.next_deadline(),
+            Self::Classic(classic) => classic.next_deadline(),
             Self::Consumer(consumer) => consumer.next_deadline(),
         }
     }
 }
 
-impl Team {
+impl Group {
     pub(super) fn version(&self) -> Version {
         Version {
             kind: self.members.kind(),
             generation: self.members.generation(),
-            revision: self.as_classic().map_or(0, Led::revision),
+            revision: self.as_classic().map_or(0, ClassicGroup::revision),
         }
     }
 
-    pub(super) fn record(&self) -> Kept {
-        Kept {
+    pub(super) fn record(&self) -> GroupRecord {
+        GroupRecord {
             kind: self.members.kind(),
             generation: self.members.generation(),
             protocol_type: self.protocol_type.clone(),
-            classic: self.as_classic().map(Led::snapshot),
+            classic: self.as_classic().map(ClassicGroup::snapshot),
         }
     }
 
-    fn as_classic(&self) -> Option<&Led> {
+    fn as_classic(&self) -> Option<&ClassicGroup> {
         match &self.members {
-            Members::Classic(led) => Some(led),
+            Members::Classic(classic) => Some(classic),
             Members::Consumer(_) => None,
         }
     }
@@ -200,7 +202,7 @@ impl Team {
     pub(super) fn members_to_write(
         &mut self,
         told: Option<&MemberId>,
-    ) -> Vec<(MemberId, Option<KeptMember>)> {
+    ) -> Vec<(MemberId, Option<MemberRecord>)> {
         let Members::Consumer(consumer) = &mut self.members else {
             return Vec::new();
         };
@@ -215,7 +217,7 @@ impl Team {
     }
 
     /// The log has a member like this.
-    pub(super) fn member_written(&mut self, id: &MemberId, kept: Option<&KeptMember>) {
+    pub(super) fn member_written(&mut self, id: &MemberId, kept: Option<&MemberRecord>) {
         let stands = match &self.members {
             Members::Consumer(consumer) => consumer.kept(id),
             Members::Classic(_) => None,
@@ -226,20 +228,20 @@ impl Team {
         }
     }
 
-    pub(super) fn view(&self) -> TeamView<'_> {
+    pub(super) fn view(&self) -> GroupView<'_> {
         match &self.members {
-            Members::Classic(led) => TeamView::Classic(led),
-            Members::Consumer(consumer) => TeamView::Consumer(consumer),
+            Members::Classic(classic) => GroupView::Classic(classic),
+            Members::Consumer(consumer) => GroupView::Consumer(consumer),
         }
     }
 }
 
-impl TeamView<'_> {
+impl GroupView<'_> {
     /// Where it stands.
-    pub fn state(&self) -> TeamState {
+    pub fn state(&self) -> GroupState {
         match self {
-            Self::Classic(led) => TeamState::Classic(led.state()),
-            Self::Consumer(consumer) => TeamState::Consumer(consumer.state()),
+            Self::Classic(classic) => GroupState::Classic(classic.state()),
+            Self::Consumer(consumer) => GroupState::Consumer(consumer.state()),
         }
     }
 }

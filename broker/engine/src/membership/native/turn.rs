@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::super::{MemberId, MembershipRefused, balance};
-use super::types::{AssignedAnswer, AssignedEffect, Assignment};
-use super::{Assigned, Revoked, Settle, Shard, Told, answer};
+use super::types::{Assignment, NativeAnswer, NativeEffect};
+use super::{NativeGroup, Revoked, Settle, Shard, Told, answer};
 use crate::input::Ticket;
 
-impl Assigned {
+impl NativeGroup {
     /// Carries out what became due.
-    pub(super) fn pass(&mut self, now: TimeMs, effects: &mut Vec<AssignedEffect>) {
+    pub(super) fn pass(&mut self, now: TimeMs, effects: &mut Vec<NativeEffect>) {
         for shard in &mut self.shards {
             if shard.revoked.take_if(|revoked| revoked.by <= now).is_some() {
                 shard.holder = None;
@@ -48,7 +48,7 @@ impl Assigned {
         now: TimeMs,
         id: &MemberId,
         why: &MembershipRefused,
-        effects: &mut Vec<AssignedEffect>,
+        effects: &mut Vec<NativeEffect>,
     ) {
         let Some(member) = self.members.remove(id) else {
             return;
@@ -162,7 +162,7 @@ impl Assigned {
     }
 
     /// The end of every turn: gives on what is free, and tells those who wait for news.
-    pub(super) fn settle(&mut self, effects: &mut Vec<AssignedEffect>) {
+    pub(super) fn settle(&mut self, effects: &mut Vec<NativeEffect>) {
         self.grant();
         if self.settled == self.generation {
             return;
@@ -188,7 +188,7 @@ impl Assigned {
         &mut self,
         id: &MemberId,
         ticket: Ticket,
-        effects: &mut Vec<AssignedEffect>,
+        effects: &mut Vec<NativeEffect>,
     ) {
         self.grant();
         let shards = self.allowed(id);
@@ -210,7 +210,7 @@ impl Assigned {
             pending,
             beat_ms: member.beat_ms(),
         };
-        answer(ticket, Ok(AssignedAnswer::Assignment(assignment)), effects);
+        answer(ticket, Ok(NativeAnswer::Assignment(assignment)), effects);
     }
 
     /// What a member may work on.
@@ -238,7 +238,7 @@ impl Assigned {
         }
     }
 
-    pub(super) fn close(&mut self, effects: &mut Vec<AssignedEffect>) {
+    pub(super) fn close(&mut self, effects: &mut Vec<NativeEffect>) {
         self.closed = true;
         for member in std::mem::take(&mut self.members).into_values() {
             if let Some(parked) = member.parked {

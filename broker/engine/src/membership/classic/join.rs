@@ -4,18 +4,20 @@ use bytes::Bytes;
 use felix_model::TimeMs;
 
 use super::super::{MemberId, MembershipRefused};
-use super::types::{JoinLed, Joined, JoinedMember, LedAnswer, LedEffect, LedState, Protocol, Who};
-use super::{Led, Member, answer};
+use super::types::{
+    ClassicAnswer, ClassicEffect, ClassicJoin, ClassicState, Joined, JoinedMember, Protocol, Who,
+};
+use super::{ClassicGroup, Member, answer};
 use crate::input::Ticket;
 
-impl Led {
+impl ClassicGroup {
     /// Parks the join, or answers it when the member has missed nothing.
     pub(super) fn join(
         &mut self,
         now: TimeMs,
         ticket: Ticket,
-        join: JoinLed,
-        effects: &mut Vec<LedEffect>,
+        join: ClassicJoin,
+        effects: &mut Vec<ClassicEffect>,
     ) -> Result<(), MembershipRefused> {
         self.admissible(&join)?;
         if join.who.member.is_empty() {
@@ -34,8 +36,8 @@ impl Led {
         Ok(())
     }
 
-    fn admissible(&self, join: &JoinLed) -> Result<(), MembershipRefused> {
-        if self.state == LedState::Dead {
+    fn admissible(&self, join: &ClassicJoin) -> Result<(), MembershipRefused> {
+        if self.state == ClassicState::Dead {
             return Err(MembershipRefused::NotCoordinator);
         }
         let (min, max) = (self.options.session_ms_min, self.options.session_ms_max);
@@ -50,7 +52,7 @@ impl Led {
     }
 
     /// Whether the member and all others have a protocol in common.
-    fn speaks(&self, join: &JoinLed, but: Option<&MemberId>) -> Result<(), MembershipRefused> {
+    fn speaks(&self, join: &ClassicJoin, but: Option<&MemberId>) -> Result<(), MembershipRefused> {
         let mut others = self
             .members
             .iter()
@@ -75,8 +77,8 @@ impl Led {
         &mut self,
         now: TimeMs,
         ticket: Ticket,
-        join: JoinLed,
-        effects: &mut Vec<LedEffect>,
+        join: ClassicJoin,
+        effects: &mut Vec<ClassicEffect>,
     ) -> Result<(), MembershipRefused> {
         let before = join
             .who
@@ -108,8 +110,8 @@ impl Led {
         now: TimeMs,
         ticket: Ticket,
         id: MemberId,
-        join: JoinLed,
-        effects: &mut Vec<LedEffect>,
+        join: ClassicJoin,
+        effects: &mut Vec<ClassicEffect>,
     ) {
         if let Some(instance) = &join.who.instance {
             self.instances.insert(instance.clone(), id.clone());
@@ -139,8 +141,8 @@ impl Led {
         now: TimeMs,
         ticket: Ticket,
         id: &MemberId,
-        join: JoinLed,
-        effects: &mut Vec<LedEffect>,
+        join: ClassicJoin,
+        effects: &mut Vec<ClassicEffect>,
     ) {
         let leads = self.leader.as_ref() == Some(id);
         let state = self.state;
@@ -152,9 +154,9 @@ impl Led {
         // In a stable group the leader joins because it wants to share out anew; anybody else whose
         // protocols are the same missed an answer.
         let missed_it = match state {
-            LedState::Completing => !is_new,
-            LedState::Stable => !is_new && !leads,
-            LedState::Empty | LedState::Preparing | LedState::Dead => false,
+            ClassicState::Completing => !is_new,
+            ClassicState::Stable => !is_new && !leads,
+            ClassicState::Empty | ClassicState::Preparing | ClassicState::Dead => false,
         };
         if missed_it {
             return self.answer_join(id, ticket, effects);
@@ -172,8 +174,8 @@ impl Led {
         now: TimeMs,
         ticket: Ticket,
         before: &MemberId,
-        join: JoinLed,
-        effects: &mut Vec<LedEffect>,
+        join: ClassicJoin,
+        effects: &mut Vec<ClassicEffect>,
     ) {
         let Some(mut member) = self.members.remove(before) else {
             return;
@@ -203,7 +205,7 @@ impl Led {
         if leads {
             self.leader = Some(id.clone());
         }
-        if self.state == LedState::Stable && same && self.vote() == chosen {
+        if self.state == ClassicState::Stable && same && self.vote() == chosen {
             return self.answer_join_of(&id, ticket, leads, effects);
         }
         if let Some(member) = self.members.get_mut(&id) {
@@ -212,7 +214,12 @@ impl Led {
         self.prepare(now, effects);
     }
 
-    pub(super) fn answer_join(&self, id: &MemberId, ticket: Ticket, effects: &mut Vec<LedEffect>) {
+    pub(super) fn answer_join(
+        &self,
+        id: &MemberId,
+        ticket: Ticket,
+        effects: &mut Vec<ClassicEffect>,
+    ) {
         self.answer_join_of(id, ticket, false, effects);
     }
 
@@ -221,7 +228,7 @@ impl Led {
         id: &MemberId,
         ticket: Ticket,
         skip_assignment: bool,
-        effects: &mut Vec<LedEffect>,
+        effects: &mut Vec<ClassicEffect>,
     ) {
         let leader = self.leader.clone().unwrap_or_else(|| id.clone());
         let members = if leader == *id {
@@ -238,7 +245,7 @@ impl Led {
             members,
             skip_assignment,
         };
-        answer(ticket, Ok(LedAnswer::Joined(joined)), effects);
+        answer(ticket, Ok(ClassicAnswer::Joined(joined)), effects);
     }
 
     fn everybody(&self) -> Vec<JoinedMember> {

@@ -10,7 +10,7 @@ use crate::membership::{MemberId, Who};
 
 /// What the log has of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptMember {
+pub struct MemberRecord {
     /// The name that it keeps when it starts again.
     pub instance: Option<MemberId>,
     /// Where it stands.
@@ -41,7 +41,7 @@ pub struct KeptMember {
 
 #[derive(Debug)]
 pub(super) struct Member {
-    pub(super) kept: KeptMember,
+    pub(super) kept: MemberRecord,
     /// It has to be told what it may hold.
     pub(super) owes_news: bool,
     /// It said that it has its epoch.
@@ -53,7 +53,7 @@ pub(super) struct Member {
 
 impl Member {
     /// One of the log. It is due when the group is served, which gives it its session.
-    pub(super) fn restored(kept: KeptMember) -> Self {
+    pub(super) fn restored(kept: MemberRecord) -> Self {
         Self {
             kept,
             // The last answer may not have reached it.

@@ -7,7 +7,7 @@
 //! value: group:    version u8 (1), kind u8 (0 classic, 1 consumer), generation u32, type_len u16, protocol type,
 //!                  then nothing, or what `classic_record.rs` says
 //!        position: version u8 (1), offset u64, generation i64, committed_at_ms u64, metadata to the end
-//!        member:   version u8 (1), and what `kept.rs` says
+//!        member:   version u8 (1), and what `member_record.rs` says
 //! ```
 //!
 //! A record without a value deletes what its key names. The newest record of a key is what stands.
@@ -16,11 +16,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_model::TimeMs;
 
 use super::assign::Partition;
-use super::consumer::KeptMember;
+use super::consumer::MemberRecord;
+use super::group::{GroupId, Kind};
 use super::offsets::Position;
-use super::team::{Kind, TeamId};
-use super::{classic_record, kept};
-use crate::membership::{LedSnapshot, MemberId};
+use super::{classic_record, member_record};
+use crate::membership::{ClassicSnapshot, MemberId};
 
 const VERSION: u8 = 1;
 
@@ -29,7 +29,7 @@ const MEMBER: [u8; 12] = [0xff; 12];
 
 /// What is known of a group beside its positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct GroupRecord {
     /// Who shares out.
     pub kind: Kind,
     /// No generation or epoch above it was given out.
@@ -37,23 +37,23 @@ pub struct Kept {
     /// What kind of members it has.
     pub protocol_type: String,
     /// The members of a classic group.
-    pub classic: Option<LedSnapshot>,
+    pub classic: Option<ClassicSnapshot>,
 }
 
 /// One change of what is known of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// What is known of the group; `None` when it was deleted. Its positions are deleted one by one.
-    Team {
+    Group {
         /// Which group.
-        team: TeamId,
+        group_id: GroupId,
         /// What stands from here on.
-        kept: Option<Kept>,
+        kept: Option<GroupRecord>,
     },
     /// A position.
     Position {
         /// Which group.
-        team: TeamId,
+        group_id: GroupId,
         /// Of what.
         partition: Partition,
         /// What stands from here on.
@@ -62,11 +62,11 @@ pub enum Change {
     /// A member of a group in which the broker shares out.
     Member {
         /// Which group.
-        team: TeamId,
+        group_id: GroupId,
         /// Which member.
         member: MemberId,
         /// What stands from here on; `None` when it is a member no more.
-        kept: Option<KeptMember>,
+        kept: Option<MemberRecord>,
     },
 }
 
@@ -80,24 +80,24 @@ pub struct BadChange {
 
 impl Change {
     /// The group that it is about.
-    pub fn team(&self) -> &TeamId {
+    pub fn group_id(&self) -> &GroupId {
         match self {
-            Self::Team { team, .. } | Self::Position { team, .. } | Self::Member { team, .. } => {
-                team
-            }
+            Self::Group { group_id, .. }
+            | Self::Position { group_id, .. }
+            | Self::Member { group_id, .. } => group_id,
         }
     }
 
     /// The record's key.
     pub fn key(&self) -> Bytes {
         let mut key = BytesMut::new();
-        let team = self.team();
-        for part in [team.tenant.as_bytes(), team.group.as_bytes()] {
+        let group_id = self.group_id();
+        for part in [group_id.tenant.as_bytes(), group_id.group.as_bytes()] {
             key.put_u16(u16::try_from(part.len()).unwrap_or(u16::MAX));
             key.put_slice(part);
         }
         match self {
-            Self::Team { .. } => {}
+            Self::Group { .. } => {}
             Self::Position { partition, .. } => {
                 key.put_u64(partition.number);
                 key.put_u32(partition.shard);
@@ -115,14 +115,14 @@ impl Change {
         let mut value = BytesMut::new();
         value.put_u8(VERSION);
         match self {
-            Self::Team { kept, .. } => {
+            Self::Group { kept, .. } => {
                 let kept = kept.as_ref()?;
                 value.put_u8(match kept.kind {
                     Kind::Classic => 0,
                     Kind::Consumer => 1,
                 });
                 value.put_u32(kept.generation);
-                kept::put_text(&mut value, &kept.protocol_type);
+                member_record::put_text(&mut value, &kept.protocol_type);
                 if let Some(classic) = &kept.classic {
                     classic_record::write(&mut value, classic);
                 }
@@ -134,7 +134,7 @@ impl Change {
                 value.put_u64(position.committed_at.0);
                 value.put_slice(position.metadata.as_bytes());
             }
-            Self::Member { kept, .. } => kept::write(&mut value, kept.as_ref()?),
+            Self::Member { kept, .. } => member_record::write(&mut value, kept.as_ref()?),
         }
         Some(value.freeze())
     }
@@ -147,14 +147,14 @@ impl Change {
         let mut key = key;
         let tenant = text(&mut key)?;
         let group = text(&mut key)?;
-        let team = TeamId { tenant, group };
+        let group_id = GroupId { tenant, group };
         match key.len() {
-            0 => Ok(Self::Team {
-                team,
-                kept: value.map(team_kept).transpose()?,
+            0 => Ok(Self::Group {
+                group_id,
+                kept: value.map(group_record).transpose()?,
             }),
             12 => Ok(Self::Position {
-                team,
+                group_id,
                 partition: Partition {
                     number: key.get_u64(),
                     shard: key.get_u32(),
@@ -162,7 +162,7 @@ impl Change {
                 position: value.map(position).transpose()?,
             }),
             13.. if key.starts_with(&MEMBER) => Ok(Self::Member {
-                team,
+                group_id,
                 member: member(key)?,
                 kept: value.map(kept_member).transpose()?,
             }),
@@ -181,9 +181,9 @@ fn member(key: &[u8]) -> Result<MemberId, BadChange> {
     }
 }
 
-fn kept_member(mut value: &[u8]) -> Result<KeptMember, BadChange> {
+fn kept_member(mut value: &[u8]) -> Result<MemberRecord, BadChange> {
     version(&mut value)?;
-    kept::read(&mut value)
+    member_record::read(&mut value)
 }
 
 pub(super) fn text(from: &mut &[u8]) -> Result<String, BadChange> {
@@ -203,7 +203,7 @@ fn version(value: &mut &[u8]) -> Result<(), BadChange> {
     }
 }
 
-fn team_kept(mut value: &[u8]) -> Result<Kept, BadChange> {
+fn group_record(mut value: &[u8]) -> Result<GroupRecord, BadChange> {
     let bad = |_| BadChange { what: "a group" };
     version(&mut value)?;
     let kind = match value.try_get_u8().map_err(bad)? {
@@ -211,7 +211,7 @@ fn team_kept(mut value: &[u8]) -> Result<Kept, BadChange> {
         1 => Kind::Consumer,
         _ => return Err(BadChange { what: "its kind" }),
     };
-    Ok(Kept {
+    Ok(GroupRecord {
         kind,
         generation: value.try_get_u32().map_err(bad)?,
         protocol_type: text(&mut value)?,

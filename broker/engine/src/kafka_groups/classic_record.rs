@@ -10,13 +10,13 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::change::{BadChange, text};
-use super::kept::{BAD, number, put_count, put_text};
-use crate::membership::{Client, LedSnapshot, MemberId, MemberSnapshot, Protocol, Who};
+use super::member_record::{BAD, number, put_count, put_text};
+use crate::membership::{ClassicSnapshot, Client, MemberId, MemberSnapshot, Protocol, Who};
 
 /// A larger group is saved without members, who then rejoin after a restart. Kafka's limit is a quarter of this.
 const MEMBERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-pub(super) fn write(to: &mut BytesMut, group: &LedSnapshot) {
+pub(super) fn write(to: &mut BytesMut, group: &ClassicSnapshot) {
     to.put_u64(group.revision);
     to.put_u8(group.is_stable.into());
     put_name(to, group.protocol.as_ref());
@@ -32,8 +32,8 @@ pub(super) fn write(to: &mut BytesMut, group: &LedSnapshot) {
     }
 }
 
-pub(super) fn read(from: &mut &[u8]) -> Result<LedSnapshot, BadChange> {
-    Ok(LedSnapshot {
+pub(super) fn read(from: &mut &[u8]) -> Result<ClassicSnapshot, BadChange> {
+    Ok(ClassicSnapshot {
         revision: from.try_get_u64().map_err(|_| BAD)?,
         is_stable: flag(from)?,
         protocol: name(from)?,

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use felix_engine::Ticket;
 use felix_engine::membership::{
-    Led, LedAnswer, LedInput, LedOptions, LedState, MemberId, MembershipRefused, SyncLed, Who,
+    ClassicAnswer, ClassicGroup, ClassicInput, ClassicOptions, ClassicState, ClassicSync, MemberId,
+    MembershipRefused, Who,
 };
 use felix_model::TimeMs;
 use proptest::prelude::*;
 
-use super::led::{OPTIONS, Outcome, again, id};
+use super::classic::{OPTIONS, Outcome, again, id};
 
 const SHARDS: u8 = 7;
 
@@ -22,7 +23,7 @@ struct Client {
     generation: u32,
     phase: Phase,
     /// Whose assignment the client is to compute, when it leads.
-    led: Vec<MemberId>,
+    classic: Vec<MemberId>,
     works_on: Vec<u8>,
     asked: Option<(Ticket, u64)>,
 }
@@ -36,7 +37,7 @@ enum Phase {
 }
 
 struct World {
-    core: Led,
+    core: ClassicGroup,
     now: u64,
     clients: Vec<Client>,
     tickets: BTreeMap<Ticket, usize>,
@@ -46,7 +47,7 @@ struct World {
 impl World {
     fn new(clients: usize) -> Self {
         Self {
-            core: Led::new(LedOptions {
+            core: ClassicGroup::new(ClassicOptions {
                 members_max: 16,
                 initial_delay_ms: 200,
                 ..OPTIONS
@@ -59,7 +60,7 @@ impl World {
     }
 
     /// `lost`: the answers of this turn do not arrive.
-    fn give(&mut self, input: LedInput, lost: bool) {
+    fn give(&mut self, input: ClassicInput, lost: bool) {
         let mut effects = Vec::new();
         self.core.handle(TimeMs(self.now), input, &mut effects);
         for effect in effects {
@@ -94,13 +95,13 @@ impl World {
                 join.who = who;
                 join.fresh = format!("c{number}-{}", self.next).into();
                 join.id_required = true;
-                LedInput::Join { ticket, join }
+                ClassicInput::Join { ticket, join }
             }
-            Phase::Joined => LedInput::Sync {
+            Phase::Joined => ClassicInput::Sync {
                 ticket,
                 sync: sync(client, who),
             },
-            Phase::Working => LedInput::Beat {
+            Phase::Working => ClassicInput::Beat {
                 ticket,
                 who,
                 generation: client.generation,
@@ -121,10 +122,10 @@ impl World {
             return;
         }
         match outcome {
-            Ok(LedAnswer::Joined(joined)) => {
+            Ok(ClassicAnswer::Joined(joined)) => {
                 client.generation = joined.generation;
                 client.member = Some(joined.member);
-                client.led = joined
+                client.classic = joined
                     .members
                     .into_iter()
                     .map(|other| other.who.member)
@@ -132,11 +133,11 @@ impl World {
                 client.phase = Phase::Joined;
                 client.works_on.clear();
             }
-            Ok(LedAnswer::Synced { assignment, .. }) => {
+            Ok(ClassicAnswer::Synced { assignment, .. }) => {
                 client.works_on = assignment.to_vec();
                 client.phase = Phase::Working;
             }
-            Ok(LedAnswer::Alive | LedAnswer::Left(_)) => {}
+            Ok(ClassicAnswer::Alive | ClassicAnswer::Left(_)) => {}
             Err(MembershipRefused::IdRequired { id }) => client.member = Some(id),
             Err(MembershipRefused::RebalanceInProgress) => client.phase = Phase::Out,
             Err(_) => {
@@ -156,9 +157,9 @@ impl World {
     fn pass(&mut self, ms: u64) {
         let until = self.now + ms;
         while let Some(due) = self.core.next_deadline().filter(|due| due.0 <= until) {
-            assert!(due.0 > self.now || self.core.state() != LedState::Empty);
+            assert!(due.0 > self.now || self.core.state() != ClassicState::Empty);
             self.now = self.now.max(due.0);
-            self.give(LedInput::Tick, false);
+            self.give(ClassicInput::Tick, false);
             let next = self.core.next_deadline();
             assert!(
                 next.is_none_or(|next| next.0 > self.now),
@@ -184,13 +185,13 @@ impl World {
 }
 
 /// The leader deals the shards out in turn.
-fn sync(client: &Client, who: Who) -> SyncLed {
-    let count = client.led.len();
-    let assignments = client.led.iter().enumerate().map(|(index, member)| {
+fn sync(client: &Client, who: Who) -> ClassicSync {
+    let count = client.classic.len();
+    let assignments = client.classic.iter().enumerate().map(|(index, member)| {
         let shards = (0..SHARDS).filter(|shard| usize::from(*shard) % count == index);
         (member.clone(), Bytes::from_iter(shards))
     });
-    SyncLed {
+    ClassicSync {
         who,
         generation: client.generation,
         protocol_type: None,
@@ -226,7 +227,7 @@ proptest! {
             world.check();
         }
         let alive: Vec<_> = world.clients.iter().filter(|client| client.alive).collect();
-        prop_assert_eq!(world.core.state(), LedState::Stable);
+        prop_assert_eq!(world.core.state(), ClassicState::Stable);
         prop_assert_eq!(world.core.len(), alive.len());
         let generation = world.core.generation();
         prop_assert!(alive.iter().all(|client| client.generation == generation));

@@ -7,7 +7,7 @@ use crate::input::Ticket;
 
 /// The bounds of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LedOptions {
+pub struct ClassicOptions {
     /// Shortest session a member may ask for, in milliseconds.
     pub session_ms_min: u64,
     /// Longest session a member may ask for, in milliseconds.
@@ -21,7 +21,7 @@ pub struct LedOptions {
 
 /// Where a group stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LedState {
+pub enum ClassicState {
     /// Nobody is in it.
     Empty,
     /// Members are joining.
@@ -63,7 +63,7 @@ pub struct Protocol {
 
 /// Somebody wants to be in the group, or to be in its next generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinLed {
+pub struct ClassicJoin {
     /// The member id is empty for somebody new.
     pub who: Who,
     /// Its program and host.
@@ -84,7 +84,7 @@ pub struct JoinLed {
 
 /// Somebody asks for its assignment; the leader brings everybody's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SyncLed {
+pub struct ClassicSync {
     /// Who.
     pub who: Who,
     /// Of the join that was answered.
@@ -97,22 +97,22 @@ pub struct SyncLed {
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
-/// One thing that happened. [`Led::handle`](super::Led::handle) takes them one by one.
+/// One thing that happened. [`ClassicGroup::handle`](super::ClassicGroup::handle) takes them one by one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LedInput {
+pub enum ClassicInput {
     /// Somebody joins. Answered when everybody has, or time is up.
     Join {
         /// Comes back with the answer.
         ticket: Ticket,
         /// Who.
-        join: JoinLed,
+        join: ClassicJoin,
     },
     /// Somebody asks for its assignment. Answered when the leader has asked.
     Sync {
         /// Comes back with the answer.
         ticket: Ticket,
         /// Who.
-        sync: SyncLed,
+        sync: ClassicSync,
     },
     /// Somebody is alive. Answered at once.
     Beat {
@@ -130,7 +130,7 @@ pub enum LedInput {
         /// Who.
         members: Vec<Who>,
     },
-    /// [`Led::next_deadline`](super::Led::next_deadline) has come.
+    /// [`ClassicGroup::next_deadline`](super::ClassicGroup::next_deadline) has come.
     Tick,
     /// The group is coordinated elsewhere from now on.
     Close,
@@ -166,7 +166,7 @@ pub struct JoinedMember {
 
 /// How a request went well.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LedAnswer {
+pub enum ClassicAnswer {
     /// To a join.
     Joined(Joined),
     /// To a sync.
@@ -186,9 +186,9 @@ pub enum LedAnswer {
 
 /// An answer to be given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LedEffect {
+pub struct ClassicEffect {
     /// To which request.
     pub ticket: Ticket,
     /// What became of it.
-    pub outcome: Result<LedAnswer, MembershipRefused>,
+    pub outcome: Result<ClassicAnswer, MembershipRefused>,
 }

@@ -3,36 +3,36 @@
 use bytes::Bytes;
 use felix_engine::Ticket;
 use felix_engine::membership::{
-    JoinLed, Joined, Led, LedAnswer, LedEffect, LedInput, LedOptions, LedState, MemberId,
-    MembershipRefused, Protocol, SyncLed, Who,
+    ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions,
+    ClassicState, ClassicSync, Joined, MemberId, MembershipRefused, Protocol, Who,
 };
 use felix_model::TimeMs;
 
-pub(crate) const OPTIONS: LedOptions = LedOptions {
+pub(crate) const OPTIONS: ClassicOptions = ClassicOptions {
     session_ms_min: 6_000,
     session_ms_max: 1_800_000,
     members_max: 4,
     initial_delay_ms: 0,
 };
 
-pub(crate) type Outcome = Result<LedAnswer, MembershipRefused>;
+pub(crate) type Outcome = Result<ClassicAnswer, MembershipRefused>;
 
 struct Group {
-    core: Led,
+    core: ClassicGroup,
     now: u64,
     tickets: u64,
 }
 
 impl Group {
-    fn new(options: LedOptions) -> Self {
+    fn new(options: ClassicOptions) -> Self {
         Self {
-            core: Led::new(options),
+            core: ClassicGroup::new(options),
             now: 1,
             tickets: 0,
         }
     }
 
-    fn give(&mut self, make: impl FnOnce(Ticket) -> LedInput) -> (Ticket, Vec<LedEffect>) {
+    fn give(&mut self, make: impl FnOnce(Ticket) -> ClassicInput) -> (Ticket, Vec<ClassicEffect>) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let mut effects = Vec::new();
@@ -41,8 +41,8 @@ impl Group {
         (ticket, effects)
     }
 
-    fn join(&mut self, join: JoinLed) -> (Ticket, Vec<LedEffect>) {
-        self.give(|ticket| LedInput::Join { ticket, join })
+    fn join(&mut self, join: ClassicJoin) -> (Ticket, Vec<ClassicEffect>) {
+        self.give(|ticket| ClassicInput::Join { ticket, join })
     }
 
     fn sync(
@@ -50,23 +50,23 @@ impl Group {
         who: Who,
         generation: u32,
         assignments: &[(&str, &'static str)],
-    ) -> (Ticket, Vec<LedEffect>) {
+    ) -> (Ticket, Vec<ClassicEffect>) {
         let assignments = assignments
             .iter()
             .map(|(member, what)| (MemberId::from(*member), Bytes::from_static(what.as_bytes())))
             .collect();
-        let sync = SyncLed {
+        let sync = ClassicSync {
             who,
             generation,
             protocol_type: Some("consumer".into()),
             protocol: None,
             assignments,
         };
-        self.give(|ticket| LedInput::Sync { ticket, sync })
+        self.give(|ticket| ClassicInput::Sync { ticket, sync })
     }
 
     fn beat(&mut self, who: Who, generation: u32) -> Outcome {
-        let (ticket, effects) = self.give(|ticket| LedInput::Beat {
+        let (ticket, effects) = self.give(|ticket| ClassicInput::Beat {
             ticket,
             who,
             generation,
@@ -74,14 +74,15 @@ impl Group {
         at_once(ticket, &effects)
     }
 
-    fn leave(&mut self, who: Who) -> Vec<LedEffect> {
+    fn leave(&mut self, who: Who) -> Vec<ClassicEffect> {
         let members = vec![who];
-        self.give(|ticket| LedInput::Leave { ticket, members }).1
+        self.give(|ticket| ClassicInput::Leave { ticket, members })
+            .1
     }
 
-    fn tick(&mut self, now: u64) -> Vec<LedEffect> {
+    fn tick(&mut self, now: u64) -> Vec<ClassicEffect> {
         self.now = now;
-        self.give(|_| LedInput::Tick).1
+        self.give(|_| ClassicInput::Tick).1
     }
 
     /// `a` and `b` are stable in a generation, `a` leads.
@@ -94,7 +95,7 @@ impl Group {
         let generation = joined_in(&effects[0].outcome).generation;
         group.sync(id("b"), generation, &[]);
         group.sync(id("a"), generation, &[("a", "0"), ("b", "1")]);
-        assert_eq!(group.core.state(), LedState::Stable);
+        assert_eq!(group.core.state(), ClassicState::Stable);
         (group, generation)
     }
 }
@@ -114,14 +115,14 @@ fn instance(member: &str, instance: &str) -> Who {
 }
 
 /// Somebody new, who is called `fresh` from then on.
-fn newcomer(fresh: &str, protocols: &[&str]) -> JoinLed {
-    JoinLed {
+fn newcomer(fresh: &str, protocols: &[&str]) -> ClassicJoin {
+    ClassicJoin {
         fresh: fresh.into(),
         ..again("", protocols)
     }
 }
 
-pub(crate) fn again(member: &str, protocols: &[&str]) -> JoinLed {
+pub(crate) fn again(member: &str, protocols: &[&str]) -> ClassicJoin {
     let protocols = protocols
         .iter()
         .map(|name| Protocol {
@@ -129,7 +130,7 @@ pub(crate) fn again(member: &str, protocols: &[&str]) -> JoinLed {
             metadata: Bytes::copy_from_slice(name.as_bytes()),
         })
         .collect();
-    JoinLed {
+    ClassicJoin {
         who: id(member),
         client: felix_engine::membership::Client::default(),
         fresh: "unused".into(),
@@ -141,12 +142,12 @@ pub(crate) fn again(member: &str, protocols: &[&str]) -> JoinLed {
     }
 }
 
-fn outcome(ticket: Ticket, effects: &[LedEffect]) -> Option<&Outcome> {
+fn outcome(ticket: Ticket, effects: &[ClassicEffect]) -> Option<&Outcome> {
     let found = effects.iter().find(|effect| effect.ticket == ticket);
     found.map(|effect| &effect.outcome)
 }
 
-fn at_once(ticket: Ticket, effects: &[LedEffect]) -> Outcome {
+fn at_once(ticket: Ticket, effects: &[ClassicEffect]) -> Outcome {
     match outcome(ticket, effects) {
         Some(outcome) => outcome.clone(),
         None => panic!("{ticket:?} is not answered at once"),
@@ -155,14 +156,14 @@ fn at_once(ticket: Ticket, effects: &[LedEffect]) -> Outcome {
 
 fn joined_in(outcome: &Outcome) -> &Joined {
     match outcome {
-        Ok(LedAnswer::Joined(joined)) => joined,
+        Ok(ClassicAnswer::Joined(joined)) => joined,
         other => panic!("{other:?} is no answer to a join"),
     }
 }
 
 fn synced_in(outcome: &Outcome) -> &Bytes {
     match outcome {
-        Ok(LedAnswer::Synced { assignment, .. }) => assignment,
+        Ok(ClassicAnswer::Synced { assignment, .. }) => assignment,
         other => panic!("{other:?} is no answer to a sync"),
     }
 }
@@ -190,13 +191,13 @@ fn everybody_joins_the_leader_assigns_and_everybody_gets_its_part() {
     let (leads, effects) = group.sync(id("a"), 2, &[("a", "0"), ("b", "1"), ("gone", "2")]);
     assert_eq!(synced_in(outcome(leads, &effects).unwrap()), "0");
     assert_eq!(synced_in(outcome(waits, &effects).unwrap()), "1");
-    assert_eq!(group.beat(id("b"), 2), Ok(LedAnswer::Alive));
-    assert_eq!(group.core.state(), LedState::Stable);
+    assert_eq!(group.beat(id("b"), 2), Ok(ClassicAnswer::Alive));
+    assert_eq!(group.core.state(), ClassicState::Stable);
 }
 
 #[test]
 fn the_first_round_waits_for_others_to_join() {
-    let mut group = Group::new(LedOptions {
+    let mut group = Group::new(ClassicOptions {
         initial_delay_ms: 500,
         ..OPTIONS
     });
@@ -211,7 +212,7 @@ fn the_first_round_waits_for_others_to_join() {
 
 #[test]
 fn the_protocol_is_one_that_all_speak_and_most_like_best() {
-    let mut group = Group::new(LedOptions {
+    let mut group = Group::new(ClassicOptions {
         initial_delay_ms: 10,
         ..OPTIONS
     });
@@ -221,7 +222,7 @@ fn the_protocol_is_one_that_all_speak_and_most_like_best() {
     let (alien, effects) = group.join(newcomer("d", &["sticky"]));
     let inconsistent = Err(MembershipRefused::InconsistentProtocol);
     assert_eq!(at_once(alien, &effects), inconsistent);
-    let other_kind = JoinLed {
+    let other_kind = ClassicJoin {
         protocol_type: "connect".into(),
         ..newcomer("e", &["round"])
     };
@@ -239,7 +240,7 @@ fn a_member_that_does_not_join_again_is_left_behind_when_time_is_up() {
     let (mut group, generation) = Group::stable();
     let (joins, effects) = group.join(again("b", &["range", "new"]));
     assert_eq!(effects, []);
-    assert_eq!(group.core.state(), LedState::Preparing);
+    assert_eq!(group.core.state(), ClassicState::Preparing);
     group.now = 9_000;
     assert_eq!(
         group.beat(id("a"), generation),
@@ -273,21 +274,21 @@ fn a_member_that_dies_in_any_state_is_taken_out() {
         "b".into()
     );
     // The new leader never syncs.
-    assert_eq!(group.core.state(), LedState::Completing);
+    assert_eq!(group.core.state(), ClassicState::Completing);
     group.tick(20_001);
-    assert_eq!(group.core.state(), LedState::Empty);
+    assert_eq!(group.core.state(), ClassicState::Empty);
     // At work.
     let (mut group, generation) = Group::stable();
     group.now = 6_000;
-    assert_eq!(group.beat(id("a"), generation), Ok(LedAnswer::Alive));
+    assert_eq!(group.beat(id("a"), generation), Ok(ClassicAnswer::Alive));
     group.tick(10_001);
-    assert_eq!(group.core.state(), LedState::Preparing);
+    assert_eq!(group.core.state(), ClassicState::Preparing);
     assert_eq!(group.core.len(), 1);
 }
 
 #[test]
 fn a_leader_that_never_assigns_is_replaced() {
-    let mut group = Group::new(LedOptions {
+    let mut group = Group::new(ClassicOptions {
         initial_delay_ms: 10,
         ..OPTIONS
     });
@@ -299,7 +300,7 @@ fn a_leader_that_never_assigns_is_replaced() {
     // Its beats keep its session, and still it is out when the round ends.
     for now in [9_000, 18_000, 27_000] {
         group.now = now;
-        assert_eq!(group.beat(id("a"), 1), Ok(LedAnswer::Alive));
+        assert_eq!(group.beat(id("a"), 1), Ok(ClassicAnswer::Alive));
     }
     let effects = group.tick(30_011);
     let again_please = Err(MembershipRefused::RebalanceInProgress);
@@ -319,7 +320,7 @@ fn a_member_that_missed_an_answer_gets_it_again_without_a_round() {
     assert_eq!(synced_in(&at_once(syncs, &effects)), "1");
     // The leader joins again because it wants to share out anew.
     assert_eq!(group.join(again("a", &["range"])).1, []);
-    assert_eq!(group.core.state(), LedState::Preparing);
+    assert_eq!(group.core.state(), ClassicState::Preparing);
 }
 
 #[test]
@@ -348,7 +349,7 @@ fn positions_may_be_stored_until_the_next_generation_begins() {
     group.join(again("b", &["range", "new"]));
     assert_eq!(group.core.may_commit(&id("a"), Some(generation)), Ok(()));
     group.join(again("a", &["range", "new"]));
-    assert_eq!(group.core.state(), LedState::Completing);
+    assert_eq!(group.core.state(), ClassicState::Completing);
     assert_eq!(
         group.core.may_commit(&id("a"), Some(generation + 1)),
         Err(MembershipRefused::RebalanceInProgress)
@@ -357,13 +358,13 @@ fn positions_may_be_stored_until_the_next_generation_begins() {
         group.core.may_commit(&id(""), None),
         Err(MembershipRefused::UnknownMember)
     );
-    assert_eq!(Led::new(OPTIONS).may_commit(&id(""), None), Ok(()));
+    assert_eq!(ClassicGroup::new(OPTIONS).may_commit(&id(""), None), Ok(()));
 }
 
 #[test]
 fn a_new_member_is_promised_an_id_for_one_session() {
     let mut group = Group::new(OPTIONS);
-    let join = JoinLed {
+    let join = ClassicJoin {
         id_required: true,
         ..newcomer("a-1", &["range"])
     };
@@ -373,7 +374,7 @@ fn a_new_member_is_promised_an_id_for_one_session() {
     let (joins, effects) = group.join(again("a-1", &["range"]));
     assert_eq!(joined_in(&at_once(joins, &effects)).member, "a-1".into());
 
-    group.join(JoinLed {
+    group.join(ClassicJoin {
         fresh: "b-1".into(),
         ..join
     });
@@ -388,7 +389,7 @@ fn a_new_member_is_promised_an_id_for_one_session() {
 #[test]
 fn an_instance_comes_back_without_a_round_and_its_former_self_is_fenced() {
     let mut group = Group::new(OPTIONS);
-    let join = |fresh: &str| JoinLed {
+    let join = |fresh: &str| ClassicJoin {
         who: instance("", "pod-1"),
         ..newcomer(fresh, &["range"])
     };
@@ -407,7 +408,7 @@ fn an_instance_comes_back_without_a_round_and_its_former_self_is_fenced() {
     let (syncs, effects) = group.sync(instance("a-2", "pod-1"), 1, &[]);
     assert_eq!(synced_in(&at_once(syncs, &effects)), "0");
     // Something new in what it says about itself is a reason for a round.
-    let (anew, effects) = group.join(JoinLed {
+    let (anew, effects) = group.join(ClassicJoin {
         who: instance("", "pod-1"),
         ..newcomer("a-3", &["other"])
     });
@@ -417,7 +418,7 @@ fn an_instance_comes_back_without_a_round_and_its_former_self_is_fenced() {
 #[test]
 fn an_instance_that_is_away_keeps_its_place_until_its_session_ends() {
     let mut group = Group::new(OPTIONS);
-    let join = JoinLed {
+    let join = ClassicJoin {
         who: instance("", "pod-1"),
         session_ms: 60_000,
         rebalance_ms: 5_000,
@@ -425,7 +426,7 @@ fn an_instance_that_is_away_keeps_its_place_until_its_session_ends() {
     };
     group.join(join);
     group.sync(instance("a", "pod-1"), 1, &[("a", "0")]);
-    let other = JoinLed {
+    let other = ClassicJoin {
         rebalance_ms: 5_000,
         ..newcomer("b", &["range"])
     };
@@ -437,7 +438,7 @@ fn an_instance_that_is_away_keeps_its_place_until_its_session_ends() {
         ("b".into(), 2)
     );
     group.sync(id("b"), 2, &[("b", "1"), ("a", "0")]);
-    assert_eq!(group.core.state(), LedState::Stable);
+    assert_eq!(group.core.state(), ClassicState::Stable);
     assert_eq!(group.core.len(), 2);
 }
 
@@ -445,28 +446,28 @@ fn an_instance_that_is_away_keeps_its_place_until_its_session_ends() {
 fn leaving_is_answered_one_by_one_and_starts_a_round() {
     let (mut group, _) = Group::stable();
     let effects = group.leave(id("zed"));
-    let nobody = LedAnswer::Left(vec![(id("zed"), Err(MembershipRefused::UnknownMember))]);
+    let nobody = ClassicAnswer::Left(vec![(id("zed"), Err(MembershipRefused::UnknownMember))]);
     assert_eq!(effects[0].outcome, Ok(nobody));
-    assert_eq!(group.core.state(), LedState::Stable);
+    assert_eq!(group.core.state(), ClassicState::Stable);
     let effects = group.leave(id("a"));
     assert_eq!(
         effects[0].outcome,
-        Ok(LedAnswer::Left(vec![(id("a"), Ok(()))]))
+        Ok(ClassicAnswer::Left(vec![(id("a"), Ok(()))]))
     );
-    assert_eq!(group.core.state(), LedState::Preparing);
+    assert_eq!(group.core.state(), ClassicState::Preparing);
     group.leave(id("b"));
-    assert_eq!(group.core.state(), LedState::Empty);
+    assert_eq!(group.core.state(), ClassicState::Empty);
 }
 
 #[test]
 fn an_operator_removes_an_instance_by_its_name() {
     let mut group = Group::new(OPTIONS);
-    group.join(JoinLed {
+    group.join(ClassicJoin {
         who: instance("", "pod-1"),
         ..newcomer("a", &["range"])
     });
     let effects = group.leave(instance("", "pod-1"));
-    let left = LedAnswer::Left(vec![(instance("a", "pod-1"), Ok(()))]);
+    let left = ClassicAnswer::Left(vec![(instance("a", "pod-1"), Ok(()))]);
     assert_eq!(effects[0].outcome, Ok(left));
     assert!(group.core.is_empty());
 }
@@ -482,7 +483,7 @@ fn a_full_group_and_a_session_out_of_bounds_are_refused() {
         at_once(fifth, &effects),
         Err(MembershipRefused::Full { limit: 4 })
     );
-    let short = JoinLed {
+    let short = ClassicJoin {
         session_ms: 5_999,
         ..again("a", &["range"])
     };
@@ -499,7 +500,7 @@ fn a_full_group_and_a_session_out_of_bounds_are_refused() {
 fn a_group_that_moves_sends_everybody_away() {
     let (mut group, generation) = Group::stable();
     let (joins, _) = group.join(again("b", &["range", "new"]));
-    let effects = group.give(|_| LedInput::Close).1;
+    let effects = group.give(|_| ClassicInput::Close).1;
     let away = Err(MembershipRefused::NotCoordinator);
     assert_eq!(outcome(joins, &effects), Some(&away));
     assert_eq!(group.beat(id("a"), generation), away);
