@@ -107,5 +107,35 @@ def a_member_of_a_classic_group_commits_after_a_stop_and_after_a_kill(machine: M
         assert log.wire.ask(*describe) == before
 
 
+@check
+def a_deletion_beyond_a_lost_tail_does_not_hide_later_records(machine: Machine) -> None:
+    log = connect(machine, machine.node.create_stream())
+    append(log, 900)
+    lose = machine.checkpoint(log.topic)
+    append(log, 101)
+    assert log.delete_records(1000) == {"start": 1000, "error": 0}
+    machine.cut_power(lose)
+    assert append(connect(machine, log.topic), 100) == 900
+    machine.restart(signal.SIGTERM)
+    assert connect(machine, log.topic).list_offsets(-2)["offset"] == 900
+
+
+@check
+def the_size_limit_that_is_shown_holds_and_a_refusal_affects_one_request(machine: Machine) -> None:
+    log = connect(machine, machine.node.create_stream())
+    limit = int(log.config("max.message.bytes")["value"])
+    over, exact = (protocol.batch([(1, bytes(size - 72))]) for size in (limit + 1, limit))
+    assert len(exact) == limit == 1_048_588, limit
+    assert [log.produce(one)["error"] for one in (over, exact)] == [10, 0]
+
+
+@check
+def metadata_creates_no_logs(machine: Machine) -> None:
+    log = connect(machine, machine.node.create_stream(shards=64))
+    assert log.metadata()["epoch"] == 0
+    assert not list(machine.data.rglob(f"{log.topic}@*"))
+    assert log.fetch(0, epoch=0)["error"] == 0
+
+
 if __name__ == "__main__":
     raise SystemExit(harness.main(restartable.start))

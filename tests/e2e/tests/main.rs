@@ -34,4 +34,5 @@ mod shared_connections;
 mod slow_reader;
 mod strangers;
 mod tokens;
+mod trim;
 mod words;

@@ -331,21 +331,6 @@ async fn an_announcement_on_a_one_way_stream_is_taken_and_makes_the_connection_k
 }
 
 #[tokio::test]
-async fn what_later_versions_serve_is_refused_by_name_and_the_stream_stays() {
-    let home = home();
-    let node = home.start().await.unwrap();
-    let wire = wire(&node).await;
-    let mut stream = wire.authenticated().await.unwrap();
-    let ask = json!({"type": "trim_before", "tenant_id": "dev", "namespace": "default",
-        "stream": "orders", "shard": 0, "before": 0, "expected_offset": 0, "request_id": 4});
-    let refused = failure(stream.ask_json(&ask).await.unwrap());
-    assert_eq!(refused.code(), Some(Code::FeatureNotEnabled));
-    assert_eq!(refused.reason(), Some("head_trim"));
-    still_serves(&mut stream).await;
-    node.stop().await.unwrap();
-}
-
-#[tokio::test]
 async fn a_request_nobody_knows_is_answered_with_its_own_name() {
     let home = home();
     let node = home.start().await.unwrap();

@@ -6,7 +6,8 @@ use super::header::{ATTR_APPEND_TIME, put_header};
 use super::pack::pack;
 use super::varint::{length, put_varint, varint_len};
 use super::{
-    ATTR_INTERNAL, BatchHeader, BuildRefused, Compression, HEADER_BYTES, TimestampType, seal,
+    ATTR_CONTROL, ATTR_INTERNAL, BatchHeader, BuildRefused, Compression, HEADER_BYTES,
+    TimestampType, seal,
 };
 use crate::ProducerId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -141,6 +142,10 @@ impl BatchBuilder {
     /// # Errors
     /// When there is no record, when the producer's id is none, or when the encoder fails.
     pub fn finish(self) -> Result<BytesMut, BuildRefused> {
+        self.finish_with(0)
+    }
+
+    fn finish_with(self, attributes: i16) -> Result<BytesMut, BuildRefused> {
         if self.records == 0 {
             return Err(BuildRefused::Empty);
         }
@@ -159,13 +164,14 @@ impl BatchBuilder {
                 limit: BATCH_BYTES_MAX,
             });
         }
-        let header = new_header(&NewBatch {
+        let mut header = new_header(&NewBatch {
             options,
             total_bytes: total,
             records: self.records,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,
         })?;
+        header.attributes |= attributes;
         let mut front = BytesMut::with_capacity(HEADER_BYTES);
         put_header(&mut front, &header);
         if let Some(place) = batch.get_mut(..HEADER_BYTES) {
@@ -174,6 +180,21 @@ impl BatchBuilder {
         seal(&mut batch);
         Ok(batch)
     }
+}
+
+/// A batch with one control record of this type, which takes an offset and which readers skip.
+///
+/// # Errors
+/// When the value is too large for a batch.
+pub fn control_batch(
+    record_type: i16,
+    timestamp_ms: i64,
+    value: &[u8],
+) -> Result<BytesMut, BuildRefused> {
+    let [high, low] = record_type.to_be_bytes();
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(timestamp_ms, Some(&[0, 0, high, low]), Some(value), &[])?;
+    batch.finish_with(ATTR_CONTROL)
 }
 
 /// What the header of a new batch is made from.

@@ -57,7 +57,7 @@ mod unpack;
 pub(crate) mod varint;
 mod verify;
 
-pub use build::{BatchBuilder, BatchOptions, ProducerStamp};
+pub use build::{BatchBuilder, BatchOptions, ProducerStamp, control_batch};
 pub use header::{
     ATTR_APPEND_TIME, ATTR_CONTROL, ATTR_INTERNAL, ATTR_TRANSACTIONAL, BatchHeader, Compression,
     HEADER_BYTES, TimestampType, patch, set_append_time, set_max_timestamp,

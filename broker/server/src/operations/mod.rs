@@ -11,3 +11,4 @@ pub(crate) mod publish;
 pub(crate) mod quotas;
 pub(crate) mod shared;
 pub(crate) mod subscriptions;
+pub(crate) mod trim;

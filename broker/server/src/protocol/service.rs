@@ -106,6 +106,7 @@ fn served() -> Served {
             | Features::ATOMIC_COMMIT
             | Features::STREAM_READ
             | Features::SUBSCRIBE_QUEUE
+            | Features::HEAD_TRIM
             | Features::INSPECT
             | Features::STREAM_DELETED
             | Features::PUBLISH_WIDTH

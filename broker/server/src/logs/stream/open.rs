@@ -5,7 +5,7 @@ use std::sync::Arc;
 use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::ShardIndex;
 
-use super::log_start::kept_start;
+use super::log_start::recover_start;
 use super::marker::Marker;
 use super::producers::rebuild;
 use super::shard::Cell;
@@ -34,8 +34,8 @@ impl Streams {
         let opened = self.open_log(handle, shard)?;
         let (log, end) = (&opened.log, opened.end);
         let mut options = opened.shard_options();
-        let kept = kept_start(store.disk.as_ref(), &directory)?;
-        options.start = opened.start.max(kept.min(end));
+        let kept = recover_start(store.disk.as_ref(), &directory, end)?;
+        options.start = opened.start.max(kept);
         let mut producers = ProducerTable::new(options.limits.producers_max);
         if Marker::Producers.is_at(store, &directory) {
             rebuild(&log.reader(), opened.start..end, &mut producers)?;

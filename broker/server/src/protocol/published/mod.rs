@@ -6,6 +6,7 @@ pub(crate) mod groups;
 mod inspect;
 mod reads;
 mod subscribe;
+mod trim;
 mod watch;
 mod watch_events;
 
@@ -119,7 +120,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) -> bool {
         | Message::GroupSeek(_)
         | Message::GroupDescribe(_)
         | Message::GroupDelete(_)) => groups::answer(state, message).await.map(|()| None),
-        Message::TrimBefore(_) => Err(not_enabled("head_trim", "trimming the head of a stream")),
+        Message::TrimBefore(ask) => trim::trim_before(state, ask).await.map(Some),
         other => Err(not_served(&other)),
     };
     match answered {

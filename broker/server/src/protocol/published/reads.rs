@@ -43,7 +43,19 @@ pub(crate) async fn offset_for_time(
 /// Answers `stream_read`.
 pub(crate) async fn stream_read(state: &StreamState, ask: StreamRead) -> Result<Message, Failure> {
     let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let (cell, log) = durable_shard(state, &id, ask.shard).await?;
+    let mut answer = read_page(state, &id, &ask).await?;
+    if let Message::SubscribeCursorError(error) = &mut answer {
+        super::trim::explain(state, &id, ask.shard, error).await;
+    }
+    Ok(answer)
+}
+
+async fn read_page(
+    state: &StreamState,
+    id: &StreamId,
+    ask: &StreamRead,
+) -> Result<Message, Failure> {
+    let (cell, log) = durable_shard(state, id, ask.shard).await?;
     let marks = cell.marks();
     let cursor = |reason, available: Offset| {
         Message::from(SubscribeCursorError {

@@ -39,7 +39,10 @@ pub(crate) async fn subscribe(state: &StreamState, ask: Subscribe) {
             state.answers.push(subscription.answer.encode());
             state.conn.tasks.spawn(subscription.egress.run());
         }
-        Err(NotSubscribed::Cursor(error)) => {
+        Err(NotSubscribed::Cursor(mut error)) => {
+            if let Ok(id) = state.name(&ask.tenant_id, &ask.namespace, &ask.stream) {
+                super::trim::explain(state, &id, ask.shard.unwrap_or(0), &mut error).await;
+            }
             state.answers.push(Message::from(error).encode());
         }
         Err(NotSubscribed::Failed(failure)) => {

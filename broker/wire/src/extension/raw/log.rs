@@ -141,7 +141,7 @@ layout! {
     RawDescribe {
         /// Absent for every stream of the tenant that the caller may publish or subscribe to.
         streams: Option<List<StreamName>> = 0x0001,
-        /// Whether shards are to be looked at; a shard nobody used yet is opened for it.
+        /// Whether shards are to be looked at; one that was never used is reported as empty.
         want_shards: bool = 0x0002,
     }
 }

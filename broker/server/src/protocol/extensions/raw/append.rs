@@ -168,8 +168,8 @@ fn judge(batch: &Bytes, spec: &StreamSpec) -> Result<Judged, Failure> {
         );
     }
     let limit = spec.max_record_bytes as usize;
-    if batch.len() > limit && header.records() == 1 {
-        let size = batch.len();
+    let size = batch.len().saturating_sub(felix_model::batch::HEADER_BYTES);
+    if size > limit && header.records() == 1 {
         let message = format!("a record of {size} bytes is over the stream's limit of {limit}");
         return Err(failure(
             Code::LimitExceeded,

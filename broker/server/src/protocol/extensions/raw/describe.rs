@@ -13,7 +13,7 @@ use felix_wire::publish::Names;
 
 use super::lookup::{cell, list};
 use super::{Shard, answer, own_tenant};
-use crate::logs::registry::OpenShard;
+use crate::logs::registry::{OpenShard, Spec};
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::may;
 use crate::operations::shared::Shared;
@@ -175,6 +175,27 @@ fn of_spec(principal: &felix_auth::Principal, spec: &StreamSpec) -> DescribedStr
     }
 }
 
+const EMPTY: DescribedShard = DescribedShard {
+    error: 0,
+    generation: 0,
+    start: 0,
+    high_watermark: 0,
+    bytes: 0,
+};
+
+/// Whether a shard is neither open nor on disk.
+async fn is_unused(shared: &Shared, shard: &Shard) -> bool {
+    if shard.handle.open_cell(shard.index).is_some() {
+        return false;
+    }
+    let Some(store) = shared.shards.store.clone() else {
+        return false;
+    };
+    let directory = shard.handle.spec().directory(&store.root, shard.index);
+    let listing = tokio::task::spawn_blocking(move || store.disk.list(&directory)).await;
+    matches!(listing, Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound)
+}
+
 async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
     let handle = shared.shards.handle(spec);
     let mut shards = Vec::new();
@@ -183,6 +204,11 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             handle: Arc::clone(&handle),
             index: ShardIndex(index),
         };
+        // Listing topics must not create a log for each of their shards.
+        if is_unused(shared, &shard).await {
+            shards.push(EMPTY);
+            continue;
+        }
         shards.push(match cell(shared, &shard).await {
             Ok(cell) => {
                 let marks = cell.marks();
@@ -196,10 +222,7 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             }
             Err(error) => DescribedShard {
                 error: error.number(),
-                generation: 0,
-                start: 0,
-                high_watermark: 0,
-                bytes: 0,
+                ..EMPTY
             },
         });
     }

@@ -1,20 +1,13 @@
 //! Answers requests to delete records below an offset.
 
-use std::sync::Arc;
-
-use felix_auth::Action;
-use felix_meta::Cleanup;
-use felix_model::{Offset, ShardIndex};
-use felix_wire::error::{Code, Failure, Retry};
+use felix_model::Offset;
+use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawDeleteRecords, RawError, RawRecordsDeleted};
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
-use super::{Shard, answer, failure, own_tenant};
-use crate::logs::registry::OpenShard;
-use crate::logs::stream::Kind;
-use crate::logs::stream::log_start::forget;
-use crate::operations::permissions::{forbidden, may};
+use super::{answer, failure, own_tenant};
+use crate::operations::trim::Trim;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
@@ -38,41 +31,15 @@ async fn delete(
 ) -> Result<Offset, Failure> {
     own_tenant(state, names.tenant())?;
     let id = state.name(names.tenant(), names.namespace(), names.stream())?;
-    let allowed = [Action::StreamTrim, Action::StreamManage];
-    if !allowed
-        .into_iter()
-        .any(|action| may(&state.principal, action, &id))
-    {
-        return Err(forbidden("stream.trim", &id));
-    }
-    let shared = &state.conn.shared;
-    let handle = shared.stream(&id, &state.principal).await?;
-    let policy = |message| failure(Code::InvalidRequest, RawError::PolicyViolation, message);
-    match handle.spec().kind {
-        Kind::Memory { .. } => return Err(policy("what an in-memory stream holds is not deleted")),
-        Kind::Durable {
-            cleanup: Cleanup::Compact,
-            ..
-        } => {
-            return Err(policy(
-                "the stream is compacted: its keys are deleted one by one",
-            ));
+    let trim = Trim::admit(&state.conn.shared, &state.principal, &id, ask.shard).await;
+    let trim = trim.map_err(|refused| match (refused.code(), refused.reason()) {
+        (_, Some("not_durable" | "compacted")) => {
+            refused.with_reason(RawError::PolicyViolation.word())
         }
-        Kind::Durable { .. } => {}
-    }
-    let index = ShardIndex(ask.shard);
-    let shard = Shard {
-        handle: Arc::clone(&handle),
-        index,
-    };
-    let cell = shard.cell(shared).await?;
-    if cell.has_commits() {
-        return Err(Failure::new(
-            Code::StreamHasCommits,
-            "the stream holds commits, and the state of their entities needs them all",
-        ));
-    }
-    let marks = cell.marks();
+        (Some(Code::InvalidRequest), _) => super::no_such_shard(ask.shard),
+        _ => refused,
+    })?;
+    let marks = trim.marks();
     let before = ask.before.map_or(marks.committed, Offset);
     if before > marks.committed {
         let message = format!("the shard ends at {}", marks.committed);
@@ -82,16 +49,5 @@ async fn delete(
             message,
         ));
     }
-    if before <= marks.start {
-        return Ok(marks.start);
-    }
-    let shards = Arc::clone(&shared.shards);
-    let spec = handle.spec();
-    let forgetting = tokio::task::spawn_blocking(move || {
-        let directory = shards.log_spec(&spec, index).ok().map(|log| log.directory);
-        forget(&shards, directory.as_deref(), &cell, before)
-    });
-    forgetting.await.map_err(|_| {
-        Failure::new(Code::Internal, "the deletion was interrupted").with_retry(Retry::Retry)
-    })?
+    trim.delete(before, None).await
 }

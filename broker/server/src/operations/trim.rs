@@ -1,0 +1,185 @@
+//! Deletes the oldest records of a shard, for `trim_before` and for Kafka's DeleteRecords.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_auth::{Action, Principal};
+use felix_engine::{AppendRefused, Draft};
+use felix_journal::Disk;
+use felix_meta::Cleanup;
+use felix_model::{Offset, ShardIndex, StreamId};
+use felix_wire::error::{Code, Failure, Retry};
+use tokio::sync::oneshot;
+
+use super::permissions::{forbidden, may};
+use super::shared::Shared;
+use crate::clock::now;
+use crate::errors::{NotPublished, not_appended};
+use crate::logs::log::Marks;
+use crate::logs::registry::OpenShard;
+use crate::logs::stream::shard::Cell;
+use crate::logs::stream::{Kind, StreamSpec, log_start};
+
+/// The type of a trim's control record, far above those that Kafka uses.
+const TRIM_RECORD: i16 = 100;
+
+/// Every reader that comes too late is sent a trim's headers.
+const HEADERS_BYTES_MAX: usize = 64 * 1024;
+
+/// A shard that the caller may trim.
+pub(crate) struct Trim {
+    cell: Arc<Cell>,
+    disk: Arc<dyn Disk>,
+    directory: PathBuf,
+}
+
+impl Trim {
+    pub(crate) async fn admit(
+        shared: &Shared,
+        principal: &Principal,
+        id: &StreamId,
+        shard: u32,
+    ) -> Result<Self, Failure> {
+        if !may(principal, Action::StreamTrim, id) && !may(principal, Action::StreamManage, id) {
+            return Err(forbidden("stream.trim", id));
+        }
+        let handle = shared.stream(id, principal).await?;
+        let (spec, shard) = (handle.spec(), handle.index(shard)?);
+        let (Kind::Durable { cleanup, .. }, Some((disk, directory))) =
+            (&spec.kind, location(shared, &spec, shard))
+        else {
+            return Err(invalid(
+                "not_durable",
+                "an in-memory stream has no log to trim",
+            ));
+        };
+        if *cleanup == Cleanup::Compact {
+            return Err(invalid(
+                "compacted",
+                "the stream is compacted; delete its keys with tombstones",
+            ));
+        }
+        let cell = shared.shards.open(&handle, shard).await?;
+        if cell.has_commits() {
+            let message =
+                "the stream holds commits, and the state of their entities needs them all";
+            return Err(Failure::new(Code::StreamHasCommits, message));
+        }
+        Ok(Self {
+            cell,
+            disk,
+            directory,
+        })
+    }
+
+    pub(crate) fn marks(&self) -> Marks {
+        self.cell.marks()
+    }
+
+    /// Deletes the records below `before`, which must be committed. Returns the new start.
+    pub(crate) async fn delete(
+        self,
+        before: Offset,
+        headers: Option<Bytes>,
+    ) -> Result<Offset, Failure> {
+        let raising = tokio::task::spawn_blocking(move || {
+            log_start::raise_start(
+                self.disk.as_ref(),
+                &self.directory,
+                &self.cell,
+                before,
+                headers.as_deref(),
+            )
+        });
+        let raised = raising.await.unwrap_or_else(|error| Err(error.into()));
+        raised.map_err(|error| {
+            Failure::new(Code::Storage, error.to_string()).with_retry(Retry::OutcomeUnknown)
+        })
+    }
+
+    /// Deletes only if the shard ends at `expected`, and appends a trim record there. Returns that record's offset,
+    /// unless there was nothing to delete, and the new start.
+    pub(crate) async fn delete_if(
+        self,
+        before: Offset,
+        expected: Offset,
+        headers: Option<Bytes>,
+    ) -> Result<(Option<Offset>, Offset), NotPublished> {
+        if before > expected {
+            let message =
+                format!("before ({before}) must not be above expected_offset ({expected})");
+            return Err(invalid("trim_past_tail", &message).into());
+        }
+        let payload = headers.as_deref().unwrap_or_default();
+        if payload.len() > HEADERS_BYTES_MAX {
+            let message = format!(
+                "the headers have {} bytes, the limit is {HEADERS_BYTES_MAX}",
+                payload.len()
+            );
+            return Err(Failure::new(Code::LimitExceeded, message)
+                .with_reason("trim_headers")
+                .into());
+        }
+        let marks = self.marks();
+        if marks.end != expected {
+            return Err(not_appended(AppendRefused::OffsetMismatch {
+                tail: marks.end,
+            }));
+        }
+        if before <= marks.start {
+            return Ok((None, marks.start));
+        }
+        let record = record(before, payload)
+            .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+        let (done, outcome) = oneshot::channel();
+        self.cell.append(
+            record,
+            Some(expected),
+            None,
+            Box::new(move |outcome, _| {
+                // The caller may have disconnected.
+                let _ = done.send(outcome);
+            }),
+        );
+        outcome
+            .await
+            .unwrap_or(Err(AppendRefused::OutcomeUnknown))
+            .map_err(not_appended)?;
+        Ok((Some(expected), self.delete(before, headers).await?))
+    }
+}
+
+/// The headers of the trim that made `start` the start of a shard.
+pub(crate) async fn headers(
+    shared: &Shared,
+    id: &StreamId,
+    shard: ShardIndex,
+    start: Offset,
+) -> Option<Bytes> {
+    let (disk, directory) = location(shared, &shared.find(id).await?.spec(), shard)?;
+    let reading = tokio::task::spawn_blocking(move || {
+        log_start::trim_headers(disk.as_ref(), &directory, start)
+    });
+    reading.await.ok()?
+}
+
+fn location(
+    shared: &Shared,
+    spec: &StreamSpec,
+    shard: ShardIndex,
+) -> Option<(Arc<dyn Disk>, PathBuf)> {
+    let directory = shared.shards.log_spec(spec, shard).ok()?.directory;
+    Some((Arc::clone(&shared.shards.store.as_ref()?.disk), directory))
+}
+
+/// A trim record. Its value is `version u16 (0) | before u64 | headers`.
+fn record(before: Offset, headers: &[u8]) -> Result<Draft, Box<dyn std::error::Error>> {
+    let value = [&[0, 0][..], &before.0.to_be_bytes(), headers].concat();
+    let batch = felix_model::batch::control_batch(TRIM_RECORD, now().0.cast_signed(), &value)?;
+    Ok(Draft::from_log(batch)?)
+}
+
+fn invalid(reason: &str, message: &str) -> Failure {
+    Failure::new(Code::InvalidRequest, message).with_reason(reason)
+}
