@@ -310,7 +310,10 @@ fn is_about_the_certificate(exit: i32, error: &Value, code: &str) {
 }
 
 /// A Kafka listener in front of a node, in a process of its own as far as the broker can tell.
-async fn listener(node: &Node, identity: Option<(PathBuf, PathBuf)>) -> felix_kafka::Running {
+pub(crate) async fn listener(
+    node: &Node,
+    identity: Option<(PathBuf, PathBuf)>,
+) -> felix_kafka::Running {
     let ready = node.ready();
     let (client_cert, client_key) = identity.unzip();
     let config = felix_kafka::Config {

@@ -14,6 +14,7 @@ mod groups;
 mod issuers;
 mod kafka_answers;
 mod kafka_logins;
+mod kafka_outage;
 #[cfg(test)]
 mod kafka_wire;
 mod lossy;

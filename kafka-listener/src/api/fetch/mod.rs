@@ -435,6 +435,22 @@ mod tests {
     }
 
     #[test]
+    fn errors_that_would_end_a_consumer_are_sent_as_ones_it_retries() {
+        let sent = |error| {
+            joined(&write(
+                &head(11),
+                NONE,
+                0,
+                &[Got::empty(place("t", 0), error, -1)],
+            ))
+        };
+        for (error, retried) in [(5, 6), (7, 6), (10, 56), (31, 6), (42, 6), (89, 6)] {
+            assert_eq!(sent(error), sent(retried), "{error}");
+        }
+        assert_ne!(sent(OFFSET_OUT_OF_RANGE), sent(6));
+    }
+
+    #[test]
     fn no_records_are_an_empty_text_and_never_null() {
         let whole = joined(&write(
             &head(11),
