@@ -1,6 +1,6 @@
 //! What the catalogue says: which topics a tenant has, and which keys verify its tokens.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -9,8 +9,8 @@ use felix_controlplane_client::{Follower, FollowerState};
 use felix_meta::TenantEntry;
 use felix_model::TenantId;
 
-use crate::limits::{UNKNOWN_NAME_TTL, UNKNOWN_NAMES_MAX};
-use crate::topics::{Place, TOPIC_BYTES_MAX, Topics, place};
+use crate::limits::CATALOGUE_PAUSE;
+use crate::topics::{Place, Topics, place};
 
 /// Names, through the catalogue this listener follows.
 #[derive(Debug)]
@@ -19,42 +19,8 @@ pub(crate) struct Names {
     /// What was made of each tenant's entry, as long as the entry is the same.
     made: Mutex<HashMap<TenantId, Made>>,
     caught_up: Mutex<Option<Instant>>,
-    /// Names that were asked for and not there, so that a misspelt one does not become load on the control plane.
-    unknown: Mutex<Unknown>,
-}
-
-/// Names that were not there when they were asked for, and when that was.
-#[derive(Debug, Default)]
-struct Unknown(HashMap<TenantId, HashMap<String, Instant>>);
-
-impl Unknown {
-    /// Whether each of these was asked for a moment ago.
-    fn has_all(&self, tenant: &TenantId, names: &HashSet<&str>) -> bool {
-        let known = self.0.get(tenant);
-        names.iter().all(|name| {
-            let at = known.and_then(|known| known.get(*name));
-            at.is_some_and(|at| at.elapsed() < UNKNOWN_NAME_TTL)
-        })
-    }
-
-    /// Remembers names, as many as there is room for.
-    fn add<'a>(&mut self, tenant: &TenantId, names: impl Iterator<Item = &'a str>) {
-        for known in self.0.values_mut() {
-            known.retain(|_, at| at.elapsed() < UNKNOWN_NAME_TTL);
-        }
-        self.0.retain(|_, known| !known.is_empty());
-        let held: usize = self.0.values().map(HashMap::len).sum();
-        let names = names.take(UNKNOWN_NAMES_MAX.saturating_sub(held));
-        let names = names.map(|name| (name.to_owned(), Instant::now()));
-        self.0.entry(tenant.clone()).or_default().extend(names);
-    }
-}
-
-/// The names that no topic has and one may have soon, each once. One that is too long is nobody's.
-fn missing<'a>(topics: &Topics, names: impl Iterator<Item = &'a str>) -> HashSet<&'a str> {
-    let missing =
-        names.filter(|name| name.len() <= TOPIC_BYTES_MAX && topics.named(name).is_none());
-    missing.collect()
+    /// When the control plane last failed to answer.
+    unreachable: Mutex<Option<Instant>>,
 }
 
 /// What a login rests on: the keys of its tenant, and what of it was revoked.
@@ -85,7 +51,7 @@ impl Names {
             follower,
             made: Mutex::default(),
             caught_up: Mutex::default(),
-            unknown: Mutex::default(),
+            unreachable: Mutex::default(),
         }
     }
 
@@ -116,22 +82,21 @@ impl Names {
     }
 
     /// The topics of a tenant, after asking the control plane if one of these is not known here: what was created a
-    /// moment ago is there. A name that is not there either is not asked for again for a second.
+    /// moment ago is there. Lookups share their requests, so misspelt names cost one request at a time.
     pub(crate) async fn topics_with<'a>(
         &self,
         tenant: &TenantId,
-        names: impl Iterator<Item = &'a str>,
+        mut names: impl Iterator<Item = &'a str>,
     ) -> Arc<Topics> {
         let topics = self.topics(tenant);
-        let names = missing(&topics, names);
-        if lock(&self.unknown).has_all(tenant, &names) {
+        if names.all(|name| topics.named(name).is_some()) {
             return topics;
         }
-        self.refresh().await;
-        let topics = self.topics(tenant);
-        let names = missing(&topics, names.into_iter());
-        lock(&self.unknown).add(tenant, names.into_iter());
-        topics
+        let is_down = lock(&self.unreachable).is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
+        if !is_down && !self.refresh().await {
+            *lock(&self.unreachable) = Some(Instant::now());
+        }
+        self.topics(tenant)
     }
 
     /// Asks the control plane for what is new, at most once a second however often it is called. `true` when it was
@@ -139,7 +104,7 @@ impl Names {
     pub(crate) async fn catch_up(&self) -> bool {
         {
             let mut caught_up = lock(&self.caught_up);
-            if caught_up.is_some_and(|at| at.elapsed() < UNKNOWN_NAME_TTL) {
+            if caught_up.is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE) {
                 return false;
             }
             *caught_up = Some(Instant::now());
@@ -212,30 +177,4 @@ fn revocations(entry: &TenantEntry) -> Revocations {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_that_no_topic_can_have_are_not_remembered() {
-        let (longest, longer) = ("x".repeat(TOPIC_BYTES_MAX), "x".repeat(TOPIC_BYTES_MAX + 1));
-        let names = ["a", "b", "a", &longest, &longer];
-        let missing = missing(&Topics::default(), names.into_iter());
-        assert_eq!(missing, HashSet::from(["a", "b", longest.as_str()]));
-    }
-
-    #[test]
-    fn so_many_unknown_names_are_remembered_over_all_tenants() {
-        let tenants: [TenantId; 2] = ["one", "two"].map(|name| name.parse().unwrap());
-        let names: Vec<String> = (0..UNKNOWN_NAMES_MAX).map(|n| n.to_string()).collect();
-        let mut unknown = Unknown::default();
-        for tenant in &tenants {
-            unknown.add(tenant, names.iter().map(String::as_str));
-        }
-        let held: usize = unknown.0.values().map(HashMap::len).sum();
-        assert_eq!(held, UNKNOWN_NAMES_MAX);
-        assert!(!unknown.has_all(&tenants[1], &HashSet::from(["0"])));
-    }
 }

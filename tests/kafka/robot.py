@@ -312,6 +312,15 @@ def an_empty_fetch_is_answered_with_empty_records_and_never_null(node):
 
 
 @check
+def a_topic_that_was_just_missing_is_usable_as_soon_as_it_is_created(node) -> None:
+    with Wire(node) as wire:
+        for topic in (f"late-{number}" for number in range(20)):
+            assert fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[0] == 3
+            node.create_stream(name=topic)
+            assert fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[0] == 0
+
+
+@check
 def a_fetch_of_nothing_is_answered(node):
     with Wire(node) as wire:
         assert wire.ask(FETCH, 11, fetch("", 0, wait=20))[-4:] == b"\0\0\0\0"
