@@ -33,7 +33,37 @@ class Difference:
     why: str
 
 
-INTENDED: list[Difference] = [
+def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
+    return lambda kafka, felix: kafka["error"] != 0 and felix["error"] in ours
+
+
+INTENDED = [
+    Difference(
+        "produce",
+        {"start"},
+        both_refuse_with(45, 47, 87),
+        "A refusal has no log start. Clients need it only with error 59, which neither broker sends.",
+    ),
+    Difference(
+        "produce",
+        {"append_time"},
+        lambda kafka, felix: kafka["error"] == 0 and felix["append_time"] == -1,
+        "A duplicate has no append time. Kafka reports the batch's largest timestamp, even under CreateTime.",
+    ),
+    Difference("produce", {"error"}, both_refuse_with(21), "Of two faults, invalid acks is reported first."),
+    Difference(
+        "fetch",
+        {"error"},
+        lambda kafka, felix: (kafka["error"], felix["error"]) == (75, 1),
+        "Of two faults, a negative offset is reported before an unknown leader epoch.",
+    ),
+    Difference("commit", {"error"}, both_refuse_with(12), "Of two faults, oversized metadata is reported first."),
+    Difference(
+        "commit",
+        {"error"},
+        lambda kafka, felix: (kafka["error"], felix["error"]) == (25, 22),
+        "A refused commit creates no group, so a stranger's next commit finds no group rather than no member.",
+    ),
 ]
 
 

@@ -82,7 +82,7 @@ def two_idempotent_platformatic_producers_store_every_record(machine: Machine) -
     topic, program = machine.node.create_stream(), (remote.HERE / "kafkajs" / "platformatic.mjs").read_bytes()
     command = ["node", "--input-type=module", "-", machine.node.kafka_bootstrap, topic]
     subprocess.run(command, input=program, cwd=remote.home("kafkajs"), check=True, timeout=100)
-    assert count(machine.node, topic) == 4000
+    assert count(machine.node, topic) == 4000, count(machine.node, topic)
 
 
 if __name__ == "__main__":

@@ -340,11 +340,15 @@ impl Coordinator {
     /// # Errors
     /// Why it is not. Nothing changed.
     pub fn commit(&self, id: &GroupId, ask: &CommitAsk) -> Result<Vec<Change>, NotCommitted> {
-        let outside = ask.generation < 0 && ask.who.member.is_empty();
         match self.groups.get(id).map(|group| &group.members) {
-            None if outside => self.has_room(&id.tenant)?,
-            None => return Err(MembershipRefused::UnknownMember.into()),
+            None if ask.generation < 0 => self.has_room(&id.tenant)?,
+            None => {
+                let named = u32::try_from(ask.generation).unwrap_or(u32::MAX);
+                return Err(MembershipRefused::IllegalGeneration { current: 0, named }.into());
+            }
             Some(Members::Classic(classic)) => {
+                let outside =
+                    ask.generation < 0 && (classic.is_empty() || ask.who.member.is_empty());
                 let generation = (!outside).then(|| u32::try_from(ask.generation).unwrap_or(0));
                 classic.may_commit(&ask.who, generation)?;
             }

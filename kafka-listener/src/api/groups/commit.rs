@@ -17,8 +17,7 @@ use super::{call, told};
 use crate::limits::OFFSET_METADATA_BYTES_MAX;
 use crate::topics::Topic;
 use crate::wire::codes::{
-    INVALID_REQUEST, NONE, OFFSET_METADATA_TOO_LARGE, OFFSET_OUT_OF_RANGE,
-    UNKNOWN_TOPIC_OR_PARTITION,
+    INVALID_REQUEST, NONE, OFFSET_METADATA_TOO_LARGE, UNKNOWN_TOPIC_OR_PARTITION,
 };
 
 pub(in super::super) async fn answer(
@@ -61,8 +60,6 @@ fn judge(topic: &Topic, asked: &OffsetCommitRequestPartition) -> i16 {
     let shards = i64::from(topic.stream.shards);
     if !(0..shards).contains(&i64::from(asked.partition_index)) {
         UNKNOWN_TOPIC_OR_PARTITION
-    } else if asked.committed_offset < 0 {
-        OFFSET_OUT_OF_RANGE
     } else if metadata.is_some_and(|text| text.len() > OFFSET_METADATA_BYTES_MAX) {
         OFFSET_METADATA_TOO_LARGE
     } else {
@@ -76,7 +73,8 @@ fn positions(topic: &Topic, asked: &OffsetCommitRequestTopic, judged: &[i16]) ->
     let shards: Vec<OffsetOf> = good
         .map(|(partition, _)| OffsetOf {
             shard: partition.partition_index.unsigned_abs(),
-            offset: partition.committed_offset.unsigned_abs(),
+            // Kafka stores negative offsets too. Committing -1 makes a group start afresh.
+            offset: partition.committed_offset.cast_unsigned(),
             generation: partition.committed_leader_epoch.into(),
             metadata: partition.committed_metadata.as_ref().map(told),
         })

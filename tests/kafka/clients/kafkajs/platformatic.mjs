@@ -2,6 +2,13 @@
 
 import { Producer } from "@platformatic/kafka";
 
+// The client needs this, and Node 20 lacks it.
+Promise.withResolvers ??= () => {
+  const parts = {};
+  parts.promise = new Promise((resolve, reject) => Object.assign(parts, { resolve, reject }));
+  return parts;
+};
+
 const [bootstrap, topic] = process.argv.slice(2);
 for (const clientId of ["first", "second"]) {
   const producer = new Producer({ clientId, bootstrapBrokers: [bootstrap], idempotent: true });

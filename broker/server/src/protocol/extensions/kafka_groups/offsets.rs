@@ -176,7 +176,7 @@ fn shown(shard: u32, error: i16, position: Option<&Position>) -> CommittedShard 
     CommittedShard {
         shard,
         error,
-        offset: position.map_or(-1, |at| i64::try_from(at.offset).unwrap_or(i64::MAX)),
+        offset: position.map_or(-1, |at| at.offset.cast_signed()),
         generation: position.map_or(-1, |at| at.generation),
         metadata: text(position.map_or("", |at| &at.metadata)),
     }
