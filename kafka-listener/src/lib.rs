@@ -20,6 +20,7 @@ mod listener;
 mod metrics;
 mod names;
 mod ops;
+mod routes;
 mod sasl;
 mod tls;
 mod topics;

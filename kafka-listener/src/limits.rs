@@ -83,6 +83,10 @@ pub(crate) const FETCH_SESSION_PARTITIONS_MAX: usize = 10_000;
 /// Longest that a fetch waits. Clients ask for half a second; what waits holds an answer back.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// Longest wait of a fetch that spans brokers. Once one of them has records, the calls to the others are abandoned and
+/// linger there for this long.
+pub(crate) const SPLIT_FETCH_WAIT_MAX: Duration = Duration::from_millis(250);
+
 /// Bytes of one fetch answer, below what the native protocol carries in one frame.
 pub(crate) const FETCH_BYTES_MAX: u32 = 15 * 1024 * 1024;
 

@@ -11,7 +11,6 @@ use felix_controlplane_client::{
 };
 use felix_model::TimeMs;
 use felix_process::Slots;
-use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -24,6 +23,7 @@ use crate::limits::{AUTHENTICATION_TIMEOUT, CERTIFICATE_INTERVAL, CONNECTIONS_MA
 use crate::metrics::Metrics;
 use crate::names::Names;
 use crate::ops;
+use crate::routes::Node;
 use crate::tls::{Tls, TlsRefused};
 use crate::upstream::{RootsRefused, Upstream};
 use crate::who::{Logins, Who};
@@ -48,10 +48,8 @@ pub(crate) struct Shared {
     pub(crate) fetch_sessions: FetchSessions,
     /// Bytes of requests that may still be read.
     pub(crate) rooms: Rooms,
-    /// Host and port that clients are told.
-    pub(crate) advertised: (String, u16),
-    /// The number that clients know this listener by.
-    pub(crate) node_id: i32,
+    /// The id and address that clients are told.
+    pub(crate) node: Node,
     /// Cancelled when the listener drains.
     pub(crate) draining: CancellationToken,
     /// Who a connection from this machine is before it logs in.
@@ -154,10 +152,12 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         .anonymous
         .map(|given| Nameless::new(given, &names, &upstream))
         .transpose()?;
-    let advertised = advertised(config.advertise.as_deref(), address)?;
+    let advertised = config
+        .advertise
+        .clone()
+        .unwrap_or_else(|| address.to_string());
     let shared = Arc::new(Shared {
-        node_id: number_of(&advertised),
-        advertised,
+        node: Node::at(&advertised).ok_or(StartRefused::Advertise(advertised))?,
         metrics,
         fetch_sessions: FetchSessions::default(),
         rooms: Rooms::new(config.inflight_bytes),
@@ -316,31 +316,6 @@ async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartRef
     Ok((listener, bound))
 }
 
-fn advertised(told: Option<&str>, bound: SocketAddr) -> Result<(String, u16), StartRefused> {
-    let Some(told) = told else {
-        return Ok((bound.ip().to_string(), bound.port()));
-    };
-    let bad = || StartRefused::Advertise(told.to_owned());
-    let (host, port) = told.rsplit_once(':').ok_or_else(bad)?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let port = port.parse().map_err(|_| bad())?;
-    if host.is_empty() {
-        return Err(bad());
-    }
-    Ok((host.to_owned(), port))
-}
-
-/// A number that the listener of an address has whenever it starts, and others most likely have not: clients keep apart by
-/// it what they are connected to.
-fn number_of((host, port): &(String, u16)) -> i32 {
-    let mut hash = Sha256::new();
-    hash.update(host);
-    hash.update(port.to_be_bytes());
-    let [a, b, c, d, ..] = <[u8; 32]>::from(hash.finalize());
-    // Java clients count down from the largest number for their connections to coordinators.
-    i32::from_be_bytes([a & 0x3f, b, c, d]).max(1)
-}
-
 async fn accept(
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
@@ -441,25 +416,5 @@ async fn until(stop: CancellationToken, work: impl Future<Output = ()>) {
     tokio::select! {
         () = stop.cancelled() => {}
         () = work => {}
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_are_told_the_advertised_address_or_the_bound_one() {
-        let bound = SocketAddr::from(([127, 0, 0, 1], 9092));
-        let told = |text| advertised(text, bound).unwrap();
-        assert_eq!(told(None), ("127.0.0.1".to_owned(), 9092));
-        assert_eq!(
-            told(Some("kafka.example:443")),
-            ("kafka.example".to_owned(), 443)
-        );
-        assert_eq!(told(Some("[::1]:9")), ("::1".to_owned(), 9));
-        for bad in ["kafka.example", ":9", "kafka:x"] {
-            assert!(advertised(Some(bad), bound).is_err(), "{bad}");
-        }
     }
 }

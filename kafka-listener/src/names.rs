@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use felix_auth::{KeySet, PublicKey, Revocation, Revocations};
 use felix_controlplane_client::{Follower, FollowerState};
-use felix_meta::TenantEntry;
+use felix_meta::{BrokerId, Catalogue, TenantEntry};
 use felix_model::TenantId;
 
 use crate::limits::CATALOGUE_PAUSE;
@@ -52,6 +52,22 @@ impl Names {
             made: Mutex::default(),
             caught_up: Mutex::default(),
             unreachable: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn catalogue(&self) -> Arc<Catalogue> {
+        self.follower.current()
+    }
+
+    /// Resolves once the catalogue says that a broker is not live.
+    pub(crate) async fn broker_down(&self, id: BrokerId) {
+        let mut changes = self.follower.watch();
+        let has_stopped = changes
+            .wait_for(|now| !now.cluster().is_live(id))
+            .await
+            .is_err();
+        if has_stopped {
+            std::future::pending::<()>().await;
         }
     }
 

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use felix_meta::{StreamRecord, TenantEntry};
-use felix_model::{Namespace, StreamName};
+use felix_meta::{ResourceId, StreamRecord, TenantEntry};
+use felix_model::{Namespace, StreamId, StreamName};
 use sha2::{Digest, Sha256};
 
 /// The namespace whose streams have plain names.
@@ -29,6 +29,8 @@ pub(crate) struct Topic {
     pub(crate) id: TopicId,
     /// What brokers call the stream where they share out its shards.
     pub(crate) number: u64,
+    /// The key of its assignments.
+    pub(crate) resource: ResourceId,
     /// The stream.
     pub(crate) stream: Arc<StreamRecord>,
 }
@@ -73,6 +75,11 @@ impl Topics {
                 }
                 let topic = Arc::new(Topic {
                     id: id_of(stream),
+                    resource: ResourceId::Stream(StreamId {
+                        tenant: stream.tenant_id.clone(),
+                        namespace: namespace.clone(),
+                        stream: name.clone(),
+                    }),
                     number: stream.incarnation.number(namespace.as_str(), name.as_str()),
                     stream: Arc::clone(stream),
                     name: topic,

@@ -70,6 +70,11 @@ impl Upstream {
         })
     }
 
+    /// Whether this listener runs inside a broker's process.
+    pub(crate) fn is_in_process(&self) -> bool {
+        self.near.is_some()
+    }
+
     /// Connects to the brokers in the name of a token.
     ///
     /// # Errors

@@ -18,6 +18,9 @@ use crate::names::{Names, Standing};
 use crate::topics::{Topic, TopicId};
 use crate::upstream::Upstream;
 
+/// A topic, and the address of the broker that its calls go to.
+type StreamKey = (TopicId, Option<String>);
+
 /// Somebody who logged in. Connections with the same token share one.
 pub(crate) struct Who {
     pub(crate) principal: Principal,
@@ -29,8 +32,8 @@ pub(crate) struct Who {
     raw: OnceCell<Raw>,
     /// What the login rested on when it was found to stand.
     judged: Mutex<Option<Standing>>,
-    /// Streams that were used, by the id of their topic.
-    streams: Mutex<HashMap<TopicId, Arc<RawStream>>>,
+    /// Streams that were used.
+    streams: Mutex<HashMap<StreamKey, Arc<RawStream>>>,
 }
 
 impl fmt::Debug for Who {
@@ -76,16 +79,21 @@ impl Who {
         &self.principal.tenant
     }
 
-    /// Calls to the brokers in his name. The connection is made when first needed.
+    /// Calls to the broker at `address`, or to a configured one. The connection is made when first needed.
     ///
     /// # Errors
     /// When no broker answers; the next call tries again.
-    pub(crate) async fn raw(&self, upstream: &Upstream) -> Result<Raw, CallFailed> {
+    pub(crate) async fn raw(
+        &self,
+        upstream: &Upstream,
+        address: Option<&str>,
+    ) -> Result<Raw, CallFailed> {
         let connected = self.raw.get_or_try_init(|| async {
             let client = upstream.connect(self.tenant(), &self.token).await?;
             Ok::<_, ConnectFailed>(client.raw())
         });
-        Ok(connected.await?.clone())
+        let raw = connected.await?;
+        address.map_or_else(|| Ok(raw.clone()), |address| raw.at(address))
     }
 
     /// Calls about the stream of a topic.
@@ -96,18 +104,20 @@ impl Who {
         &self,
         upstream: &Upstream,
         topic: &Topic,
+        address: Option<String>,
     ) -> Result<Arc<RawStream>, CallFailed> {
-        if let Some(stream) = lock(&self.streams).get(&topic.id) {
+        let key = (topic.id, address);
+        if let Some(stream) = lock(&self.streams).get(&key) {
             return Ok(Arc::clone(stream));
         }
         let (namespace, stream) = (&topic.stream.namespace, &topic.stream.stream);
-        let raw = self.raw(upstream).await?;
+        let raw = self.raw(upstream, key.1.as_deref()).await?;
         let stream = Arc::new(raw.stream(namespace.as_str(), stream.as_str())?);
         let mut streams = lock(&self.streams);
         if streams.len() >= STREAMS_KEPT_MAX {
             streams.clear();
         }
-        streams.insert(topic.id, Arc::clone(&stream));
+        streams.insert(key, Arc::clone(&stream));
         Ok(stream)
     }
 

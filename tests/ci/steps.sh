@@ -34,6 +34,9 @@ step compat-data        quick clients   5 'programs python faketime' "$python" t
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
 step python-client      quick clients  15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
+step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
+step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests/kafka/recovery.py "$bin"
+step kafka-differential full  clients  15 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin"
 step kafka-clients      full  clients  25 'programs python kafka' "$kafka_python" tests/kafka/matrix.py "$bin"
 step kafka-interop      full  clients  10 'programs python kafka' "$python" tests/kafka/interop.py "$bin"
 step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"
@@ -55,6 +58,7 @@ step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p feli
 step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
+step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
 

@@ -81,6 +81,17 @@ impl FromStr for Routing {
     }
 }
 
+/// Shards of the stream that holds Kafka groups. Changing it would separate groups from their committed offsets.
+pub const KAFKA_GROUP_SHARDS: u32 = 16;
+
+/// The shard that holds a tenant's Kafka group.
+#[must_use]
+pub fn kafka_group_shard(tenant: &str, group: &str) -> ShardIndex {
+    let name = [tenant.as_bytes(), b"\0", group.as_bytes()].concat();
+    let shard = key_hash(&name) % u64::from(KAFKA_GROUP_SHARDS);
+    ShardIndex(u32::try_from(shard).unwrap_or(0))
+}
+
 /// The native hash of a key: FNV-1a over 64 bits, then a finaliser that spreads it over all bits,
 /// because FNV alone leaves the low bits of short keys regular.
 #[must_use]

@@ -13,6 +13,7 @@ pub use felix_wire::extension::raw::*;
 pub use felix_wire::extension::requests::{Asks, List, Text};
 use felix_wire::publish::Names;
 
+use crate::address::Address;
 use crate::asks::{Dispatched, How, Repeat};
 use crate::client::Client;
 use crate::error::{CallFailed, ConnectFailed, Retry};
@@ -22,6 +23,7 @@ use crate::error::{CallFailed, ConnectFailed, Retry};
 pub struct Raw {
     client: Client,
     slot: usize,
+    broker: Option<Address>,
 }
 
 /// One stream that raw calls are about. Worth keeping: it is encoded once.
@@ -68,11 +70,27 @@ impl Client {
         Raw {
             slot: self.inner.next_slot(),
             client: self.clone(),
+            broker: None,
         }
     }
 }
 
 impl Raw {
+    /// A handle whose calls go to the broker at `host:port` first. They still follow redirects, and go to the entry
+    /// broker when that one cannot be reached.
+    ///
+    /// # Errors
+    /// When the address is not `host:port`.
+    pub fn at(&self, address: &str) -> Result<Self, CallFailed> {
+        let broker = address.parse().map_err(|_| CallFailed::NotSent {
+            why: format!("{address:?} is not host:port"),
+        })?;
+        Ok(Self {
+            broker: Some(broker),
+            ..self.clone()
+        })
+    }
+
     /// A stream in a namespace of the tenant. Whether it exists is seen by the first call.
     ///
     /// # Errors
@@ -128,7 +146,15 @@ impl Raw {
     ) -> Result<A::Reply, CallFailed> {
         let names = self.names("", "")?;
         let how = self.how(repeat, patience);
-        self.client.inner.ask(&names, ask, how).await
+        self.send(&names, ask, how).await
+    }
+
+    async fn send<A: Asks>(&self, names: &Names, ask: A, how: How) -> Result<A::Reply, CallFailed> {
+        let inner = &self.client.inner;
+        match self.broker.clone() {
+            Some(broker) => inner.ask_at(broker, names, ask, how).await,
+            None => inner.ask(names, ask, how).await,
+        }
     }
 
     fn how(&self, repeat: Repeat, patience: Duration) -> How {
@@ -165,7 +191,9 @@ impl RawStream {
         let how = self.raw.how(Repeat::Never, Duration::ZERO);
         let inner = &self.raw.client.inner;
         let flight = self.underway.begin(append.shard);
-        let sent = inner.dispatch(&self.names, append.clone(), how).await?;
+        let sent = inner
+            .dispatch(self.raw.broker.clone(), &self.names, append.clone(), how)
+            .await?;
         Ok(Appending {
             stream: self.clone(),
             append,
@@ -203,7 +231,7 @@ impl RawStream {
 
     async fn ask<A: Asks>(&self, ask: A) -> Result<A::Reply, CallFailed> {
         let how = self.raw.how(Repeat::Always, Duration::ZERO);
-        self.raw.client.inner.ask(&self.names, ask, how).await
+        self.raw.send(&self.names, ask, how).await
     }
 }
 

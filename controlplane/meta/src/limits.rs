@@ -16,7 +16,7 @@ pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 pub const BROKERS_MAX: usize = 1024;
 
 /// Shards of the internal `_groups` stream. Groups are hashed over them, so it never changes.
-pub const GROUPS_SHARDS: u32 = 16;
+pub const GROUPS_SHARDS: u32 = felix_model::routing::KAFKA_GROUP_SHARDS;
 
 /// Assignments after which an event takes no further stream. It covers a full broker and fits a ledger record.
 pub const ASSIGNMENTS_PER_EVENT: usize = 16_384;

@@ -1,7 +1,9 @@
 //! Changes to topics, made at the control plane in the name of who asks.
 
 use felix_controlplane_client::{Api as ControlPlane, CallFailed};
-use felix_meta::{Cleanup, Retention, StreamPatch, StreamRecord, StreamSpec, Timestamps};
+use felix_meta::{
+    Cleanup, Consistency, Retention, StreamPatch, StreamRecord, StreamSpec, Timestamps,
+};
 use felix_model::Routing;
 
 use super::Ctx;
@@ -33,6 +35,7 @@ impl Refused {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NewTopic {
     pub(super) partitions: Option<u32>,
+    pub(super) replicas: Option<u32>,
     pub(super) settings: Settings,
 }
 
@@ -69,6 +72,11 @@ pub(super) async fn create(
 ) -> Result<StreamRecord, Refused> {
     let mut spec = StreamSpec::new(place.stream.clone());
     spec.shards = topic.partitions.unwrap_or(PARTITIONS_DEFAULT);
+    spec.replication_factor = topic.replicas.unwrap_or_else(|| replicas_default(ctx));
+    if spec.replication_factor > 1 {
+        // Producers rely on `acks=all` to survive the loss of a broker.
+        spec.consistency = Consistency::Quorum;
+    }
     spec.routing = Some(Routing::Murmur2);
     spec.retention = topic.settings.retention(Retention::default());
     spec.cleanup = topic.settings.cleanup;
@@ -85,6 +93,15 @@ pub(super) async fn create(
         // It was there, just as asked for.
         Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"))
     }
+}
+
+/// The replication factor of a topic whose creator names none.
+pub(super) fn replicas_default(ctx: &Ctx) -> u32 {
+    ctx.shared
+        .names
+        .catalogue()
+        .cluster()
+        .replication_factor_default()
 }
 
 /// Deletes a topic and its records.

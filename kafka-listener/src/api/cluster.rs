@@ -1,4 +1,4 @@
-//! DescribeCluster: this listener is all of the cluster that its clients need to know.
+//! DescribeCluster: lists the live listeners.
 
 use std::sync::Arc;
 
@@ -24,16 +24,16 @@ pub(super) async fn answer(
             .with_error_code(MISMATCHED_ENDPOINT_TYPE)
             .with_error_message(Some(text("there are brokers only, no controllers")));
     }
-    let (host, port) = &ctx.shared.advertised;
-    let node = BrokerId(ctx.shared.node_id);
-    let broker = DescribeClusterBroker::default()
-        .with_broker_id(node)
-        .with_host(text(host))
-        .with_port(i32::from(*port));
+    let brokers = ctx.routes().listeners().into_iter().map(|node| {
+        DescribeClusterBroker::default()
+            .with_broker_id(BrokerId(node.id))
+            .with_host(text(&node.host))
+            .with_port(node.port.into())
+    });
     let mut response = DescribeClusterResponse::default()
         .with_cluster_id(text(&cluster_id(&ctx)))
-        .with_controller_id(node)
-        .with_brokers(vec![broker]);
+        .with_controller_id(BrokerId(ctx.shared.node.id))
+        .with_brokers(brokers.collect());
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = operations(&ctx);
     }

@@ -76,7 +76,7 @@ fn list(ctx: &Ctx, asked: &DescribeConfigsResource) -> Result<Vec<Setting>, Refu
                 .map_err(|code| Refused::new(code, name(code)))?;
             Ok(settings::of_topic(&topic.stream))
         }
-        BROKER if wanted.is_empty() || wanted == ctx.shared.node_id.to_string() => {
+        BROKER if wanted.is_empty() || wanted == ctx.shared.node.id.to_string() => {
             Ok(of_listener(ctx))
         }
         BROKER => Err(Refused::new(
@@ -105,8 +105,12 @@ fn of_listener(ctx: &Ctx) -> Vec<Setting> {
             config.auto_create_topics.to_string(),
             Type::Boolean,
         ),
-        shown("broker.id", ctx.shared.node_id.to_string(), Type::Int),
-        shown("default.replication.factor", "1".into(), Type::Int),
+        shown("broker.id", ctx.shared.node.id.to_string(), Type::Int),
+        shown(
+            "default.replication.factor",
+            admin::replicas_default(ctx).to_string(),
+            Type::Int,
+        ),
         shown("log.cleanup.policy", "delete".into(), Type::List),
         shown(
             "log.message.timestamp.type",

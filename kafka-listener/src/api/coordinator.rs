@@ -1,14 +1,15 @@
-//! FindCoordinator: any listener reaches the coordinator of any group, so it is always this one.
+//! FindCoordinator: names the listener that stands for a group's coordinator.
 
 use std::sync::Arc;
 
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
-use kafka_protocol::protocol::StrBytes;
 
 use super::{Ctx, Head, text};
+use crate::routes::Node;
 use crate::wire::codes::{
-    INVALID_GROUP_ID, INVALID_REQUEST, NONE, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+    COORDINATOR_NOT_AVAILABLE, INVALID_GROUP_ID, INVALID_REQUEST,
+    TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 };
 
 /// Kinds of keys.
@@ -24,59 +25,40 @@ pub(super) async fn answer(
     head: Head,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    let (host, port) = &ctx.shared.advertised;
-    let host = text(host);
-    let port = i32::from(*port);
-    let node = BrokerId(ctx.shared.node_id);
+    let coordinator = |key: &str| match find(&ctx, request.key_type, key) {
+        Ok(node) => Coordinator::default()
+            .with_error_message(None)
+            .with_node_id(BrokerId(node.id))
+            .with_host(text(&node.host))
+            .with_port(node.port.into()),
+        Err((error, message)) => Coordinator::default()
+            .with_error_code(error)
+            .with_error_message(Some(text(message)))
+            .with_node_id(BrokerId(-1))
+            .with_port(-1),
+    };
     if head.version >= 4 {
-        let coordinators = request.coordinator_keys.iter().map(|key| {
-            let (error, message) = judge(request.key_type, key);
-            let coordinator = Coordinator::default()
-                .with_key(key.clone())
-                .with_error_code(error)
-                .with_error_message(message);
-            if error == NONE {
-                coordinator
-                    .with_node_id(node)
-                    .with_host(host.clone())
-                    .with_port(port)
-            } else {
-                coordinator.with_node_id(BrokerId(-1)).with_port(-1)
-            }
-        });
-        return FindCoordinatorResponse::default().with_coordinators(coordinators.collect());
+        let keys = request.coordinator_keys.iter();
+        let all = keys.map(|key| coordinator(key.as_str()).with_key(key.clone()));
+        return FindCoordinatorResponse::default().with_coordinators(all.collect());
     }
-    let (error, message) = judge(request.key_type, &request.key);
-    let response = FindCoordinatorResponse::default()
-        .with_error_code(error)
-        .with_error_message(None);
-    if error == NONE {
-        return response.with_node_id(node).with_host(host).with_port(port);
-    }
-    let response = response.with_node_id(BrokerId(-1)).with_port(-1);
-    if head.version >= 1 {
-        response.with_error_message(message)
-    } else {
-        response
-    }
+    let found = coordinator(request.key.as_str());
+    FindCoordinatorResponse::default()
+        .with_error_code(found.error_code)
+        .with_error_message(found.error_message.filter(|_| head.version >= 1))
+        .with_node_id(found.node_id)
+        .with_host(found.host)
+        .with_port(found.port)
 }
 
-fn judge(kind: i8, key: &str) -> (i16, Option<StrBytes>) {
+fn find(ctx: &Ctx, kind: i8, key: &str) -> Result<Node, (i16, &'static str)> {
+    let routes = ctx.routes();
+    let broker = routes.coordinator(ctx.who.tenant(), key);
     match kind {
-        GROUP if key.is_empty() => (
-            INVALID_GROUP_ID,
-            Some(StrBytes::from_static_str("a group has a name")),
-        ),
-        GROUP => (NONE, None),
-        TRANSACTION => (
-            TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-            Some(StrBytes::from_static_str(NO_TRANSACTIONS)),
-        ),
-        _ => (
-            INVALID_REQUEST,
-            Some(StrBytes::from_static_str(
-                "there are coordinators of groups only",
-            )),
-        ),
+        GROUP if key.is_empty() => Err((INVALID_GROUP_ID, "a group has a name")),
+        GROUP if routes.is_live(broker) => Ok(routes.listener(broker)),
+        GROUP => Err((COORDINATOR_NOT_AVAILABLE, "the group's broker is down")),
+        TRANSACTION => Err((TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)),
+        _ => Err((INVALID_REQUEST, "there are coordinators of groups only")),
     }
 }

@@ -12,7 +12,6 @@ use uuid::Uuid;
 
 use super::admin::{self, NewTopic, Refused, Settings};
 use super::{Ctx, Head, settings, text};
-use crate::topics::Topics;
 use crate::wire::codes::{
     INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, INVALID_REPLICATION_FACTOR, INVALID_REQUEST,
     INVALID_TOPIC_EXCEPTION, TOPIC_ALREADY_EXISTS,
@@ -62,14 +61,14 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, only_look: bool) -> Result<(), 
     if ctx.topics().named(name).is_some() {
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
-    let new = wanted(topic)?;
+    let new = wanted(ctx, topic)?;
     if only_look {
         return Ok(());
     }
     admin::create(ctx, &place, &new).await.map(drop)
 }
 
-fn wanted(topic: &CreatableTopic) -> Result<NewTopic, Refused> {
+fn wanted(ctx: &Ctx, topic: &CreatableTopic) -> Result<NewTopic, Refused> {
     if !topic.assignments.is_empty() {
         let message = "where partitions are is not for clients to say";
         return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
@@ -89,9 +88,18 @@ fn wanted(topic: &CreatableTopic) -> Result<NewTopic, Refused> {
                 })?,
         ),
     };
-    if ![-1, 1].contains(&topic.replication_factor) {
+    let most = ctx
+        .shared
+        .names
+        .catalogue()
+        .cluster()
+        .replication_factor_max();
+    let replicas = u32::try_from(topic.replication_factor)
+        .ok()
+        .filter(|count| (1..=most).contains(count));
+    if replicas.is_none() && topic.replication_factor != -1 {
         let message = format!(
-            "{} copies; brokers of this version keep one",
+            "a replication factor of {} is not possible with {most} broker(s)",
             topic.replication_factor
         );
         return Err(Refused::new(INVALID_REPLICATION_FACTOR, message));
@@ -102,6 +110,7 @@ fn wanted(topic: &CreatableTopic) -> Result<NewTopic, Refused> {
         .map(|one| (&one.name, one.value.as_ref()));
     Ok(NewTopic {
         partitions,
+        replicas,
         settings: settings::read(Settings::default(), pairs)?,
     })
 }
@@ -122,23 +131,25 @@ fn result(
             .with_error_message(Some(text(&refused.message)))
             .with_num_partitions(-1)
             .with_replication_factor(-1),
-        Ok(()) => match (head.version >= 5, ctx.topics()) {
-            (true, topics) => described(result, &topics, topic),
-            (false, _) => result,
-        },
+        Ok(()) if head.version >= 5 => described(result, ctx, topic),
+        Ok(()) => result,
     }
 }
 
 fn described(
     result: CreatableTopicResult,
-    topics: &Topics,
+    ctx: &Ctx,
     asked: &CreatableTopic,
 ) -> CreatableTopicResult {
+    let topics = ctx.topics();
     let Some(topic) = topics.named(asked.name.as_str()) else {
         // It was only looked whether it could be made.
         return result
             .with_num_partitions(asked.num_partitions.max(1))
-            .with_replication_factor(1);
+            .with_replication_factor(match asked.replication_factor {
+                -1 => admin::replicas_default(ctx).try_into().unwrap_or(-1),
+                named => named,
+            });
     };
     let configs = settings::of_topic(&topic.stream)
         .into_iter()
@@ -152,6 +163,6 @@ fn described(
     result
         .with_topic_id(Uuid::from_bytes(topic.id))
         .with_num_partitions(i32::try_from(topic.stream.shards).unwrap_or(i32::MAX))
-        .with_replication_factor(1)
+        .with_replication_factor(topic.stream.replication_factor.try_into().unwrap_or(-1))
         .with_configs(Some(configs.collect()))
 }

@@ -66,18 +66,19 @@ async fn look(ctx: &Ctx, topic: &Topic, asked: &[OffsetForLeaderPartition]) -> V
         of: u64::try_from(asked.leader_epoch).unwrap_or(u64::MAX),
         generation: u64::try_from(asked.current_leader_epoch).ok(),
     });
-    let asks: Vec<EpochAsk> = asks.collect();
-    let count = asks.len();
-    let ended = async {
-        let stream = ctx.stream(topic).await?;
+    let asks = asks
+        .map(|ask| (ctx.routes().leader(topic, ask.shard), ask))
+        .collect();
+    let ends = ctx.scatter(asks, |broker, asks: Vec<EpochAsk>| async move {
+        let stream = ctx.stream(topic, broker).await?;
         let asks = List::build(asks).map_err(super::too_long)?;
-        stream.epoch_end(RawEpochEnd { asks }).await
-    };
-    let ends: Vec<EpochEnd> = match ended.await {
-        Ok(ended) => ended.ends.iter().collect(),
-        Err(failed) => vec![missing(failed.raw_error().number()); count],
-    };
-    let mut ends = ends.into_iter();
+        let reply = stream.epoch_end(RawEpochEnd { asks }).await?;
+        Ok(reply.ends.iter().collect())
+    });
+    let mut ends = ends
+        .await
+        .into_iter()
+        .map(|end| end.unwrap_or_else(missing));
     let answers = asked.iter().map(|asked| {
         let end = there(asked).then(|| ends.next()).flatten();
         end.unwrap_or(missing(UNKNOWN_TOPIC_OR_PARTITION))

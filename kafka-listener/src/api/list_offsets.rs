@@ -114,14 +114,19 @@ fn judge(topic: &Topic, asked: &ListOffsetsPartition) -> Result<OffsetAsk, Offse
 }
 
 async fn ask(ctx: &Ctx, topic: &Topic, committed: bool, asks: Vec<OffsetAsk>) -> Vec<OffsetFound> {
-    let count = asks.len();
-    let found = async {
-        let stream = ctx.stream(topic).await?;
+    let asks = asks
+        .into_iter()
+        .map(|ask| (ctx.routes().leader(topic, ask.shard), ask))
+        .collect();
+    let found = ctx.scatter(asks, |broker, asks: Vec<OffsetAsk>| async move {
+        let stream = ctx.stream(topic, broker).await?;
         let asks = List::build(asks).map_err(super::too_long)?;
-        stream.offsets(RawOffsets { asks, committed }).await
-    };
-    match found.await {
-        Ok(found) => found.found.iter().collect(),
-        Err(failed) => vec![missing(failed.raw_error().number()); count],
-    }
+        let reply = stream.offsets(RawOffsets { asks, committed }).await?;
+        Ok(reply.found.iter().collect())
+    });
+    found
+        .await
+        .into_iter()
+        .map(|found| found.unwrap_or_else(missing))
+        .collect()
 }

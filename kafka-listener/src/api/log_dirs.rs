@@ -34,12 +34,16 @@ pub(super) async fn answer(
         .filter(|topic| wanted(topic))
         .cloned()
         .collect();
-    let described = shards::describe(&ctx, &wanted).await;
+    let routes = ctx.routes();
+    let described = shards::describe(&ctx, &routes, &wanted).await;
     let topics = wanted.iter().zip(described).map(|(topic, shards)| {
         // As in Kafka, a partition that is offline is left out.
         let partitions = (0..).zip(shards).filter_map(|(index, shard)| {
+            let mut replicas = routes.replicas(topic, i32::unsigned_abs(index)).into_iter();
+            let is_here = replicas.any(|broker| routes.listener(broker) == *routes.own);
+            let shard = shard.ok().filter(|_| is_here)?;
             let partition = DescribeLogDirsPartition::default().with_partition_index(index);
-            Some(partition.with_partition_size(shard.ok()?.bytes.cast_signed()))
+            Some(partition.with_partition_size(shard.bytes.cast_signed()))
         });
         DescribeLogDirsTopic::default()
             .with_name(TopicName(text(&topic.name)))

@@ -1,5 +1,6 @@
-//! Metadata: topics and their partitions, all of them led by this listener, since any listener serves any partition.
+//! Metadata: lists the live listeners, and the leader and leader epoch of each partition.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
@@ -15,6 +16,7 @@ use super::once::once;
 use super::shards::{self, Described};
 use super::{Ctx, Head, cluster_id, text};
 use crate::limits::ANSWER_PARTITIONS_MAX;
+use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
     CLUSTER_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION, LEADER_NOT_AVAILABLE, POLICY_VIOLATION,
@@ -55,17 +57,17 @@ pub(super) async fn answer(
             some(&ctx, &head, distinct(asked), makes, operations).await
         }
     };
-    let (host, port) = &ctx.shared.advertised;
-    let node = BrokerId(ctx.shared.node_id);
-    let broker = MetadataResponseBroker::default()
-        .with_node_id(node)
-        .with_host(text(host))
-        .with_port(i32::from(*port));
+    let brokers = ctx.routes().listeners().into_iter().map(|node| {
+        MetadataResponseBroker::default()
+            .with_node_id(BrokerId(node.id))
+            .with_host(text(&node.host))
+            .with_port(node.port.into())
+    });
     let mut response = MetadataResponse::default()
-        .with_brokers(vec![broker])
+        .with_brokers(brokers.collect())
         .with_topics(topics)
         .with_cluster_id(Some(text(&cluster_id(&ctx))))
-        .with_controller_id(node);
+        .with_controller_id(BrokerId(ctx.shared.node.id));
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = super::cluster::operations(&ctx);
     }
@@ -205,14 +207,15 @@ async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<Metada
         .iter()
         .filter(|topic| takes(&mut room, topic.stream.shards));
     let fitting: Vec<_> = fitting.cloned().collect();
-    let described = shards::describe(ctx, &fitting).await;
+    let routes = ctx.routes();
+    let described = shards::describe(ctx, &routes, &fitting).await;
     let mut described = fitting.iter().zip(described).peekable();
     let answers = topics.iter().map(|topic| {
         let mut answer = MetadataResponseTopic::default()
             .with_name(Some(TopicName(text(&topic.name))))
             .with_topic_id(Uuid::from_bytes(topic.id));
         match described.next_if(|(next, _)| next.id == topic.id) {
-            Some((_, shards)) => answer.partitions = partitions(ctx, shards),
+            Some((_, shards)) => answer.partitions = partitions(&routes, topic, shards),
             None => answer.error_code = POLICY_VIOLATION,
         }
         if operations {
@@ -232,14 +235,26 @@ fn takes(room: &mut usize, shards: u32) -> bool {
     left.is_some()
 }
 
-fn partitions(ctx: &Ctx, shards: Vec<Described>) -> Vec<MetadataResponsePartition> {
-    let node = BrokerId(ctx.shared.node_id);
+fn partitions(
+    routes: &Routes<'_>,
+    topic: &Topic,
+    shards: Vec<Described>,
+) -> Vec<MetadataResponsePartition> {
+    let node = |broker: &Target| BrokerId(routes.listener(*broker).id);
     let partitions = (0..).zip(shards).map(|(index, shard)| {
+        let replicas = routes.replicas(topic, index);
+        let all: BTreeSet<_> = replicas.iter().map(node).collect();
+        let live: BTreeSet<_> = replicas
+            .iter()
+            .filter(|broker| routes.is_live(**broker))
+            .map(node)
+            .collect();
         let partition = MetadataResponsePartition::default()
-            .with_partition_index(index)
-            .with_leader_id(node)
-            .with_replica_nodes(vec![node])
-            .with_isr_nodes(vec![node]);
+            .with_partition_index(u32::cast_signed(index))
+            .with_leader_id(node(&routes.leader(topic, index)))
+            .with_offline_replicas(all.difference(&live).copied().collect())
+            .with_replica_nodes(all.into_iter().collect())
+            .with_isr_nodes(live.into_iter().collect());
         match shard {
             Ok(shard) => {
                 partition.with_leader_epoch(shard.generation.try_into().unwrap_or(i32::MAX))

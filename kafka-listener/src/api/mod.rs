@@ -3,6 +3,7 @@
 mod acls;
 mod admin;
 pub(crate) mod api_versions;
+mod brokers;
 mod cluster;
 mod configs;
 mod coordinator;
@@ -32,14 +33,13 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use felix_client::CallFailed;
-use felix_client::raw::{Raw, RawStream};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use crate::conn::{Pending, Weight, Work};
 use crate::limits::GATHERED_AT_ONCE;
 use crate::listener::Shared;
 use crate::sasl::Judged;
-use crate::topics::{Topic, Topics};
+use crate::topics::Topics;
 use crate::who::Who;
 use crate::wire::api::{Api, flexible_answer_header};
 use crate::wire::guard;
@@ -102,22 +102,6 @@ impl Ctx {
             peer,
             turn: tokio::sync::Mutex::new(()),
         })
-    }
-
-    /// Raw calls in the name of who asks.
-    ///
-    /// # Errors
-    /// When no broker answers.
-    pub(crate) async fn raw(&self) -> Result<Raw, CallFailed> {
-        self.who.raw(&self.shared.upstream).await
-    }
-
-    /// Raw calls about the stream of a topic.
-    ///
-    /// # Errors
-    /// When no broker answers.
-    pub(crate) async fn stream(&self, topic: &Topic) -> Result<Arc<RawStream>, CallFailed> {
-        self.who.stream(&self.shared.upstream, topic).await
     }
 
     /// The topics of the tenant, as far as they are known here.

@@ -36,7 +36,7 @@ async fn new_id(ctx: &Ctx, request: &InitProducerIdRequest) -> Result<i64, i16> 
     // The id in the request is ignored. Some clients always send 0, and producers that share an id have their
     // batches dropped as each other's duplicates.
     let ask = RawProducerId { id: None, epoch: 0 };
-    let given = async { ctx.raw().await?.producer_id(ask).await };
+    let given = async { ctx.raw(None).await?.producer_id(ask).await };
     match given.await.map_err(|failed| failed.raw_error().number()) {
         Ok(given) => Ok(given.id.cast_signed()),
         Err(TOPIC_AUTHORIZATION_FAILED | CLUSTER_AUTHORIZATION_FAILED) => {

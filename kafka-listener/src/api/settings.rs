@@ -1,6 +1,6 @@
 //! Settings of topics under the names that Kafka has for them.
 
-use felix_meta::{Cleanup, StreamRecord, Timestamps};
+use felix_meta::{Cleanup, Consistency, StreamRecord, Timestamps};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Refused, Settings};
@@ -140,7 +140,11 @@ pub(super) fn of_topic(stream: &StreamRecord) -> Vec<Setting> {
     for (name, value, kind) in WITHOUT_EFFECT.iter().chain(&FIXED) {
         all.push(Setting {
             name,
-            value: (*value).to_owned(),
+            value: if *name == "min.insync.replicas" {
+                acknowledging_replicas(stream).to_string()
+            } else {
+                (*value).to_owned()
+            },
             kind: *kind,
             own: false,
             read_only: true,
@@ -148,6 +152,14 @@ pub(super) fn of_topic(stream: &StreamRecord) -> Vec<Setting> {
     }
     all.sort_by_key(|setting| setting.name);
     all
+}
+
+fn acknowledging_replicas(stream: &StreamRecord) -> u32 {
+    if stream.consistency == Consistency::Quorum {
+        stream.replication_factor / 2 + 1
+    } else {
+        1
+    }
 }
 
 /// A topic's `max.message.bytes`: the stream's record limit, or Kafka's default where the stream has ours.

@@ -1,62 +1,82 @@
-//! Asks the brokers for the leader epoch and size of each partition.
+//! Asks the leader of each partition for its leader epoch and size.
 
 use std::sync::Arc;
 
+use felix_client::CallFailed;
 use felix_client::raw::{DescribedShard, List, RawDescribe, StreamName};
 
 use super::{Ctx, too_long};
 use crate::limits::{DESCRIBE_TIMEOUT, DESCRIBED_AT_ONCE};
+use crate::routes::{Routes, Target};
 use crate::topics::Topic;
-use crate::wire::codes::{LEADER_NOT_AVAILABLE, NONE, REQUEST_TIMED_OUT};
+use crate::wire::codes::{LEADER_NOT_AVAILABLE, NONE};
 
 /// The state of one partition, or the error code that says why it is unknown.
 pub(super) type Described = Result<DescribedShard, i16>;
 
+type Partition = (Arc<Topic>, u32);
+
 /// Describes every partition of these topics, in their order.
-pub(super) async fn describe(ctx: &Ctx, topics: &[Arc<Topic>]) -> Vec<Vec<Described>> {
-    let deadline = tokio::time::Instant::now() + DESCRIBE_TIMEOUT;
-    let mut all = Vec::with_capacity(topics.len());
-    for topics in topics.chunks(DESCRIBED_AT_ONCE) {
-        let reply = tokio::time::timeout_at(deadline, ask(ctx, topics)).await;
-        let reply = reply.unwrap_or(Err(REQUEST_TIMED_OUT));
-        all.extend(topics.iter().enumerate().map(|(at, topic)| {
-            let shards = 0..topic.stream.shards as usize;
-            shards.map(|shard| pick(&reply, at, shard)).collect()
-        }));
+pub(super) async fn describe(
+    ctx: &Ctx,
+    routes: &Routes<'_>,
+    topics: &[Arc<Topic>],
+) -> Vec<Vec<Described>> {
+    let mut partitions = Vec::new();
+    for topic in topics {
+        partitions.extend(
+            (0..topic.stream.shards)
+                .map(|shard| (routes.leader(topic, shard), (Arc::clone(topic), shard))),
+        );
     }
-    all
+    let described = ctx.scatter(partitions, |broker, share| async move {
+        let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, ask(ctx, broker, &share)).await;
+        reply.unwrap_or_else(|_| Ok(vec![Err(LEADER_NOT_AVAILABLE); share.len()]))
+    });
+    let mut described = described.await.into_iter().map(Result::flatten);
+    let by_topic = topics.iter().map(|topic| {
+        described
+            .by_ref()
+            .take(topic.stream.shards as usize)
+            .collect()
+    });
+    by_topic.collect()
 }
 
-type Reply = Result<Vec<Vec<DescribedShard>>, i16>;
-
-fn pick(reply: &Reply, topic: usize, shard: usize) -> Described {
-    let shards = reply.as_ref().map_err(|error| *error)?.get(topic);
-    match shards.and_then(|shards| shards.get(shard)) {
-        Some(shard) if shard.error == NONE => Ok(shard.clone()),
-        Some(shard) => Err(shard.error),
-        None => Err(LEADER_NOT_AVAILABLE),
-    }
-}
-
-async fn ask(ctx: &Ctx, topics: &[Arc<Topic>]) -> Reply {
-    let streams = List::build(topics.iter().map(|topic| StreamName {
-        namespace: topic.stream.namespace.as_str().into(),
-        stream: topic.stream.stream.as_str().into(),
-    }));
-    let described = async {
+async fn ask(
+    ctx: &Ctx,
+    broker: Target,
+    partitions: &[Partition],
+) -> Result<Vec<Described>, CallFailed> {
+    let raw = ctx.raw(broker).await?;
+    let by_topic: Vec<&[Partition]> = partitions.chunk_by(|a, b| a.0.id == b.0.id).collect();
+    let mut all = Vec::with_capacity(partitions.len());
+    for topics in by_topic.chunks(DESCRIBED_AT_ONCE) {
+        let streams = List::build(
+            topics
+                .iter()
+                .filter_map(|partitions| partitions.first())
+                .map(|(topic, _)| StreamName {
+                    namespace: topic.stream.namespace.as_str().into(),
+                    stream: topic.stream.stream.as_str().into(),
+                }),
+        );
         let ask = RawDescribe {
             streams: Some(streams.map_err(too_long)?),
             want_shards: true,
         };
-        ctx.raw().await?.describe(ask).await
-    };
-    let described = described
-        .await
-        .map_err(|failed| failed.raw_error().number())?;
-    let shards = described.streams.iter().zip(topics).map(|(stream, topic)| {
-        // Clients never accept a lower epoch for a topic id, so they must not see that of a deleted namesake.
-        let is_same = stream.incarnation == topic.stream.incarnation.0;
-        stream.shards.iter().filter(|_| is_same).collect()
-    });
-    Ok(shards.collect())
+        let reply = raw.describe(ask).await?;
+        for (stream, partitions) in reply.streams.iter().zip(topics) {
+            let shards: Vec<_> = stream.shards.iter().collect();
+            all.extend(partitions.iter().map(|(topic, index)| {
+                // Clients never accept a lower epoch for a topic id, so they must not see that of a deleted namesake.
+                let is_same = stream.incarnation == topic.stream.incarnation.0;
+                let shard = shards
+                    .get(*index as usize)
+                    .filter(|shard| is_same && shard.error == NONE);
+                shard.cloned().ok_or(LEADER_NOT_AVAILABLE)
+            }));
+        }
+    }
+    Ok(all)
 }

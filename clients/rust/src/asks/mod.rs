@@ -230,6 +230,7 @@ impl Inner {
     /// nor sent elsewhere.
     pub(crate) async fn dispatch<A: Asks>(
         self: &Arc<Self>,
+        at: Option<Address>,
         names: &Names,
         ask: A,
         how: How,
@@ -239,7 +240,7 @@ impl Inner {
             ask: ask.into(),
         };
         let deadline = Instant::now() + how.patience + self.brokers.config.request_timeout;
-        let via = self.reach(how, None, deadline).await?;
+        let via = self.reach(how, at, deadline).await?;
         let extension = call.ask.kind().extension();
         if !via.carries(extension) {
             let feature = extension.name();

@@ -1,5 +1,6 @@
 //! Fetch: batches leave as they are in the log, sent from where they were received.
 
+mod leaders;
 mod request;
 mod sessions;
 
@@ -7,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, RawFetch};
+use felix_client::raw::Pieces;
 
 use self::request::{Place, Request, TopicKey, Wanted};
 pub(crate) use self::sessions::FetchSessions;
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length, utf8};
 use crate::conn::Work;
-use crate::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MAX};
+use crate::limits::FETCH_WAIT_MAX;
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
@@ -121,8 +122,12 @@ async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Got> {
         .filter_map(|(wanted, topic)| Some((wanted, topic.as_deref().ok()?)))
         .collect();
     // Something is wrong with one of them, so that there is nothing to wait for.
-    let at_once = found.len() < wanted.len();
-    let fetched = ask(ctx, request, &found, at_once).await;
+    let wait = if found.len() < wanted.len() {
+        Duration::ZERO
+    } else {
+        wait(request)
+    };
+    let fetched = leaders::fetch(ctx, request, &found, wait).await;
     let mut fetched = fetched.into_iter();
     let one = |(wanted, topic): (&Wanted, &Result<Arc<Topic>, i16>)| match topic {
         Err(error) => Got::empty(wanted.place.clone(), *error, -1),
@@ -158,54 +163,6 @@ fn find(ctx: &Ctx, topics: &Topics, place: &Place) -> Result<Arc<Topic>, i16> {
     Ok(topic)
 }
 
-async fn ask(ctx: &Ctx, request: &Request, found: &[(&Wanted, &Topic)], at_once: bool) -> Vec<Got> {
-    if found.is_empty() {
-        if !at_once {
-            // Nothing is wanted at all: a client that asks again at once would never rest.
-            let rest = tokio::time::sleep(wait(request));
-            ctx.shared.draining.run_until_cancelled(rest).await;
-        }
-        return Vec::new();
-    }
-    let failed = |error: i16| -> Vec<Got> {
-        let places = found.iter().map(|(wanted, _)| wanted.place.clone());
-        places.map(|place| Got::empty(place, error, -1)).collect()
-    };
-    let Ok(streams) = streams(found) else {
-        return failed(UNKNOWN_TOPIC_OR_PARTITION);
-    };
-    let positive = |number: i32| u32::try_from(number).unwrap_or(0);
-    let wait = if at_once {
-        Duration::ZERO
-    } else {
-        wait(request)
-    };
-    let fetch = RawFetch {
-        max_bytes: positive(request.max_bytes).min(FETCH_BYTES_MAX),
-        min_bytes: positive(request.min_bytes).min(FETCH_BYTES_MAX),
-        max_wait_ms: wait.as_millis().try_into().unwrap_or(0),
-        committed: request.committed,
-        streams,
-    };
-    let fetched = async {
-        let raw = ctx.raw().await?;
-        raw.fetch(fetch).await
-    };
-    match ctx.shared.draining.run_until_cancelled(fetched).await {
-        None => failed(NOT_LEADER_OR_FOLLOWER),
-        Some(Ok(fetched)) => {
-            let shards = found.iter().zip(fetched.iter());
-            shards
-                .map(|((wanted, _), (shard, records))| got(&wanted.place, &shard, records))
-                .collect()
-        }
-        Some(Err(why)) => {
-            tracing::debug!(%why, "a fetch failed");
-            failed(why.raw_error().number())
-        }
-    }
-}
-
 /// Maps an error to one that consumers expect in a fetch response. Any other code ends a Java consumer.
 fn expected_code(error: i16, version: i16) -> i16 {
     match error {
@@ -226,61 +183,6 @@ fn expected_code(error: i16, version: i16) -> i16 {
 fn wait(request: &Request) -> Duration {
     let wait = u64::try_from(request.max_wait_ms).unwrap_or(0);
     Duration::from_millis(wait).min(FETCH_WAIT_MAX)
-}
-
-/// The call's own form: shards that follow each other and are of one stream stand together.
-fn streams(found: &[(&Wanted, &Topic)]) -> Result<List<FetchStream>, Box<dyn std::error::Error>> {
-    let epoch = |epoch: i32| u64::try_from(epoch).ok();
-    let mut streams: Vec<(&Topic, Vec<FetchShard>)> = Vec::new();
-    for (wanted, topic) in found {
-        let shard = FetchShard {
-            shard: wanted.place.partition.unsigned_abs(),
-            offset: wanted.offset.unsigned_abs(),
-            max_bytes: u32::try_from(wanted.max_bytes).unwrap_or(0),
-            generation: epoch(wanted.current_leader_epoch),
-            last_generation: epoch(wanted.last_fetched_epoch),
-        };
-        match streams.last_mut() {
-            Some((last, shards)) if last.id == topic.id => shards.push(shard),
-            _ => streams.push((topic, vec![shard])),
-        }
-    }
-    let built: Result<Vec<FetchStream>, _> = streams
-        .into_iter()
-        .map(|(topic, shards)| {
-            List::build(shards).map(|shards| FetchStream {
-                namespace: topic.stream.namespace.as_str().into(),
-                stream: topic.stream.stream.as_str().into(),
-                incarnation: topic.stream.incarnation.0,
-                shards,
-            })
-        })
-        .collect();
-    Ok(List::build(built?)?)
-}
-
-fn got(place: &Place, shard: &FetchedShard, records: Pieces) -> Got {
-    let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
-    if shard.error != NONE {
-        return Got::empty(place.clone(), shard.error, -1);
-    }
-    let diverging = shard.diverging.map(|generation| {
-        let generation = i32::try_from(generation).unwrap_or(i32::MAX);
-        (generation, offset(shard.diverging_end))
-    });
-    Got {
-        place: place.clone(),
-        error: NONE,
-        high_watermark: offset(shard.high_watermark),
-        stable: offset(shard.stable),
-        log_start: offset(shard.start),
-        records: if diverging.is_some() {
-            Pieces::default()
-        } else {
-            records
-        },
-        diverging,
-    }
 }
 
 fn write(head: &Head, error: i16, session_id: i32, got: &[Got]) -> Answer {

@@ -101,7 +101,7 @@ async fn commit(
         instance: request.group_instance_id.as_ref().map(told),
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
     };
-    let committed = call(ctx, ask, Duration::ZERO).await?;
+    let committed = call(ctx, &ask.group.clone(), ask, Duration::ZERO).await?;
     match committed.error {
         NONE => Ok(committed.errors.iter().collect()),
         error => Err(error),

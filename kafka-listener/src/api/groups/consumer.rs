@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use super::super::once::once;
 use super::super::{Ctx, Head, metadata, text, utf8};
-use super::{call, millis, narrow, said, told};
+use super::{call, call_each, millis, narrow, said, told};
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
     COORDINATOR_NOT_AVAILABLE, INVALID_REGULAR_EXPRESSION, INVALID_REQUEST, NONE,
@@ -54,7 +54,7 @@ pub(in super::super) async fn heartbeat(
         Ok(ask) => ask,
         Err((error, message)) => return refused(error, Some(message)),
     };
-    match call(&ctx, ask, Duration::ZERO).await {
+    match call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await {
         Ok(held) => answer(&ctx, &request, &held).await,
         Err(error) => refused(error, None),
     }
@@ -217,34 +217,26 @@ pub(in super::super) async fn describe(
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let asked = once(request.group_ids, GroupId::clone);
-    let described = match List::build(asked.iter().map(|group| told(group))) {
-        Ok(groups) => call(&ctx, ConsumerDescribe { groups }, Duration::ZERO).await,
-        Err(_) => Err(INVALID_REQUEST),
-    };
+    let described = call_each(
+        &ctx,
+        &asked,
+        |groups| ConsumerDescribe { groups },
+        |reply| reply.groups.iter().collect(),
+    )
+    .await;
     let topics = ctx.topics();
-    let groups = match described {
-        Ok(described) => {
-            let groups = described.groups.iter();
-            let hidden = |topic: &Topic| !ctx.who.may_see(&topic.stream);
-            groups
-                .map(|group| {
-                    if names_any(&topics, &group, &hidden) {
-                        withheld(&group)
-                    } else {
-                        shown(&head, &topics, &group)
-                    }
-                })
-                .collect()
-        }
-        Err(error) => {
-            let failed = asked.into_iter().map(|group| {
-                DescribedGroup::default()
-                    .with_group_id(group)
-                    .with_error_code(error)
-            });
-            failed.collect()
-        }
-    };
+    let hidden = |topic: &Topic| !ctx.who.may_see(&topic.stream);
+    let groups = asked
+        .into_iter()
+        .zip(described)
+        .map(|(id, group)| match group {
+            Ok(group) if names_any(&topics, &group, &hidden) => withheld(&group),
+            Ok(group) => shown(&head, &topics, &group),
+            Err(error) => DescribedGroup::default()
+                .with_group_id(id)
+                .with_error_code(error),
+        })
+        .collect();
     ConsumerGroupDescribeResponse::default().with_groups(groups)
 }
 

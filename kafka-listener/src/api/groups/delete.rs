@@ -1,16 +1,14 @@
 //! DeleteGroups: groups without members, and their positions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use felix_client::raw::{KafkaDelete, List};
+use felix_client::raw::KafkaDelete;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use super::super::once::once;
 use super::super::{Ctx, Head};
-use super::{call, told};
-use crate::wire::codes::{GROUP_ID_NOT_FOUND, INVALID_REQUEST};
+use super::call_each;
 
 pub(in super::super) async fn answer(
     ctx: Arc<Ctx>,
@@ -18,19 +16,20 @@ pub(in super::super) async fn answer(
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let asked = once(request.groups_names, GroupId::clone);
-    let deleted = match List::build(asked.iter().map(|group| told(group))) {
-        Ok(groups) => call(&ctx, KafkaDelete { groups }, Duration::ZERO).await,
-        Err(_) => Err(INVALID_REQUEST),
-    };
-    let errors: Vec<i16> = match deleted {
-        Ok(deleted) => deleted.errors.iter().collect(),
-        Err(error) => vec![error; asked.len()],
-    };
-    let mut errors = errors.into_iter();
-    let results = asked.into_iter().map(|group| {
-        DeletableGroupResult::default()
-            .with_group_id(group)
-            .with_error_code(errors.next().unwrap_or(GROUP_ID_NOT_FOUND))
-    });
+    let errors = call_each(
+        &ctx,
+        &asked,
+        |groups| KafkaDelete { groups },
+        |reply| reply.errors.iter().collect(),
+    )
+    .await;
+    let results = asked
+        .into_iter()
+        .zip(errors)
+        .map(|(group, Ok(error) | Err(error))| {
+            DeletableGroupResult::default()
+                .with_group_id(group)
+                .with_error_code(error)
+        });
     DeleteGroupsResponse::default().with_results(results.collect())
 }

@@ -1,17 +1,16 @@
 //! DescribeGroups: members of groups and what each has.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use felix_client::raw::{KafkaDescribe, KafkaGroup, KafkaMember, List};
+use felix_client::raw::{KafkaDescribe, KafkaGroup, KafkaMember};
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
 use super::super::once::once;
 use super::super::{Ctx, Head, metadata, text, utf8};
-use super::{call, said, told};
-use crate::wire::codes::{GROUP_ID_NOT_FOUND, INVALID_REQUEST, NONE, TOPIC_AUTHORIZATION_FAILED};
+use super::{call_each, said};
+use crate::wire::codes::{GROUP_ID_NOT_FOUND, NONE, TOPIC_AUTHORIZATION_FAILED};
 use crate::wire::read::{Malformed, Reader};
 
 /// First version that says that a group is not there; before, it is `Dead`.
@@ -26,28 +25,26 @@ pub(in super::super) async fn answer(
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let asked = once(request.groups, GroupId::clone);
-    let described = match List::build(asked.iter().map(|group| told(group))) {
-        Ok(groups) => call(&ctx, KafkaDescribe { groups }, Duration::ZERO).await,
-        Err(_) => Err(INVALID_REQUEST),
-    };
+    let described = call_each(
+        &ctx,
+        &asked,
+        |groups| KafkaDescribe { groups },
+        |reply| reply.groups.iter().collect(),
+    )
+    .await;
     let topics = ctx.topics();
     let is_hidden =
         |name: &str| metadata::named(&ctx, &topics, name).err() == Some(TOPIC_AUTHORIZATION_FAILED);
-    let groups = match described {
-        Ok(described) => described
-            .groups
-            .iter()
-            .map(|group| shown(&head, &group, &is_hidden))
-            .collect(),
-        Err(error) => {
-            let failed = asked.into_iter().map(|group| {
-                DescribedGroup::default()
-                    .with_group_id(group)
-                    .with_error_code(error)
-            });
-            failed.collect()
-        }
-    };
+    let groups = asked
+        .into_iter()
+        .zip(described)
+        .map(|(id, group)| match group {
+            Ok(group) => shown(&head, &group, &is_hidden),
+            Err(error) => DescribedGroup::default()
+                .with_group_id(id)
+                .with_error_code(error),
+        })
+        .collect();
     DescribeGroupsResponse::default().with_groups(groups)
 }
 
@@ -122,6 +119,8 @@ fn shown(head: &Head, group: &KafkaGroup, is_hidden: &dyn Fn(&str) -> bool) -> D
 
 #[cfg(test)]
 mod tests {
+    use felix_client::raw::List;
+
     use super::*;
     use crate::wire::api::Api;
 

@@ -145,7 +145,7 @@ async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<Ask
         epoch: question.epoch,
         stable: question.stable,
     };
-    let committed = call(ctx, ask, Duration::ZERO).await;
+    let committed = call(ctx, &ask.group.clone(), ask, Duration::ZERO).await;
     let committed = committed.and_then(|committed| match committed.error {
         NONE => Ok(committed),
         error => Err(error),

@@ -58,7 +58,7 @@ async fn forget(
         group: told(&request.group_id),
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
     };
-    let forgotten = call(ctx, ask, Duration::ZERO).await?;
+    let forgotten = call(ctx, &ask.group.clone(), ask, Duration::ZERO).await?;
     match forgotten.error {
         NONE => Ok(forgotten.errors.iter().collect()),
         error => Err(error),

@@ -20,7 +20,7 @@ pub(in super::super) async fn answer(
         member: told(&request.member_id),
         instance: request.group_instance_id.as_ref().map(told),
     };
-    let heard = call(&ctx, ask, Duration::ZERO).await;
+    let heard = call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await;
     let error = heard.map_or_else(|error| error, |heard| heard.error);
     HeartbeatResponse::default().with_error_code(error)
 }

@@ -48,7 +48,7 @@ pub(in super::super) async fn answer(
         reads_skip: head.version >= 9,
     };
     let wait = Duration::from_millis(rebalance.max(session).into()).min(REBALANCE_MAX);
-    match call(&ctx, ask, wait).await {
+    match call(&ctx, &ask.group.clone(), ask, wait).await {
         Ok(joined) if joined.error != 0 => {
             let mut response = refused(&head, &request, joined.error);
             if !joined.member.as_str().is_empty() {

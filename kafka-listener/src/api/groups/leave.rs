@@ -38,7 +38,7 @@ pub(in super::super) async fn answer(
         group: told(&request.group_id),
         members,
     };
-    let left = match call(&ctx, ask, Duration::ZERO).await {
+    let left = match call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await {
         Ok(left) => left,
         Err(error) => return LeaveGroupResponse::default().with_error_code(error),
     };

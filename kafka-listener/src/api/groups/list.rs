@@ -1,4 +1,4 @@
-//! ListGroups: every group of the tenant that may be seen.
+//! ListGroups: lists the groups of the coordinators that this listener stands for. Clients ask every listener.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
 
 use super::super::{Ctx, Head};
-use super::{call, said, told};
+use super::{call_at, said, told};
 use crate::wire::codes::INVALID_REQUEST;
 
 pub(in super::super) async fn answer(
@@ -22,11 +22,16 @@ pub(in super::super) async fn answer(
     let (Ok(states), Ok(types)) = (states, types) else {
         return refused(INVALID_REQUEST);
     };
-    let listed = match call(&ctx, KafkaList { states, types }, Duration::ZERO).await {
-        Ok(listed) => listed,
-        Err(error) => return refused(error),
-    };
-    let groups = listed.groups.iter().map(|group| {
+    let (ask, mut listed) = (KafkaList { states, types }, Vec::new());
+    let coordinators = ctx.routes().own_coordinators();
+    for broker in coordinators {
+        match call_at(&ctx, broker, ask.clone(), Duration::ZERO).await {
+            Ok(reply) if reply.error == 0 => listed.extend(reply.groups.iter()),
+            Ok(reply) => return refused(reply.error),
+            Err(error) => return refused(error),
+        }
+    }
+    let groups = listed.iter().map(|group| {
         let mut shown = ListedGroup::default()
             .with_group_id(GroupId(said(&group.group)))
             .with_protocol_type(said(&group.protocol_type));
@@ -38,7 +43,5 @@ pub(in super::super) async fn answer(
         }
         shown
     });
-    ListGroupsResponse::default()
-        .with_error_code(listed.error)
-        .with_groups(groups.collect())
+    ListGroupsResponse::default().with_groups(groups.collect())
 }

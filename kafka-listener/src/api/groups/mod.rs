@@ -26,19 +26,63 @@ pub(super) use self::sync::answer as sync_group;
 
 use std::time::Duration;
 
-use felix_client::CallFailed;
-use felix_client::raw::{Asks, RawError, Text};
+use felix_client::raw::{Asks, List, Text};
+use kafka_protocol::messages::GroupId;
 use kafka_protocol::protocol::StrBytes;
 
-use super::Ctx;
-use crate::wire::codes::{COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, NOT_COORDINATOR};
+use super::{Ctx, too_long};
+use crate::routes::Target;
+use crate::wire::codes::{
+    COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR,
+    LEADER_NOT_AVAILABLE, NOT_COORDINATOR, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT,
+    THROTTLING_QUOTA_EXCEEDED, TOPIC_AUTHORIZATION_FAILED,
+};
 
-/// Sends a call about groups.
-///
-/// # Errors
-/// The code for the call as a whole.
-async fn call<A: Asks>(ctx: &Ctx, ask: A, wait: Duration) -> Result<A::Reply, i16> {
-    let called = async { ctx.raw().await?.group(ask, wait).await };
+/// Sends a call to the coordinator of a group.
+async fn call<A: Asks>(ctx: &Ctx, group: &Text, ask: A, wait: Duration) -> Result<A::Reply, i16> {
+    let coordinator = ctx.routes().coordinator(ctx.who.tenant(), group.as_str());
+    call_at(ctx, coordinator, ask, wait).await
+}
+
+/// Asks the coordinators of several groups, and returns a result for each group in order.
+async fn call_each<A: Asks, O>(
+    ctx: &Ctx,
+    groups: &[GroupId],
+    ask: fn(List<Text>) -> A,
+    results: fn(A::Reply) -> Vec<O>,
+) -> Vec<Result<O, i16>> {
+    let groups = groups
+        .iter()
+        .map(|group| {
+            (
+                ctx.routes().coordinator(ctx.who.tenant(), group.as_str()),
+                told(group),
+            )
+        })
+        .collect();
+    let replies = ctx.scatter(groups, |broker, groups: Vec<Text>| async move {
+        let ask = ask(List::build(groups).map_err(too_long)?);
+        ctx.raw(broker)
+            .await?
+            .group(ask, Duration::ZERO)
+            .await
+            .map(results)
+    });
+    replies
+        .await
+        .into_iter()
+        .map(|reply| reply.map_err(code))
+        .collect()
+}
+
+async fn call_at<A: Asks>(
+    ctx: &Ctx,
+    broker: Target,
+    ask: A,
+    wait: Duration,
+) -> Result<A::Reply, i16> {
+    let called = Box::pin(async { ctx.raw(broker).await?.group(ask, wait).await });
+    let called = ctx.while_live(broker, called);
     let reply = if wait.is_zero() {
         called.await
     } else {
@@ -46,27 +90,22 @@ async fn call<A: Asks>(ctx: &Ctx, ask: A, wait: Duration) -> Result<A::Reply, i1
         let reply = ctx.shared.draining.run_until_cancelled(called).await;
         reply.ok_or(NOT_COORDINATOR)?
     };
-    reply.map_err(|failed| code(&failed))
+    reply.map_err(|failed| {
+        tracing::debug!(%failed, "a call about a group failed");
+        code(failed.raw_error().number())
+    })
 }
 
 /// A call that failed as a whole, in the words of groups.
-fn code(failed: &CallFailed) -> i16 {
-    tracing::debug!(%failed, "a call about a group failed");
-    let error = failed.raw_error();
-    let is_one_of = |all: &[RawError]| all.contains(&error);
-    if is_one_of(&[RawError::NotLeader, RawError::LeaderNotAvailable]) {
-        NOT_COORDINATOR
-    } else if is_one_of(&[
-        RawError::RequestTimedOut,
-        RawError::StorageError,
-        RawError::ThrottlingQuotaExceeded,
-    ]) {
+fn code(error: i16) -> i16 {
+    match error {
+        NOT_LEADER_OR_FOLLOWER | LEADER_NOT_AVAILABLE => NOT_COORDINATOR,
         // The member looks for the coordinator again and goes on.
-        COORDINATOR_NOT_AVAILABLE
-    } else if error == RawError::TopicAuthorizationFailed {
-        GROUP_AUTHORIZATION_FAILED
-    } else {
-        error.number()
+        REQUEST_TIMED_OUT | KAFKA_STORAGE_ERROR | THROTTLING_QUOTA_EXCEEDED => {
+            COORDINATOR_NOT_AVAILABLE
+        }
+        TOPIC_AUTHORIZATION_FAILED => GROUP_AUTHORIZATION_FAILED,
+        _ => error,
     }
 }
 

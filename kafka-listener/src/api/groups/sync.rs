@@ -36,7 +36,7 @@ pub(in super::super) async fn answer(
         protocol: request.protocol_name.as_ref().map(told),
         shares,
     };
-    match call(&ctx, ask, WAIT).await {
+    match call(&ctx, &ask.group.clone(), ask, WAIT).await {
         Ok(synced) if synced.error != 0 => refused(synced.error),
         Ok(synced) => {
             let mut response = SyncGroupResponse::default()

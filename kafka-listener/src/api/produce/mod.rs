@@ -4,6 +4,7 @@
 
 mod request;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_leng
 use crate::api::settings::batch_bytes_max;
 use crate::conn::Work;
 use crate::limits::{BATCH_BYTES_MAX, THROTTLE_MAX};
+use crate::routes::Target;
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
@@ -60,7 +62,7 @@ impl Done {
 
 enum Sent {
     Done(Done),
-    Underway(Appending),
+    Underway(Target, Appending),
 }
 
 /// Begins a produce request.
@@ -78,7 +80,9 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         for sent in sent {
             done.push(match sent {
                 Sent::Done(done) => done,
-                Sent::Underway(appending) => finish(appending, deadline).await,
+                Sent::Underway(leader, appending) => {
+                    finish(&ctx, leader, appending, deadline).await
+                }
             });
         }
         count(&ctx, &request, &done);
@@ -234,19 +238,20 @@ async fn put_underway(
         early,
         batch: partition.records.clone().unwrap_or_default(),
     };
+    let leader = ctx.routes().leader(topic, append.shard);
     let sending = async {
-        let stream = ctx.stream(topic).await?;
+        let stream = ctx.stream(topic, leader).await?;
         stream.send_append(append).await
     };
-    match timeout_at(deadline, sending).await {
-        Ok(Ok(appending)) => Sent::Underway(appending),
+    match timeout_at(deadline, ctx.while_live(leader, pin!(sending))).await {
+        Ok(Ok(appending)) => Sent::Underway(leader, appending),
         Ok(Err(failed)) => Sent::Done(refusal(&failed)),
         Err(_) => Sent::Done(Done::refused(REQUEST_TIMED_OUT)),
     }
 }
 
-async fn finish(appending: Appending, deadline: Instant) -> Done {
-    match timeout_at(deadline, appending.answer()).await {
+async fn finish(ctx: &Ctx, leader: Target, appending: Appending, deadline: Instant) -> Done {
+    match timeout_at(deadline, ctx.while_live(leader, pin!(appending.answer()))).await {
         Ok(Ok(appended)) => appended_at(&appended),
         Ok(Err(failed)) => refusal(&failed),
         Err(_) => Done::refused(REQUEST_TIMED_OUT),

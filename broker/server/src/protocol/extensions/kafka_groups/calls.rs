@@ -138,6 +138,9 @@ pub(super) async fn coordinator(
         .lane(shared, &group_id)
         .await;
     let lane = lane.map_err(|error| {
+        if error.code() == Some(Code::NotLeader) {
+            return error.with_reason(RawError::NotCoordinator.word());
+        }
         let why = error.to_string();
         failure(
             Code::ShardUnavailable,

@@ -213,6 +213,8 @@ pub(super) async fn list_groups(
             .await
         {
             Ok(lane) => lane,
+            // The caller asks the other coordinators too.
+            Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,
             Err(failure) => return Err((caller, failure)),
         };
         lane.look(|core| {

@@ -16,7 +16,8 @@ use felix_engine::membership::ClassicOptions;
 use felix_journal::{RetentionPolicy, SyncMode};
 use felix_meta::{Catalogue, Cleanup, StreamRecord};
 use felix_model::limits::RECORD_BYTES_MAX;
-use felix_model::{Incarnation, Routing, ShardIndex, StreamId, key_hash};
+use felix_model::routing::{KAFKA_GROUP_SHARDS as SHARDS, kafka_group_shard};
+use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
 use felix_wire::error::Failure;
 
 use self::coordinator::Lane;
@@ -24,9 +25,6 @@ use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::operations::shared::Shared;
 
 pub(crate) use self::calls::calls;
-
-/// Shards of the groups' stream: as many for the life of a cluster, or groups would move away from what they committed.
-const SHARDS: u32 = 16;
 
 /// The bounds of groups. Those of members are the Kafka broker's own defaults; the first round waits a little, so that
 /// members that start together share out once.
@@ -80,9 +78,7 @@ fn number(stream: &StreamRecord) -> u64 {
 
 /// Which shard a group belongs to.
 fn shard_of(group_id: &GroupId) -> ShardIndex {
-    let name = [group_id.tenant.as_bytes(), b"\0", group_id.group.as_bytes()].concat();
-    let shard = key_hash(&name) % u64::from(SHARDS);
-    ShardIndex(u32::try_from(shard).unwrap_or(0))
+    kafka_group_shard(&group_id.tenant, &group_id.group)
 }
 
 impl KafkaGroups {

@@ -183,9 +183,11 @@ const EMPTY: DescribedShard = DescribedShard {
     bytes: 0,
 };
 
-/// Whether a shard is neither open nor on disk.
+/// Whether a shard is neither open nor on disk. In a cluster it could be on another disk.
 async fn is_unused(shared: &Shared, shard: &Shard) -> bool {
-    if shard.handle.open_cell(shard.index).is_some() {
+    if shard.handle.open_cell(shard.index).is_some()
+        || shared.names.catalogue().cluster().is_formed()
+    {
         return false;
     }
     let Some(store) = shared.shards.store.clone() else {

@@ -1,0 +1,189 @@
+//! Splits a fetch among the brokers that lead its partitions.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, RawFetch};
+use futures_util::future::{join_all, select_all};
+
+use super::Got;
+use super::request::{Place, Request, Wanted};
+use crate::api::{Ctx, too_long};
+use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
+use crate::routes::Target;
+use crate::topics::Topic;
+use crate::wire::codes::{NONE, NOT_LEADER_OR_FOLLOWER};
+
+/// The partitions of a fetch that one broker leads.
+struct Share<'a> {
+    broker: Target,
+    partitions: Vec<(&'a Wanted, &'a Topic)>,
+    max_bytes: u32,
+}
+
+/// Fetches partitions that exist, and returns a result for each in the same order.
+pub(super) async fn fetch(
+    ctx: &Ctx,
+    request: &Request,
+    found: &[(&Wanted, &Topic)],
+    wait: Duration,
+) -> Vec<Got> {
+    let (order, shares) = split(ctx, request, found);
+    let calls = |wait| -> Vec<_> {
+        shares
+            .iter()
+            .map(|share| Box::pin(share.fetch(ctx, request, wait)))
+            .collect()
+    };
+    match shares.as_slice() {
+        [] => {
+            // Answered at once, a client that wants nothing would ask again without pause.
+            ctx.shared
+                .draining
+                .run_until_cancelled(tokio::time::sleep(wait))
+                .await;
+            return Vec::new();
+        }
+        [share] => return share.fetch(ctx, request, wait).await,
+        _ => {}
+    }
+    // A quiet broker must not hold back another's records, so the first round does not wait.
+    let mut replies = join_all(calls(Duration::ZERO)).await;
+    let has_news = replies.iter().flatten().any(Got::has_news);
+    if !has_news && !wait.is_zero() {
+        let (first, at, _) = select_all(calls(wait.min(SPLIT_FETCH_WAIT_MAX))).await;
+        if let Some(reply) = replies.get_mut(at) {
+            *reply = first;
+        }
+    }
+    let replies = shares
+        .iter()
+        .zip(replies)
+        .map(|(share, reply)| (share.broker, reply.into_iter()));
+    let mut replies: BTreeMap<_, _> = replies.collect();
+    order
+        .iter()
+        .filter_map(|broker| replies.get_mut(broker)?.next())
+        .collect()
+}
+
+/// The leader of each partition, and the share of each leader.
+fn split<'a>(
+    ctx: &Ctx,
+    request: &Request,
+    found: &[(&'a Wanted, &'a Topic)],
+) -> (Vec<Target>, Vec<Share<'a>>) {
+    let routes = ctx.routes();
+    let mut order = Vec::with_capacity(found.len());
+    let mut shares: BTreeMap<Target, Vec<_>> = BTreeMap::new();
+    for &(wanted, topic) in found {
+        let leader = routes.leader(topic, wanted.place.partition.unsigned_abs());
+        order.push(leader);
+        shares.entry(leader).or_default().push((wanted, topic));
+    }
+    let max_bytes = u32::try_from(request.max_bytes)
+        .unwrap_or(0)
+        .min(FETCH_BYTES_MAX);
+    let max_bytes = max_bytes / u32::try_from(shares.len().max(1)).unwrap_or(u32::MAX);
+    let shares = shares.into_iter().map(|(broker, partitions)| Share {
+        broker,
+        partitions,
+        max_bytes,
+    });
+    (order, shares.collect())
+}
+
+impl Share<'_> {
+    async fn fetch(&self, ctx: &Ctx, request: &Request, wait: Duration) -> Vec<Got> {
+        let call = pin!(async {
+            let fetch = RawFetch {
+                max_bytes: self.max_bytes,
+                min_bytes: u32::try_from(request.min_bytes)
+                    .unwrap_or(0)
+                    .min(FETCH_BYTES_MAX),
+                max_wait_ms: wait.as_millis().try_into().unwrap_or(0),
+                committed: request.committed,
+                streams: streams(&self.partitions).map_err(too_long)?,
+            };
+            ctx.raw(self.broker).await?.fetch(fetch).await
+        });
+        let reply = ctx
+            .shared
+            .draining
+            .run_until_cancelled(ctx.while_live(self.broker, call))
+            .await;
+        let places = self.partitions.iter().map(|(wanted, _)| &wanted.place);
+        let error = match reply {
+            Some(Ok(reply)) => {
+                return places
+                    .zip(reply.iter())
+                    .map(|(place, (shard, records))| got(place, &shard, records))
+                    .collect();
+            }
+            Some(Err(why)) => {
+                tracing::debug!(%why, "a fetch failed");
+                why.raw_error().number()
+            }
+            None => NOT_LEADER_OR_FOLLOWER,
+        };
+        places
+            .map(|place| Got::empty(place.clone(), error, -1))
+            .collect()
+    }
+}
+
+/// The call's own form: shards that follow each other and are of one stream stand together.
+fn streams(found: &[(&Wanted, &Topic)]) -> Result<List<FetchStream>, Box<dyn std::error::Error>> {
+    let epoch = |epoch: i32| u64::try_from(epoch).ok();
+    let mut streams: Vec<(&Topic, Vec<FetchShard>)> = Vec::new();
+    for (wanted, topic) in found {
+        let shard = FetchShard {
+            shard: wanted.place.partition.unsigned_abs(),
+            offset: wanted.offset.unsigned_abs(),
+            max_bytes: u32::try_from(wanted.max_bytes).unwrap_or(0),
+            generation: epoch(wanted.current_leader_epoch),
+            last_generation: epoch(wanted.last_fetched_epoch),
+        };
+        match streams.last_mut() {
+            Some((last, shards)) if last.id == topic.id => shards.push(shard),
+            _ => streams.push((topic, vec![shard])),
+        }
+    }
+    let built: Result<Vec<FetchStream>, _> = streams
+        .into_iter()
+        .map(|(topic, shards)| {
+            List::build(shards).map(|shards| FetchStream {
+                namespace: topic.stream.namespace.as_str().into(),
+                stream: topic.stream.stream.as_str().into(),
+                incarnation: topic.stream.incarnation.0,
+                shards,
+            })
+        })
+        .collect();
+    Ok(List::build(built?)?)
+}
+
+fn got(place: &Place, shard: &FetchedShard, records: Pieces) -> Got {
+    let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
+    if shard.error != NONE {
+        return Got::empty(place.clone(), shard.error, -1);
+    }
+    let diverging = shard.diverging.map(|generation| {
+        let generation = i32::try_from(generation).unwrap_or(i32::MAX);
+        (generation, offset(shard.diverging_end))
+    });
+    Got {
+        place: place.clone(),
+        error: NONE,
+        high_watermark: offset(shard.high_watermark),
+        stable: offset(shard.stable),
+        log_start: offset(shard.start),
+        records: if diverging.is_some() {
+            Pieces::default()
+        } else {
+            records
+        },
+        diverging,
+    }
+}

@@ -1,0 +1,138 @@
+//! Finds the broker that leads a partition or coordinates a group, and the listener that stands for that broker.
+//!
+//! A listener stands for the broker beside it. For a broker without one, the listener that was asked does. This only
+//! saves a hop: every listener serves every partition and group.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use felix_meta::{Assignment, BrokerId, BrokerRecord, Catalogue, ResourceId};
+use felix_model::{ShardIndex, StreamId, TenantId};
+use sha2::{Digest, Sha256};
+
+use crate::topics::Topic;
+
+/// The broker that a call goes to. `None` outside a cluster, where the configured broker serves everything.
+pub(crate) type Target = Option<BrokerId>;
+
+/// A listener as Kafka clients see it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Node {
+    /// Derived from the address, so that all listeners agree on it without configuration.
+    pub(crate) id: i32,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+impl Node {
+    /// Parses `host:port`.
+    pub(crate) fn at(address: &str) -> Option<Self> {
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let port: u16 = port.parse().ok()?;
+        let hash = Sha256::new()
+            .chain_update(host)
+            .chain_update(port.to_be_bytes());
+        let [a, b, c, d, ..] = <[u8; 32]>::from(hash.finalize());
+        // Java clients count down from the largest number for their connections to coordinators.
+        let id = i32::from_be_bytes([a & 0x3f, b, c, d]).max(1);
+        (!host.is_empty()).then(|| Self {
+            id,
+            host: host.to_owned(),
+            port,
+        })
+    }
+
+    /// The listener beside a broker.
+    pub(crate) fn beside(broker: &BrokerRecord) -> Option<Self> {
+        Self::at(broker.spec.kafka_addr.as_deref()?)
+    }
+}
+
+/// The cluster at one revision of the catalogue, as seen from the listener `own`.
+pub(crate) struct Routes<'a> {
+    pub(crate) catalogue: Arc<Catalogue>,
+    pub(crate) own: &'a Node,
+}
+
+impl Routes<'_> {
+    pub(crate) fn leader(&self, topic: &Topic, shard: u32) -> Target {
+        Some(self.assignment(topic, shard)?.leader)
+    }
+
+    pub(crate) fn replicas(&self, topic: &Topic, shard: u32) -> Vec<Target> {
+        match self.assignment(topic, shard) {
+            Some(assignment) => assignment.replicas.iter().copied().map(Some).collect(),
+            None => vec![None],
+        }
+    }
+
+    pub(crate) fn coordinator(&self, tenant: &TenantId, group: &str) -> Target {
+        self.coordinator_at(felix_model::routing::kafka_group_shard(
+            tenant.as_str(),
+            group,
+        ))
+    }
+
+    /// The coordinators that this listener stands for.
+    pub(crate) fn own_coordinators(&self) -> BTreeSet<Target> {
+        let all = (0..felix_model::routing::KAFKA_GROUP_SHARDS)
+            .map(|shard| self.coordinator_at(ShardIndex(shard)));
+        all.filter(|broker| self.listener(*broker) == *self.own)
+            .collect()
+    }
+
+    pub(crate) fn is_live(&self, broker: Target) -> bool {
+        broker.is_none_or(|id| self.catalogue.cluster().is_live(id))
+    }
+
+    /// The listener that stands for a broker.
+    pub(crate) fn listener(&self, broker: Target) -> Node {
+        let broker = broker.and_then(|id| self.catalogue.cluster().broker(id));
+        broker
+            .and_then(Node::beside)
+            .unwrap_or_else(|| self.own.clone())
+    }
+
+    /// This listener and those beside live brokers.
+    pub(crate) fn listeners(&self) -> BTreeSet<Node> {
+        let live = self
+            .catalogue
+            .cluster()
+            .brokers()
+            .filter(|broker| broker.is_live());
+        live.filter_map(Node::beside)
+            .chain([self.own.clone()])
+            .collect()
+    }
+
+    fn coordinator_at(&self, shard: ShardIndex) -> Target {
+        let groups = ResourceId::Stream(StreamId::kafka_groups());
+        Some(self.catalogue.cluster().assignment(&groups, shard)?.leader)
+    }
+
+    fn assignment(&self, topic: &Topic, shard: u32) -> Option<&Assignment> {
+        self.catalogue
+            .cluster()
+            .assignment(&topic.resource, ShardIndex(shard))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listeners_address_is_a_host_and_a_port() {
+        for (address, host, port) in [
+            ("kafka.example:443", "kafka.example", 443),
+            ("[::1]:9", "::1", 9),
+        ] {
+            let node = Node::at(address).unwrap();
+            assert_eq!((node.host.as_str(), node.port), (host, port));
+        }
+        for bad in ["kafka.example", ":9", "kafka:x"] {
+            assert_eq!(Node::at(bad), None, "{bad}");
+        }
+    }
+}
