@@ -187,18 +187,19 @@ pub(crate) mod tests {
     }
 
     fn tenant(streams: &[(&str, &str)]) -> TenantEntry {
-        let mut tenant = TenantEntry::default();
-        for (namespace, name) in streams {
-            let space = tenant
-                .namespaces
-                .entry(namespace.parse().unwrap())
-                .or_default();
-            let space: &mut NamespaceEntry = Arc::make_mut(space);
-            space
-                .streams
-                .insert(name.parse().unwrap(), stream(namespace, name, 1));
+        let namespaces = streams.iter().map(|(namespace, _)| {
+            let own = streams.iter().filter(|(other, _)| other == namespace);
+            let own = own.map(|(_, name)| (name.parse().unwrap(), stream(namespace, name, 1)));
+            let entry = NamespaceEntry {
+                streams: own.collect(),
+                ..NamespaceEntry::default()
+            };
+            (namespace.parse().unwrap(), Arc::new(entry))
+        });
+        TenantEntry {
+            namespaces: namespaces.collect(),
+            ..TenantEntry::default()
         }
-        tenant
     }
 
     /// The topics of a tenant with these streams.
