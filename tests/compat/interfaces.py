@@ -44,7 +44,9 @@ def http_api() -> Iterator[str]:
                 if body:
                     yield f"{route} {part}"
                 for content in body.get("content", {}).values():
-                    yield from fields(f"{route} {part}", content.get("schema", {}), schemas)
+                    # All routes share one error body.
+                    at = "error" if part == "default" else f"{route} {part}"
+                    yield from fields(at, content.get("schema", {}), schemas)
 
 
 def fields(at: str, schema: Json, schemas: Json, parents: tuple[str, ...] = ()) -> Iterator[str]:

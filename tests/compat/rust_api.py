@@ -23,6 +23,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "
 # The lints that a new variant or field sets off.
 ADDITIONS = {
     "constructible_struct_adds_field",
+    "enum_discriminants_undefined_non_unit_variant",
     "enum_no_repr_variant_discriminant_changed",
     "enum_struct_variant_field_added",
     "enum_variant_added",
