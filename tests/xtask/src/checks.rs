@@ -2,5 +2,6 @@
 
 pub(crate) mod crates;
 pub(crate) mod documents;
+pub(crate) mod layers;
 pub(crate) mod sources;
 pub(crate) mod words;

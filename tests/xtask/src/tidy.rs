@@ -1,6 +1,6 @@
 //! The list of house rules.
 
-use crate::checks::{crates, documents, sources, words};
+use crate::checks::{crates, documents, layers, sources, words};
 use crate::docs;
 use crate::metadata::Workspace;
 use crate::tree::{Complaint, Tree};
@@ -13,6 +13,7 @@ pub(crate) fn complaints(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
         crates::manifests(tree, workspace),
         crates::dependencies(tree, workspace),
         crates::unused_versions(tree, workspace),
+        layers::imports_point_down(tree),
         sources::heads(tree, workspace),
         sources::dead_files(tree, workspace),
         sources::tests_assert(tree),
