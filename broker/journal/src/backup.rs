@@ -11,9 +11,11 @@ use felix_model::Offset;
 
 use crate::disk::{Disk, DiskError, DiskFile, Doing};
 use crate::durable;
+use crate::limits::RESTORE_SKIPS_GENERATIONS;
 use crate::log::{
-    Damage, End, Entry, Kind, LogOptions, Manifest, OpenFiles, OpenRefused, SearchFailed, Segment,
-    Shared, Sparse, Stop, SyncFailed, mark_file, open_existing, segment_path,
+    APPEND_TIMES, Damage, End, Entry, Kind, LogOptions, Manifest, OpenFiles, OpenRefused,
+    SearchFailed, Segment, Shared, Sparse, Stop, SyncFailed, mark_file, open_existing, read_mark,
+    segment_path,
 };
 use crate::reader::LogReader;
 
@@ -106,7 +108,14 @@ pub fn restore(
             return Err(DiskError::new("open", &dir, &busy).into());
         }
     };
-    copy(&reader, disk.as_ref(), to, until)
+    let copied = copy(&reader, disk.as_ref(), to, until)?;
+    if let Some(mut mark) = read_mark(disk.as_ref(), to)? {
+        mark.last_generation = mark
+            .last_generation
+            .saturating_add(RESTORE_SKIPS_GENERATIONS);
+        durable::replace(disk.as_ref(), &mark_file(to), &mark.encode())?;
+    }
+    Ok(copied)
 }
 
 /// Makes sure that a directory is there and empty.
@@ -162,7 +171,7 @@ fn copy_segments(
             file.as_ref(),
             disk,
             &segment_path(dir, segment.base, Kind::Log),
-            end.bytes,
+            0..end.bytes,
         )?;
         if let Some(sparse) = segment.sparse {
             manifest.put(entry_of(segment.base, sparse, &end));
@@ -176,7 +185,14 @@ fn copy_segments(
     if !manifest.is_blank() {
         manifest.write(disk, dir)?;
     }
-    if let Some(place) = place {
+    let source = shared.files.disk().as_ref();
+    if let Some(times) = durable::read(source, &shared.dir.join(APPEND_TIMES))? {
+        durable::replace(disk, &dir.join(APPEND_TIMES), &times)?;
+    }
+    if let Some(mut place) = place {
+        // The mark remembers generations of which no batch is left.
+        let marked = read_mark(source, &shared.dir)?.map_or(0, |mark| mark.last_generation);
+        place.generation = place.generation.max(marked);
         durable::replace(disk, &mark_file(dir), &place.mark(disk))?;
     }
     disk.sync_dir(dir).doing("sync", dir)?;
@@ -228,12 +244,14 @@ fn boundary(
     }
 }
 
-fn copy_bytes(
+/// Copies part of a file into a new file, durably.
+pub(crate) fn copy_bytes(
     from: &dyn DiskFile,
     disk: &dyn Disk,
     to: &Path,
-    bytes: u64,
+    part: std::ops::Range<u64>,
 ) -> Result<(), DiskError> {
+    let bytes = part.end - part.start;
     let file = durable::create(disk, to)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut position = 0;
@@ -244,7 +262,7 @@ fn copy_bytes(
         let Some(chunk) = buffer.get_mut(..want) else {
             break;
         };
-        let read = crate::disk::read_full(from, chunk, position).doing("read", to)?;
+        let read = crate::disk::read_full(from, chunk, part.start + position).doing("read", to)?;
         if read < want {
             let error = io::ErrorKind::UnexpectedEof.into();
             return Err(DiskError::new("read", to, &error));

@@ -10,6 +10,8 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use felix_model::TimeMs;
+
 mod real;
 mod sim;
 
@@ -88,6 +90,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Tells one run of the machine from the next: while it stays the same, what was written but not synced is
     /// still there. None when the machine cannot say.
     fn boot(&self) -> Option<Boot>;
+
+    /// When a file was last written. None when the disk cannot say.
+    fn modified(&self, _path: &Path) -> Option<TimeMs> {
+        None
+    }
 }
 
 /// Identity of one run of the machine, from power on to power off.

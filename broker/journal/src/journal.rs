@@ -92,6 +92,21 @@ pub struct JournalOptions {
     pub chore_threads: usize,
     /// Sealed and idle files kept open; see [`limits::OPEN_FILES`].
     pub open_files: usize,
+    /// Logs that keep their files open between writes, up to three each. Any further log syncs and closes its files
+    /// after every write.
+    pub awake_logs: usize,
+}
+
+impl JournalOptions {
+    /// Options for a process that may open this many files. Over a third is left for sockets and short-lived files.
+    #[must_use]
+    pub fn for_file_limit(files: usize) -> Self {
+        Self {
+            open_files: limits::OPEN_FILES.min(files / 8),
+            awake_logs: files / 6,
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for JournalOptions {
@@ -100,6 +115,7 @@ impl Default for JournalOptions {
             writer_threads: limits::WRITER_THREADS,
             chore_threads: limits::CHORE_THREADS,
             open_files: limits::OPEN_FILES,
+            awake_logs: usize::MAX,
         }
     }
 }
@@ -122,7 +138,7 @@ impl Journal {
         root: &Path,
         options: JournalOptions,
     ) -> Result<Self, DiskError> {
-        let pool = Pool::new(disk, root, options.open_files)?;
+        let pool = Pool::new(disk, root, options)?;
         let threads = pool::Threads::start(&pool, options)?;
         Ok(Self { pool, threads })
     }
@@ -217,7 +233,7 @@ impl LogHandle {
         self.reader.clone()
     }
 
-    /// Forgets whole segments from the front, never past `never_past`; blocking. Answers the new start.
+    /// Applies retention as [`crate::Log::retain`] does; blocking, while writes go on.
     ///
     /// # Errors
     /// See [`crate::Log::retain`].
@@ -231,11 +247,15 @@ impl LogHandle {
         let Some(_open) = self.owner.cell.stay_open() else {
             return Ok(self.reader.start());
         };
-        let job = self.owner.cell.log().begin_retain(policy, now, never_past);
-        if let Some(job) = job {
-            job.run()?;
+        let cell = &self.owner.cell;
+        let sweep = cell.log().plan_sweep(policy, now, never_past);
+        if sweep.rolls
+            && let Err(error) = cell.roll_open()
+        {
+            tracing::warn!(%error, "segment not rolled for retention");
         }
-        Ok(self.reader.start())
+        cell.log().drop_segments(&sweep);
+        sweep.finish(self.reader.shared())
     }
 
     /// Closes the active segment, so that it can be compacted; blocking, while writes go on. An empty one is left as it is.

@@ -7,6 +7,16 @@ pub const INDEX_SPACING_BYTES: u32 = 16 * 1024;
 /// A segment before it is rolled. Kafka's own limit is what a 31-bit position can say.
 pub const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
 
+/// Segments that a retention bound is divided into. A log exceeds its bound by about one of them.
+pub const RETAINED_SEGMENTS: u64 = 8;
+
+/// Segment size of a log with a tight bound; smaller segments would be more files than data.
+pub const RETAINED_SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Generations that a restored log skips. The original may have used some after it was copied, and a reader that
+/// names one of those must not be taken for a reader of the restored log.
+pub const RESTORE_SKIPS_GENERATIONS: u32 = 10_000;
+
 /// The largest segment a Kafka index can address.
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 

@@ -12,6 +12,7 @@ use crate::disk::{Disk, DiskError, DiskFile, Doing};
 use crate::reader::LogReader;
 use crate::{durable, limits};
 
+mod append_times;
 mod chores;
 mod compact;
 mod end;
@@ -25,11 +26,13 @@ mod outcome;
 mod plan;
 mod recover;
 mod retain;
+mod retention;
 mod scan;
 mod seal;
 mod segment;
 mod shared;
 mod sync;
+mod trim;
 
 pub use chores::{PrepareJob, SealJob};
 pub use compact::{CompactFailed, CompactJob, CompactOptions, Compacted, Keep, RollFailed};
@@ -37,7 +40,8 @@ pub use files::OpenFiles;
 pub use outcome::{
     AppendFailed, Damage, DamageKind, LogOptions, OpenRefused, Recovered, SyncFailed,
 };
-pub use retain::{RetainJob, RetentionPolicy, TruncateRefused};
+pub use retain::TruncateRefused;
+pub use retention::{RetainJob, RetentionPolicy};
 pub use sync::SyncJob;
 
 pub(crate) use compact::Pace;
@@ -45,7 +49,7 @@ pub(crate) use end::End;
 pub(crate) use index::Index;
 pub(crate) use listing::{Held, Listing};
 pub(crate) use manifest::{Entry, Manifest, Sparse};
-pub(crate) use names::{Kind, path as segment_path};
+pub(crate) use names::{APPEND_TIMES, Kind, path as segment_path};
 pub(crate) use plan::{Cut, plan, read_mark, read_seal};
 pub(crate) use recover::open_existing;
 pub(crate) use scan::{Scan, Stop, valid_after};
@@ -65,6 +69,10 @@ use segment::Reach;
 pub struct Log {
     shared: Arc<Shared>,
     options: LogOptions,
+    /// The segment size that the log was opened with. Retention may lower the one in `options`.
+    segment_bytes_max: u64,
+    /// Records below this offset are known to have an append time.
+    dated_to: u64,
     /// The segment that takes appends: the last of `shared.segments`.
     active: Arc<Segment>,
     /// Checksum of the active segment's headers (see `seal`); none when it was opened without reading it all.

@@ -10,6 +10,7 @@ use crate::limits;
 use crate::log::{Damage, DamageKind, Kind, SearchFailed, Segment, Shared, Stop};
 
 mod cursor;
+mod generations;
 
 use cursor::Cursor;
 
@@ -193,7 +194,12 @@ impl LogReader {
                 Ok(()) | Err(SearchFailed::Gone) => Ok(()),
                 Err(SearchFailed::Io(error)) => Err(error.into()),
             },
-            Refused::Because(refused) => Err(refused),
+            Refused::Because(refused) => {
+                if let ReadRefused::Damaged(damage) = &refused {
+                    self.shared.note_damage(damage.clone());
+                }
+                Err(refused)
+            }
         }
     }
 
@@ -420,6 +426,12 @@ impl LogReader {
             .map(|segment| segment.max_timestamp())
             .max()
             .unwrap_or(-1)
+    }
+
+    /// Damage that a read has run into since the log was opened, while it is still part of the log.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        self.shared.damage()
     }
 
     /// How many segments the log has.

@@ -8,7 +8,8 @@ use felix_model::Offset;
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 use crate::log::{
-    Damage, DamageKind, End, Held, Kind, Listing, Scan, Sparse, Stop, mark_file, segment_path,
+    Damage, DamageKind, End, Held, Kind, Listing, Scan, Sparse, Stop, mark_file, read_mark,
+    segment_path,
 };
 
 /// What a repair did.
@@ -95,6 +96,9 @@ pub fn cut(
             nearest: end.bytes,
         });
     }
+    // The offsets that are cut will be given again: under a new generation, so that readers notice.
+    let marked = read_mark(disk, dir)?.map_or(0, |mark| mark.last_generation);
+    end.generation = end.generation.max(marked).saturating_add(1);
     apply(disk, dir, &listing, at, &end)
 }
 

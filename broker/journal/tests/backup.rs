@@ -50,6 +50,7 @@ fn a_copy_keeps_the_start_and_end_of_a_log_that_has_forgotten_everything() {
         max_bytes: None,
         max_age_ms: Some(1),
     };
+    log.retain(policy, TimeMs(1), Offset(90)).unwrap();
     assert_eq!(
         log.retain(policy, TimeMs(1 << 50), Offset(90)).unwrap(),
         Offset(90)

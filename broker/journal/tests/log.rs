@@ -513,3 +513,45 @@ fn every_new_name_is_followed_by_a_directory_sync_before_anything_is_durable() {
         assert!(calls[..first_write].iter().any(synced), "{parent}");
     }
 }
+
+#[test]
+fn a_sync_under_way_keeps_its_file_after_the_log_let_go_of_it() {
+    let disk = SimDisk::new(1);
+    let (mut log, _) = open(&disk, LogOptions::default());
+    fill(&mut log, 0..20);
+    let sync = log.begin_sync().unwrap().unwrap();
+    drop(log);
+    sync.run().unwrap();
+    disk.power_cut(1);
+    assert_eq!(open(&disk, LogOptions::default()).1.end, Offset(20));
+}
+
+#[test]
+fn the_end_of_a_generation_is_found_in_any_range() {
+    let (mut log, _) = open(&SimDisk::new(1), small());
+    let generation_at = |offset: u64| [1, 2, 5].into_iter().nth(offset as usize / 12).unwrap();
+    for base in (0..36).step_by(3) {
+        let mut bytes = bytes::BytesMut::from(batch(base, 3));
+        felix_model::patch(&mut bytes, Offset(base), Generation(generation_at(base)));
+        log.append(&[bytes.freeze()]).unwrap();
+    }
+    for (start, end) in (0..=36).flat_map(|end| (0..=end).map(move |start| (start, end))) {
+        for generation in 0..7 {
+            let later = (start..end).find(|offset| generation_at(*offset) > generation);
+            let found = log
+                .reader()
+                .generation_end(Generation(generation), Offset(start)..Offset(end));
+            assert_eq!(found, Ok(Offset(later.unwrap_or(end))));
+        }
+    }
+}
+
+#[test]
+fn a_repaired_log_continues_under_a_new_generation() {
+    let disk = SimDisk::new(1);
+    let (mut log, _) = open(&disk, small());
+    fill(&mut log, 0..3);
+    log.close().unwrap();
+    felix_journal::repair::cut(&disk, &dir(), Offset(0), 0).unwrap();
+    assert_eq!(open(&disk, small()).1.last_generation, Generation(2));
+}

@@ -11,3 +11,4 @@ mod damage;
 mod fixtures;
 mod journal;
 mod log;
+mod retention;

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use felix_model::TimeMs;
 use rustix::fs::FallocateFlags;
 
 use super::{Boot, Disk, DiskFile, Entry, Space};
@@ -108,6 +109,16 @@ impl Disk for RealDisk {
             .open(path)?;
         file.try_lock()?;
         Ok(Arc::new(RealFile(file)))
+    }
+
+    fn modified(&self, path: &Path) -> Option<TimeMs> {
+        let modified = fs::metadata(path).ok()?.modified().ok()?;
+        let since = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
+        // Some archives and images set every time to zero.
+        u64::try_from(since.as_millis())
+            .ok()
+            .filter(|ms| *ms > 0)
+            .map(TimeMs)
     }
 
     fn boot(&self) -> Option<Boot> {

@@ -172,6 +172,9 @@ impl Cell {
 
     /// Leaves to the chore threads what need not be done here.
     fn plan_chores(self: &Arc<Self>, writer: &mut Writer, pool: &Arc<Pool>) {
+        if !self.rest_planned.load(Ordering::Acquire) && !pool.try_stay_awake() {
+            return writer.rest();
+        }
         let now = writer.last_write;
         if let Some(job) = writer.log.begin_prepare() {
             pool.plan_urgent(Chore::Prepare(Arc::clone(self), job));
@@ -250,6 +253,11 @@ impl Cell {
         let Some(_open) = self.stay_open() else {
             return Ok(());
         };
+        self.roll_open()
+    }
+
+    /// As [`Self::roll`], for a caller that keeps the log open.
+    pub(super) fn roll_open(&self) -> Result<(), RollFailed> {
         let (sync, seals) = {
             let mut writer = self.writer();
             writer.log.begin_close_segment()?;
@@ -266,6 +274,11 @@ impl Cell {
         }
         for job in seals {
             self.seal_open(&job);
+        }
+        // Rolling opened the files of an idle log, and no chore would close them.
+        let mut writer = self.writer();
+        if !self.rest_planned.load(Ordering::Acquire) {
+            writer.rest();
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The threads of a journal and what they share.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -26,6 +27,8 @@ pub(super) struct Pool {
     /// Held by the one log that is compacted.
     compacting: Mutex<()>,
     open_dirs: Arc<OpenDirs>,
+    /// How many more logs may keep their files open between writes.
+    awake_left: AtomicUsize,
 }
 
 /// Work that need not be done by a writer thread.
@@ -49,11 +52,12 @@ impl Pool {
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         root: &Path,
-        open_files: usize,
+        options: JournalOptions,
     ) -> Result<Arc<Self>, DiskError> {
         let room = Room::new(Arc::clone(&disk), root)?;
         let pool = Arc::new(Self {
-            files: OpenFiles::new(disk, open_files),
+            files: OpenFiles::new(disk, options.open_files),
+            awake_left: AtomicUsize::new(options.awake_logs),
             room,
             writes: Queue::new(),
             chores: Agenda::new(),
@@ -75,6 +79,14 @@ impl Pool {
 
     pub(super) fn room(&self) -> &Room {
         &self.room
+    }
+
+    /// Whether one more log may keep its files open until its [`Chore::Rest`].
+    pub(super) fn try_stay_awake(&self) -> bool {
+        let take = |left: usize| left.checked_sub(1);
+        self.awake_left
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, take)
+            .is_ok()
     }
 
     pub(super) fn write_later(&self, cell: &Arc<Cell>) {
@@ -129,6 +141,8 @@ impl Pool {
             Chore::Rest(cell) => {
                 if let Some(due) = cell.rest(Instant::now(), self.chores.is_stopped()) {
                     self.plan(due, Chore::Rest(cell));
+                } else {
+                    self.awake_left.fetch_add(1, Ordering::AcqRel);
                 }
             }
             Chore::Close(cell) => {

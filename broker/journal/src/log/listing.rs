@@ -61,7 +61,16 @@ impl Listing {
         };
         let mut found = Found::of(&entries);
         found.follow(&manifest);
+        let mut markers = Vec::new();
+        for entry in &entries {
+            if let Some(base) = names::parse_start_marker(&entry.name) {
+                found.start_at(base);
+                markers.push(entry);
+            }
+        }
         let leftovers = entries.iter().filter(|entry| found.is_leftover(entry));
+        // A marker is removed last: without it, the segments that it replaces would count again.
+        let leftovers = leftovers.chain(markers);
         Ok(Self {
             leftovers: leftovers.map(|entry| entry.name.clone()).collect(),
             logs: found.logs.into_values().collect(),
@@ -77,7 +86,7 @@ struct Found {
     logs: BTreeMap<u64, Held>,
     /// Base and serial of what compaction wrote, and its length.
     cleaned: BTreeMap<(u64, u64), u64>,
-    /// Segments that compaction replaced by one that begins before them.
+    /// Segments that compaction or a trim replaced by one of another name.
     replaced: BTreeSet<u64>,
 }
 
@@ -128,6 +137,15 @@ impl Found {
                 self.logs.remove(&base);
                 self.replaced.insert(base);
             }
+        }
+    }
+
+    /// Believes a start marker, if its segment got its name.
+    fn start_at(&mut self, base: u64) {
+        if self.logs.contains_key(&base) {
+            let kept = self.logs.split_off(&base);
+            self.replaced
+                .extend(std::mem::replace(&mut self.logs, kept).into_keys());
         }
     }
 

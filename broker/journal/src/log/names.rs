@@ -7,6 +7,8 @@
 //! 00000000000000000000.seal        what the finished segment holds (derived)
 //! durable.mark                     how far the log is known to have been synced
 //! next.log                         an empty segment prepared for the next roll
+//! append.times                     when the log reached which offset
+//! 00000000000000000900.start       the segment of this base replaces all older ones
 //! compacted.manifest               which segments compaction wrote
 //! 00000000000000000000.7.cleaned   a segment that compaction writes, or has written and not yet put into its place
 //! ```
@@ -31,6 +33,23 @@ pub(crate) const MARK: &str = "durable.mark";
 
 /// Name of a prepared segment.
 pub(crate) const NEXT: &str = "next.log";
+
+/// Name of the append times.
+pub(crate) const APPEND_TIMES: &str = "append.times";
+
+/// Name of the rest of a trimmed segment while it is copied.
+pub(crate) const TRIM_COPY: &str = "trim.tmp";
+
+/// Path of the marker that says that the segment of this base replaces all older ones.
+pub(crate) fn start_marker(dir: &Path, base: u64) -> PathBuf {
+    dir.join(format!("{base:020}.start"))
+}
+
+/// The base in the name of such a marker.
+pub(crate) fn parse_start_marker(name: &str) -> Option<u64> {
+    let (base, _) = parse(&format!("{}.log", name.strip_suffix(".start")?))?;
+    Some(base)
+}
 
 /// Name of the manifest of compaction.
 pub(crate) const MANIFEST: &str = "compacted.manifest";

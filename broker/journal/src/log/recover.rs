@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use felix_model::{Generation, Offset};
 
+use super::append_times::AppendTimes;
 use super::mark::Mark;
 use super::plan::{self, Cut, Plan, Planned};
 use super::segment::{self, Reach, Segment};
@@ -49,6 +50,14 @@ pub(super) fn open(
     for planned in &mut plan.segments {
         finish_swap(disk, dir, planned)?;
     }
+    if plan
+        .leftovers
+        .iter()
+        .any(|name| names::parse_start_marker(name).is_some())
+    {
+        // The name of a trimmed segment must be durable before the segment that it replaces goes.
+        durable::sync_later(disk, dir)?;
+    }
     for name in &plan.leftovers {
         durable::unlink(disk, &dir.join(name))?;
     }
@@ -65,6 +74,7 @@ pub(super) fn open(
         durable::unlink(disk, &names::path(dir, newest.base, Kind::Seal))?;
     }
     let mut log = assemble(files, dir, options, &plan)?;
+    AppendTimes::open(disk, dir)?.truncate(log.end().0)?;
     let recovered = log.settle(&mut plan)?;
     Ok((log, recovered))
 }
@@ -216,6 +226,8 @@ fn assemble(
             plan.manifest.clone(),
         )),
         options,
+        segment_bytes_max: options.segment_bytes,
+        dated_to: 0,
         active,
         headers_crc: newest.read.as_ref().map(|(_, crc)| *crc),
         last_generation: newest.last_generation,

@@ -1,27 +1,17 @@
-//! Forgetting: whole segments from the front for retention, batches from the end for a restore.
+//! Cuts batches off the end of a log.
 //!
-//! Retention removes the oldest segment first and truncation the newest, with a directory sync after each, so that a
-//! power cut anywhere leaves segments that meet.
+//! The newest segment goes first, with a directory sync after each, so that a power cut anywhere leaves segments that
+//! meet.
 
 use std::sync::Arc;
 
-use felix_model::{Offset, TimeMs};
+use felix_model::Offset;
 
 use super::index::Index;
 use super::scan::Stop;
 use super::segment::{self, Reach, Segment};
-use super::shared::Shared;
 use super::{Damage, Kind, Log, SyncFailed, durable, names};
 use crate::disk::{DiskError, Doing};
-
-/// What a log may forget.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RetentionPolicy {
-    /// Keep at least this many bytes, and less than one segment more.
-    pub max_bytes: Option<u64>,
-    /// Keep records at least this long, by the time of a segment's newest record.
-    pub max_age_ms: Option<u64>,
-}
 
 /// Why a log was not cut back. Unless the disk failed, nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,112 +54,7 @@ impl From<SyncFailed> for TruncateRefused {
     }
 }
 
-/// Removes the files of segments that no reader sees any more.
-#[derive(Debug)]
-pub struct RetainJob {
-    shared: Arc<Shared>,
-}
-
-impl RetainJob {
-    /// Removes them, the oldest first. Readers that hold one open go on reading it. What cannot be removed is left to
-    /// the next job, and with it all that is newer.
-    ///
-    /// # Errors
-    /// The disk's.
-    pub fn run(&self) -> Result<(), DiskError> {
-        let disk = self.shared.files.disk().as_ref();
-        let mut forgotten = self.shared.forgotten();
-        while let Some(segment) = forgotten.first().map(Arc::clone) {
-            durable::unlink(disk, &segment.path(&self.shared))?;
-            forgotten.remove(0);
-            self.shared.files.forget(segment.id);
-            for kind in names::DERIVED {
-                durable::unlink_derived(disk, &self.shared.path(segment.base, kind))?;
-            }
-        }
-        Ok(())
-    }
-}
-
 impl Log {
-    /// Forgets whole segments from the front, never past `never_past`; answers the new start. An active segment whose
-    /// newest record is too old is rolled and forgotten as well.
-    ///
-    /// # Errors
-    /// The disk's. The start has moved nevertheless; files that were not removed are removed by the next call.
-    pub fn retain(
-        &mut self,
-        policy: RetentionPolicy,
-        now: TimeMs,
-        never_past: Offset,
-    ) -> Result<Offset, DiskError> {
-        if let Some(job) = self.begin_retain(policy, now, never_past) {
-            job.run()?;
-        }
-        Ok(self.start())
-    }
-
-    /// Takes from readers what may be forgotten; the files are for the job to remove.
-    pub fn begin_retain(
-        &mut self,
-        policy: RetentionPolicy,
-        now: TimeMs,
-        never_past: Offset,
-    ) -> Option<RetainJob> {
-        self.roll_if_expired(policy, now, never_past);
-        let mut bytes = self.shared.bytes();
-        let mut segments = self.shared.segments_mut();
-        let sealed = segments.len().saturating_sub(1);
-        let forgotten = segments
-            .iter()
-            .take(sealed)
-            .take_while(|segment| {
-                // A segment that is still being sealed or compacted is left for the next sweep.
-                let sealing = segment.is_busy()
-                    || self
-                        .unsealed
-                        .iter()
-                        .any(|unsealed| unsealed.segment.id == segment.id);
-                let left = bytes.saturating_sub(segment.bytes());
-                let too_many = policy.max_bytes.is_some_and(|max| left >= max);
-                let forget = !sealing
-                    && Offset(segment.next()) <= never_past
-                    && (too_many || is_expired(segment, policy, now));
-                bytes = left;
-                forget
-            })
-            .count();
-        let gone: Vec<Arc<Segment>> = segments.drain(..forgotten).collect();
-        drop(segments);
-        self.unsynced
-            .retain(|segment| !gone.iter().any(|gone| gone.id == segment.id));
-        let mut waiting = self.shared.forgotten();
-        waiting.extend(gone);
-        (!waiting.is_empty()).then(|| RetainJob {
-            shared: Arc::clone(&self.shared),
-        })
-    }
-
-    /// A quiet log would otherwise keep its last records for ever.
-    fn roll_if_expired(&mut self, policy: RetentionPolicy, now: TimeMs, never_past: Offset) {
-        let expired = self.active.bytes() > 0
-            && is_expired(&self.active, policy, now)
-            && self.end() <= never_past
-            && !self.shared.is_poisoned();
-        if !expired {
-            return;
-        }
-        let rolled = self.wake().and_then(|()| self.roll());
-        if let Err(error) = rolled {
-            tracing::warn!(%error, dir = %self.shared.dir.display(), "expired segment not rolled");
-            return;
-        }
-        // Forgetting it needs no seal, but its successor's name must be durable before it goes.
-        if let Err(error) = self.sync() {
-            tracing::warn!(%error, dir = %self.shared.dir.display(), "expired segment not forgotten");
-        }
-    }
-
     /// Cuts the log back so that it ends at `end`, which must be where a batch begins. Only what nobody relies on may
     /// be cut: a restore's business, or a follower's.
     ///
@@ -312,15 +197,4 @@ struct Place {
     generation: Option<u32>,
     index: Index,
     headers_crc: u32,
-}
-
-/// Whether a segment's newest record is older than may be. Records without a time do not age.
-fn is_expired(segment: &Segment, policy: RetentionPolicy, now: TimeMs) -> bool {
-    let Some(max_age) = policy.max_age_ms else {
-        return false;
-    };
-    let Ok(newest) = u64::try_from(segment.max_timestamp()) else {
-        return false;
-    };
-    now.since(TimeMs(newest)) > max_age
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use super::Damage;
 use super::files::OpenFiles;
 use super::manifest::Manifest;
 use super::names::{self, Kind};
@@ -35,6 +36,8 @@ pub(crate) struct Shared {
     /// The manifest's offsets, to look without waiting.
     cleaned_to: AtomicU64,
     tombstone_floor: AtomicU64,
+    /// The latest damage that a read ran into.
+    damage: Mutex<Option<Damage>>,
 }
 
 impl Shared {
@@ -54,6 +57,7 @@ impl Shared {
             poisoned: AtomicBool::new(false),
             forgotten: Mutex::default(),
             syncing: Mutex::default(),
+            damage: Mutex::default(),
             cleaned_to: AtomicU64::new(manifest.cleaned_to),
             tombstone_floor: AtomicU64::new(manifest.tombstone_floor),
             manifest: Mutex::new(manifest),
@@ -62,6 +66,18 @@ impl Shared {
 
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
         self.manifest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn note_damage(&self, damage: Damage) {
+        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(damage);
+    }
+
+    /// Damage that a read ran into, while it is still part of the log.
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        let held = self.start()..self.end();
+        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        damage.take_if(|damage| !held.contains(&damage.offset.0));
+        damage.clone()
     }
 
     pub(crate) fn cleaned_to(&self) -> u64 {

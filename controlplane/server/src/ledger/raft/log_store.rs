@@ -10,10 +10,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use felix_journal::{Log, LogOptions, LogReader, RetentionPolicy, durable};
-use felix_model::{
-    BatchBuilder, BatchOptions, BatchRefused, Generation, Offset, Records, TimeMs, patch,
-};
+use felix_journal::{Log, LogOptions, LogReader, durable};
+use felix_model::{BatchBuilder, BatchOptions, BatchRefused, Generation, Offset, Records, patch};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
 use serde::{Deserialize, Serialize};
@@ -284,12 +282,9 @@ impl Held {
         };
         self.place.write(LOG, &file)?;
         self.file = file;
-        let everything = RetentionPolicy {
-            max_bytes: Some(0),
-            max_age_ms: None,
-        };
+
         let end = Offset(upto.index + 1 - self.file.base);
-        if let Err(error) = self.log.retain(everything, TimeMs(0), end) {
+        if let Err(error) = self.log.forget_before(end) {
             // They are not readable any more, and the next purge removes them.
             tracing::warn!(%error, "purged entries were not removed");
         }

@@ -1,0 +1,134 @@
+//! Records when a log reached its offsets, so that retention need not trust the timestamps of producers.
+//!
+//! ```text
+//! per entry: next offset u64 | time u64 | crc32c u32          (big-endian, both rising)
+//! ```
+//!
+//! Entries are appended without a sync. One that is missing or damaged only makes records look younger.
+
+use std::io::{ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use felix_model::TimeMs;
+
+use super::{durable, names};
+use crate::disk::{Disk, DiskError, DiskFile, Doing, read_full};
+
+const ENTRY_BYTES: u64 = 20;
+
+/// Fewer obsolete entries than this fit into one page, and are not worth rewriting the file.
+const PRUNED_MIN: u64 = 200;
+
+/// Every record below `next` was appended at or before `time`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct AppendTime {
+    pub(super) next: u64,
+    pub(super) time: TimeMs,
+}
+
+/// The append times of one log. They are searched on disk, so an old log needs no more memory than a new one.
+pub(super) struct AppendTimes<'a> {
+    disk: &'a dyn Disk,
+    path: PathBuf,
+    /// Created with the first entry.
+    file: Option<Arc<dyn DiskFile>>,
+    entries: u64,
+}
+
+impl<'a> AppendTimes<'a> {
+    pub(super) fn open(disk: &'a dyn Disk, dir: &Path) -> Result<Self, DiskError> {
+        let path = dir.join(names::APPEND_TIMES);
+        let file = match disk.open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            opened => Some(opened.doing("open", &path)?),
+        };
+        let bytes = file.as_ref().map_or(Ok(0), |file| file.byte_len());
+        let entries = bytes.doing("measure", &path)? / ENTRY_BYTES;
+        Ok(Self {
+            disk,
+            path,
+            file,
+            entries,
+        })
+    }
+
+    pub(super) fn last(&self) -> Result<AppendTime, DiskError> {
+        Ok(self.search(|_| true)?.1)
+    }
+
+    /// The offset below which every record was appended before `time`.
+    pub(super) fn before(&self, time: TimeMs) -> Result<u64, DiskError> {
+        Ok(self.search(|entry| entry.time < time)?.1.next)
+    }
+
+    pub(super) fn push(&mut self, entry: AppendTime) -> Result<(), DiskError> {
+        let mut bytes = [entry.next, entry.time.0].map(u64::to_be_bytes).concat();
+        bytes.put_u32(crc32c::crc32c(&bytes));
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => durable::create_unsynced(self.disk, &self.path)?.0,
+        };
+        self.file
+            .insert(file)
+            .write_at(&[IoSlice::new(&bytes)], self.entries * ENTRY_BYTES)
+            .doing("write", &self.path)?;
+        self.entries += 1;
+        Ok(())
+    }
+
+    /// Durably removes the entries beyond the log's end: they would make its next records look old.
+    pub(super) fn truncate(&mut self, end: u64) -> Result<(), DiskError> {
+        let (kept, _) = self.search(|entry| entry.next <= end)?;
+        if let Some(file) = self.file.as_ref().filter(|_| kept < self.entries) {
+            file.set_len(kept * ENTRY_BYTES).doing("cut", &self.path)?;
+            file.sync_data().doing("sync", &self.path)?;
+            self.entries = kept;
+        }
+        Ok(())
+    }
+
+    /// Removes the entries below the log's start, once they are half of the file.
+    pub(super) fn prune(self, start: u64) -> Result<(), DiskError> {
+        let (obsolete, _) = self.search(|entry| entry.next < start)?;
+        if obsolete < PRUNED_MIN.max(self.entries / 2) {
+            return Ok(());
+        }
+        let bytes = durable::read(self.disk, &self.path)?.unwrap_or_default();
+        let from = usize::try_from(obsolete * ENTRY_BYTES).unwrap_or(0);
+        durable::replace(self.disk, &self.path, bytes.get(from..).unwrap_or_default())
+    }
+
+    /// The last entry of the prefix for which `holds` is true, and the length of that prefix.
+    fn search(&self, holds: impl Fn(AppendTime) -> bool) -> Result<(u64, AppendTime), DiskError> {
+        let (mut low, mut high, mut last) = (0, self.entries, AppendTime::default());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.first_intact(middle..high)? {
+                Some((index, entry)) if holds(entry) => (low, last) = (index + 1, entry),
+                Some(_) | None => high = middle,
+            }
+        }
+        Ok((low, last))
+    }
+
+    fn first_intact(
+        &self,
+        among: std::ops::Range<u64>,
+    ) -> Result<Option<(u64, AppendTime)>, DiskError> {
+        let Some(file) = &self.file else {
+            return Ok(None);
+        };
+        for index in among {
+            let mut bytes = [0; ENTRY_BYTES as usize];
+            read_full(file.as_ref(), &mut bytes, index * ENTRY_BYTES).doing("read", &self.path)?;
+            let (mut body, mut sum) = bytes.split_at(bytes.len() - 4);
+            if crc32c::crc32c(body) == sum.get_u32() {
+                let (next, time) = (body.get_u64(), TimeMs(body.get_u64()));
+                return Ok(Some((index, AppendTime { next, time })));
+            }
+        }
+        Ok(None)
+    }
+}

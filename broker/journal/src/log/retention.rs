@@ -1,0 +1,256 @@
+//! Removes the oldest records of a log to keep it within its bounds of size and age.
+//!
+//! Segments are rolled at an eighth of each bound, so removing whole segments usually suffices. When it does not, as
+//! after a bound was lowered, `trim` cuts the front off the oldest one. The oldest segment goes first, with a
+//! directory sync after each, so that a power cut anywhere leaves segments that meet.
+
+use std::sync::Arc;
+
+use felix_model::{Offset, TimeMs};
+
+use super::append_times::{AppendTime, AppendTimes};
+use super::{Log, Segment, Shared, durable, names, trim};
+use crate::disk::DiskError;
+use crate::limits::{RETAINED_SEGMENT_BYTES_MIN, RETAINED_SEGMENTS};
+
+/// What a log may forget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetentionPolicy {
+    /// Keep at least this many bytes, and at most an eighth or one batch more.
+    pub max_bytes: Option<u64>,
+    /// Keep records this long after they were appended. Their own timestamps do not count.
+    pub max_age_ms: Option<u64>,
+}
+
+/// What one pass of retention may remove.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sweep {
+    /// Records below this offset are too old.
+    pub(super) expired: u64,
+    max_bytes: Option<u64>,
+    pub(super) never_past: u64,
+    /// The active segment is to be closed first.
+    pub(crate) rolls: bool,
+}
+
+impl Sweep {
+    /// Removes everything below an offset.
+    fn before(offset: Offset) -> Self {
+        Self {
+            expired: offset.0,
+            max_bytes: None,
+            never_past: offset.0,
+            rolls: false,
+        }
+    }
+
+    /// By how much a log of this size is over its bound.
+    pub(super) fn excess(&self, bytes: u64) -> u64 {
+        self.max_bytes.map_or(0, |max| bytes.saturating_sub(max))
+    }
+
+    /// Whether enough of the oldest segment of a log of `bytes` may go to pay for copying the rest of it.
+    pub(super) fn is_worth_trimming(&self, shared: &Shared, oldest: &Segment, bytes: u64) -> bool {
+        let bytes_below = |offset: u64| match offset {
+            _ if offset <= oldest.base => 0,
+            _ if offset >= oldest.next() => oldest.bytes(),
+            _ => {
+                let point = oldest.point_before(shared, offset).ok().flatten();
+                point.map_or(0, |point| point.position.into())
+            }
+        };
+        let pays = |freed: u64| freed > bytes.saturating_sub(freed) / RETAINED_SEGMENTS;
+        pays(self.excess(bytes).max(bytes_below(self.expired)))
+            && pays(bytes_below(self.never_past))
+    }
+
+    /// Does the slow part, which needs no hold on the log. Returns the first offset that readers should see.
+    pub(crate) fn finish(&self, shared: &Arc<Shared>) -> Result<Offset, DiskError> {
+        RetainJob::of(shared).run()?;
+        trim::oldest_segment(shared, self)?;
+        Ok(Offset(shared.start().max(self.expired)))
+    }
+}
+
+/// Removes the files of segments that no reader sees any more.
+#[derive(Debug)]
+pub struct RetainJob {
+    shared: Arc<Shared>,
+}
+
+impl RetainJob {
+    pub(super) fn of(shared: &Arc<Shared>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+        }
+    }
+
+    /// Removes them, the oldest first. Readers that hold one open go on reading it. What cannot be removed is left to
+    /// the next job, and with it all that is newer.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn run(&self) -> Result<(), DiskError> {
+        let disk = self.shared.files.disk().as_ref();
+        let mut forgotten = self.shared.forgotten();
+        while let Some(segment) = forgotten.first().map(Arc::clone) {
+            durable::unlink(disk, &segment.path(&self.shared))?;
+            forgotten.remove(0);
+            self.shared.files.forget(segment.id);
+            for kind in names::DERIVED {
+                durable::unlink_derived(disk, &self.shared.path(segment.base, kind))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    /// Applies retention, never past `never_past`, and returns the first offset that readers should see. A few expired
+    /// records below it may stay on disk until their segment goes.
+    ///
+    /// Call it every few seconds, also without bounds: the calls are how the log learns when records were appended.
+    ///
+    /// # Errors
+    /// The disk's. The start may have moved nevertheless; files that were not removed are removed by the next call.
+    pub fn retain(
+        &mut self,
+        policy: RetentionPolicy,
+        now: TimeMs,
+        never_past: Offset,
+    ) -> Result<Offset, DiskError> {
+        let sweep = self.plan_and_roll(policy, now, never_past);
+        self.drop_segments(&sweep);
+        sweep.finish(&self.shared)
+    }
+
+    /// Takes the whole segments that retention removes from readers; the files are for the job to remove.
+    pub fn begin_retain(
+        &mut self,
+        policy: RetentionPolicy,
+        now: TimeMs,
+        never_past: Offset,
+    ) -> Option<RetainJob> {
+        let sweep = self.plan_and_roll(policy, now, never_past);
+        self.drop_segments(&sweep)
+    }
+
+    /// Removes the closed segments that end at or below an offset.
+    ///
+    /// # Errors
+    /// As [`Log::retain`].
+    pub fn forget_before(&mut self, offset: Offset) -> Result<(), DiskError> {
+        self.drop_segments(&Sweep::before(offset))
+            .map_or(Ok(()), |job| job.run())
+    }
+
+    fn plan_and_roll(&mut self, policy: RetentionPolicy, now: TimeMs, never_past: Offset) -> Sweep {
+        let sweep = self.plan_sweep(policy, now, never_past);
+        if sweep.rolls
+            && let Err(error) = self.close_segment()
+        {
+            tracing::warn!(%error, dir = %self.shared.dir.display(), "segment not rolled for retention");
+        }
+        sweep
+    }
+
+    /// Records append times, sizes future segments for the policy, and decides what may go.
+    pub(crate) fn plan_sweep(
+        &mut self,
+        policy: RetentionPolicy,
+        now: TimeMs,
+        never_past: Offset,
+    ) -> Sweep {
+        // A bound of zero deletes records once; it says nothing about those to come.
+        let share = policy.max_bytes.filter(|max| *max > 0).unwrap_or(u64::MAX) / RETAINED_SEGMENTS;
+        self.options.segment_bytes = share
+            .max(RETAINED_SEGMENT_BYTES_MIN)
+            .min(self.segment_bytes_max);
+        let never_past = never_past.min(self.end()).0;
+        // A full disk must not keep retention from making room.
+        if let Err(error) = self.record_append_times(now, never_past) {
+            tracing::warn!(%error, "append times not recorded; the next sweep tries again");
+        }
+        let older_than = |age: u64| {
+            self.appended_before(TimeMs(now.0.saturating_sub(age)))
+                .min(never_past)
+        };
+        let age = policy.max_age_ms;
+        let sweep = Sweep {
+            expired: age.map_or(0, older_than),
+            max_bytes: policy.max_bytes,
+            never_past,
+            rolls: false,
+        };
+        let active = &self.active;
+        let is_due = age.is_some_and(|age| older_than(age / RETAINED_SEGMENTS) > active.base)
+            || sweep.is_worth_trimming(&self.shared, active, active.bytes());
+        Sweep {
+            rolls: is_due && !self.is_poisoned(),
+            ..sweep
+        }
+    }
+
+    /// Dates the records below `end` that have no append time yet, by the last write to their segment.
+    fn record_append_times(&mut self, now: TimeMs, end: u64) -> Result<(), DiskError> {
+        if self.dated_to == end {
+            return Ok(());
+        }
+        let disk = self.shared.files.disk().as_ref();
+        let mut times = AppendTimes::open(disk, &self.shared.dir)?;
+        times.truncate(self.shared.end())?;
+        let mut last = times.last()?;
+        let segments = self.shared.segments().clone();
+        for segment in segments {
+            let next = segment.next().min(end);
+            if next > last.next {
+                let written = disk.modified(&segment.path(&self.shared));
+                let time = written.unwrap_or(now).min(now).max(last.time);
+                last = AppendTime { next, time };
+                times.push(last)?;
+            }
+        }
+        self.dated_to = end;
+        times.prune(self.shared.start())
+    }
+
+    /// The offset below which every record is known to have been appended before `time`.
+    fn appended_before(&self, time: TimeMs) -> u64 {
+        let times = AppendTimes::open(self.shared.files.disk().as_ref(), &self.shared.dir);
+        times
+            .and_then(|times| times.before(time))
+            .unwrap_or_else(|error| {
+                tracing::warn!(%error, "append times not read; nothing expires for now");
+                0
+            })
+    }
+
+    /// Takes whole segments from readers; the files are for the job to remove.
+    pub(crate) fn drop_segments(&mut self, sweep: &Sweep) -> Option<RetainJob> {
+        let mut segments = self.shared.segments_mut();
+        let mut bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();
+        let closed = segments.iter().take(segments.len().saturating_sub(1));
+        let forgotten = closed
+            .take_while(|segment| {
+                // A segment that is still being sealed or compacted is left for the next sweep.
+                let is_busy = segment.is_busy()
+                    || self
+                        .unsealed
+                        .iter()
+                        .any(|unsealed| unsealed.segment.id == segment.id);
+                bytes = bytes.saturating_sub(segment.bytes());
+                let is_excess = sweep.max_bytes.is_some_and(|max| bytes >= max);
+                !is_busy
+                    && segment.next() <= sweep.never_past
+                    && (is_excess || segment.next() <= sweep.expired)
+            })
+            .count();
+        let gone: Vec<Arc<Segment>> = segments.drain(..forgotten).collect();
+        drop(segments);
+        self.unsynced
+            .retain(|segment| !gone.iter().any(|gone| gone.id == segment.id));
+        let mut waiting = self.shared.forgotten();
+        waiting.extend(gone);
+        (!waiting.is_empty()).then(|| RetainJob::of(&self.shared))
+    }
+}

@@ -1,0 +1,126 @@
+//! Cuts the front off the oldest segment, by copying the rest into a segment of its own.
+//!
+//! For a moment both files are there and overlap. A marker, `<base>.start`, tells recovery that the log starts with
+//! the segment of that base, if it exists. Each step is durable before the next: the copy under a temporary name, the
+//! marker, the copy's real name, the removal of the old segment, the removal of the marker.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::end::End;
+use super::retention::{RetainJob, Sweep};
+use super::segment::Reach;
+use super::{Kind, SealJob, SearchFailed, Segment, Shared, Stop, durable, names};
+use crate::backup::copy_bytes;
+use crate::disk::{DiskError, DiskFile};
+
+/// Trims the oldest segment if it is closed and the sweep finds that worthwhile.
+pub(super) fn oldest_segment(shared: &Arc<Shared>, sweep: &Sweep) -> Result<(), DiskError> {
+    let old = match shared.segments().as_slice() {
+        [oldest, _, ..] => Arc::clone(oldest),
+        _ => return Ok(()),
+    };
+    let is_ready = old.sparse.is_none()
+        && old.next() <= shared.durable()
+        && !shared.is_poisoned()
+        && shared
+            .damage()
+            .is_none_or(|damage| damage.offset.0 >= old.next());
+    if !is_ready || !sweep.is_worth_trimming(shared, &old, shared.bytes()) {
+        return Ok(());
+    }
+    // Keeps compaction, truncation and other sweeps out.
+    let _alone = shared.manifest();
+    if !is_oldest(&shared.segments(), &old) {
+        return Ok(());
+    }
+    let file = match old.file(shared) {
+        Ok(file) => file,
+        Err(SearchFailed::Gone) => return Ok(()),
+        Err(SearchFailed::Io(error)) => return Err(error),
+    };
+    let Some((position, rest)) = find_rest(shared, sweep, &old, file.as_ref())? else {
+        return Ok(());
+    };
+    let reach = Reach {
+        bytes: rest.bytes - position,
+        next: rest.next,
+        max_timestamp: rest.max_timestamp,
+    };
+    let new = Arc::new(Segment::new(shared.files.new_id(), rest.segment, reach));
+    let disk = shared.files.disk().as_ref();
+    let copy = shared.dir.join(names::TRIM_COPY);
+    let replaced = copy_bytes(file.as_ref(), disk, &copy, position..rest.bytes)
+        .and_then(|()| replace(shared, &old, &new, &copy, rest.generation));
+    let removed = durable::unlink(disk, &copy);
+    replaced.and(removed)
+}
+
+/// The position at which the batches that stay begin, and their end. `None` when all stay, or none.
+fn find_rest(
+    shared: &Shared,
+    sweep: &Sweep,
+    old: &Segment,
+    file: &dyn DiskFile,
+) -> Result<Option<(u64, End)>, DiskError> {
+    let excess = sweep.excess(shared.bytes());
+    let mut scan = old.scan(file, 0, old.base);
+    let mut rest = None;
+    loop {
+        let found = match scan.next() {
+            Ok(Some(found)) => found,
+            Ok(None) => return Ok(rest),
+            Err(Stop::Bad(kind)) => {
+                shared.note_damage(old.damage(shared, scan.position, scan.expected, kind));
+                return Ok(None);
+            }
+            Err(Stop::Io(error)) => return Err(DiskError::new("read", &old.path(shared), &error)),
+        };
+        let is_unwanted = scan.position <= excess || found.next() <= sweep.expired;
+        if is_unwanted && found.next() <= sweep.never_past {
+            continue;
+        }
+        if found.position == 0 {
+            return Ok(None);
+        }
+        let (_, end) = rest.get_or_insert_with(|| (found.position, End::empty(found.base())));
+        end.grow(&found, &scan);
+    }
+}
+
+/// Puts the copy into the place of the old segment, unless that was removed meanwhile.
+fn replace(
+    shared: &Arc<Shared>,
+    old: &Arc<Segment>,
+    new: &Arc<Segment>,
+    copy: &Path,
+    generation: u32,
+) -> Result<(), DiskError> {
+    let disk = shared.files.disk().as_ref();
+    let marker = names::start_marker(&shared.dir, new.base);
+    durable::replace(disk, &marker, b"")?;
+    // It must not be removed ahead of the old segment.
+    new.set_busy(true);
+    let mut segments = shared.segments_mut();
+    if !is_oldest(&segments, old) {
+        drop(segments);
+        return durable::unlink(disk, &marker);
+    }
+    let durable::Unsynced =
+        durable::rename_unsynced(disk, copy, &shared.path(new.base, Kind::Log))?;
+    segments.splice(..1, [Arc::clone(new)]);
+    drop(segments);
+    shared.sync(|| durable::sync_later(disk, &shared.dir))?;
+    shared.forgotten().push(Arc::clone(old));
+    let sealed = SealJob::of_recovered(Arc::clone(shared), Arc::clone(new), None, generation).run();
+    new.set_busy(false);
+    sealed?;
+    RetainJob::of(shared).run()?;
+    durable::unlink(disk, &marker)
+}
+
+fn is_oldest(segments: &[Arc<Segment>], segment: &Segment) -> bool {
+    segments
+        .first()
+        .is_some_and(|first| first.id == segment.id && !first.is_busy())
+}

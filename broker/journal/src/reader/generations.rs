@@ -1,0 +1,40 @@
+//! Finds where a generation ends in a log.
+
+use std::ops::Range;
+
+use felix_model::{BatchHeader, Generation, Offset};
+
+use super::{LogReader, ReadRefused};
+
+impl LogReader {
+    /// The first offset in `range` that holds a batch of a later generation, or the end of the range. Generations
+    /// never fall along a log, so a binary search finds it.
+    ///
+    /// # Errors
+    /// See [`ReadRefused`].
+    pub fn generation_end(
+        &self,
+        generation: Generation,
+        range: Range<Offset>,
+    ) -> Result<Offset, ReadRefused> {
+        let (mut low, mut high, mut end) = (range.start, range.end, range.end);
+        while low < high {
+            let middle = Offset(low.0.midpoint(high.0));
+            // Where the log was compacted, this is the next batch that is left.
+            let page = self.read(middle, 1, self.end())?;
+            match page
+                .batches
+                .first()
+                .and_then(|batch| BatchHeader::parse(batch).ok())
+            {
+                Some(header) if header.generation() > Some(generation) => {
+                    end = header.base().clamp(range.start, end);
+                    high = middle.min(end);
+                }
+                Some(header) => low = header.next_offset().max(middle.plus(1)),
+                None => high = middle,
+            }
+        }
+        Ok(end)
+    }
+}
