@@ -65,9 +65,12 @@ mod tests {
                     if !holds {
                         return (Expected::Unmet(current), 0);
                     }
+                    // An expired value is deleted first.
+                    let deletes = u64::from(current.is_none() && self.entries.contains_key(key));
+                    let offset = offset + deletes;
                     let held = (value.clone(), offset, ttl_ms.map(|ttl| now + ttl));
                     self.entries.insert(key.clone(), held);
-                    (Expected::Put(offset), 1)
+                    (Expected::Put(offset), 1 + deletes)
                 }
                 CacheOp::Delete { key, version, .. } => {
                     let live = self.live(now, key).cloned();

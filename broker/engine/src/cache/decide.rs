@@ -179,6 +179,12 @@ impl CacheShard {
             }
         }
         let key = self.entry_key(&key);
+        // Watchers must see that the key was free, also when the expiry pass has not come by yet.
+        if self.holds_expired(now, &key) {
+            self.stats.expired += 1;
+            let key = Key::clone(&key);
+            self.stage(now, Staged::Delete { key }, None);
+        }
         // A time that no clock reaches is no expiry.
         let expires = ttl_ms.map(|ttl| now.plus(ttl).0);
         let expires = expires.filter(|at| i64::try_from(*at).is_ok()).map(TimeMs);
@@ -284,6 +290,17 @@ impl CacheShard {
             return Err(CacheRefused::TooLarge { bytes, limit });
         }
         Ok(())
+    }
+
+    /// Whether the key's newest record is a value that has expired.
+    fn holds_expired(&self, now: TimeMs, key: &[u8]) -> bool {
+        match self.overlay.entry(key) {
+            Some(pending) => pending.is_expired(now),
+            None => {
+                self.index.next_due().is_some_and(|due| due <= now)
+                    && self.index.get(key).is_some_and(|entry| !entry.is_live(now))
+            }
+        }
     }
 
     fn at_tail(&mut self, now: TimeMs, key: &[u8]) -> AtTail {

@@ -24,6 +24,10 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    pub(super) fn is_expired(&self, now: TimeMs) -> bool {
+        matches!(self.value, Some((_, Some(at))) if at <= now)
+    }
+
     /// The entry it leaves, if that is live.
     pub(super) fn found(&self, now: TimeMs) -> Option<Found> {
         let (value, expires) = self.value.as_ref()?;
