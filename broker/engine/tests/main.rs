@@ -10,6 +10,7 @@ mod kafka_groups;
 mod membership;
 #[cfg(test)]
 mod model;
+mod producer_snapshot;
 mod random;
 #[cfg(test)]
 mod script;

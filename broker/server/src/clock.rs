@@ -1,13 +1,61 @@
-//! Reads the wall clock.
+//! Reads the wall clock, as it is and in a form that never goes back.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use felix_model::TimeMs;
 
 /// Milliseconds since 1970 by this host's clock.
 pub(crate) fn now() -> TimeMs {
-    let since = SystemTime::now()
+    TimeMs(micros(wall()) / 1000)
+}
+
+/// The time by which cache entries expire. It equals [`now`] unless the host's clock was set back. Then it keeps
+/// running, 1 % slow, until that clock has caught up: what expired stays expired, and lifetimes keep their length.
+pub(crate) fn steady_now() -> TimeMs {
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    static CLOCK: SteadyClock = SteadyClock(AtomicU64::new(0));
+    CLOCK.read(wall(), STARTED.elapsed())
+}
+
+/// The largest lead of the wall clock over the slowed uptime so far, in microseconds.
+struct SteadyClock(AtomicU64);
+
+impl SteadyClock {
+    fn read(&self, wall: Duration, uptime: Duration) -> TimeMs {
+        let slowed = micros(uptime - uptime / 100);
+        let lead = micros(wall).saturating_sub(slowed);
+        let lead = self.0.fetch_max(lead, Ordering::Relaxed).max(lead);
+        TimeMs(lead.saturating_add(slowed) / 1000)
+    }
+}
+
+fn wall() -> Duration {
+    SystemTime::now()
         .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    TimeMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        .unwrap_or_default()
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lifetimes_keep_their_length_when_a_clock_that_jumped_ahead_is_corrected() {
+        let clock = SteadyClock(AtomicU64::new(0));
+        let read = |uptime: u64, error: u64| {
+            let wall = Duration::from_secs(1_000_000 + uptime + error);
+            clock.read(wall, Duration::from_secs(uptime)).0 / 1000 - 1_000_000
+        };
+        assert_eq!(read(10, 0), 10);
+        assert_eq!(read(20, 3_600), 3_620);
+        assert_eq!(read(120, 0), 3_620 + 99);
+        assert_eq!(read(220, 0), 3_620 + 198);
+        assert_eq!(read(400_000, 0), 400_000, "it meets the wall clock again");
+    }
 }

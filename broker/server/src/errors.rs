@@ -151,3 +151,12 @@ pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
         CloseReason::Moved | CloseReason::Stopping | CloseReason::Reopening => closed(reason),
     }
 }
+
+/// A read ran into damage or a failing disk. Nothing was written, and asking again will not help.
+pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
+    let message =
+        format!("the log cannot be read at offset {offset}; `felixctl shard ls` shows any damage");
+    Failure::new(Code::Storage, message)
+        .with_reason("unreadable")
+        .with_retry(Retry::Fatal)
+}

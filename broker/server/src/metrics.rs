@@ -147,7 +147,7 @@ pub const CATALOGUE: &[(&str, &str, &str)] = &[
     (
         "gauge",
         "felix_broker_shards_corrupt",
-        "Streams that refused to open because their log is damaged.",
+        "Shards whose log is damaged, as found by opening or by a read.",
     ),
     (
         "gauge",

@@ -268,6 +268,17 @@ pub enum ReadFailed {
         /// The offset the next record will get.
         next: u64,
     },
+    /// The position is not part of the log any more. Only with
+    /// [`stop_on_reset`](crate::Subscribe::stop_on_reset).
+    #[error("the log was {cause}, so offset {from} is no longer valid; resume at offset {at}")]
+    Reset {
+        /// What happened to the log.
+        cause: crate::ResetCause,
+        /// The offset that was asked for.
+        from: u64,
+        /// The first offset from which the log differs from what was read.
+        at: u64,
+    },
     /// The broker ended a running subscription.
     #[error("the subscription was ended: {0}")]
     Ended(Refused),
@@ -410,6 +421,7 @@ impl ReadFailed {
         match self {
             Self::TooOld { .. } => "too_old",
             Self::InFuture { .. } => "in_future",
+            Self::Reset { .. } => "log_reset",
             Self::Ended(refused) => &refused.code,
             Self::Call(failed) => failed.code(),
         }
@@ -419,7 +431,7 @@ impl ReadFailed {
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            Self::TooOld { .. } | Self::InFuture { .. } => Retry::Fatal,
+            Self::TooOld { .. } | Self::InFuture { .. } | Self::Reset { .. } => Retry::Fatal,
             Self::Ended(refused) => refused.retry,
             Self::Call(failed) => failed.retry(),
         }

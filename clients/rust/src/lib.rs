@@ -44,8 +44,8 @@ mod transport;
 
 pub use felix_model::{Headers, Routing};
 pub use felix_wire::message::{
-    BrokerAddress, ShardOwner, ShardView, StreamRecord, SubscriptionCursor, SubscriptionFilter,
-    SubscriptionView,
+    BadPosition, BrokerAddress, LogId, LogPosition, ResetCause, ShardOwner, ShardView,
+    StreamRecord, SubscriptionCursor, SubscriptionFilter, SubscriptionView,
 };
 
 pub use self::backoff::ReconnectPolicy;

@@ -179,6 +179,7 @@ pub(crate) const PUBLISHES: Wants = Wants {
     requests: true,
     raw: true,
     reauth: true,
+    positions: true,
 };
 
 impl PipeSlot {

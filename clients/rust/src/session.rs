@@ -26,6 +26,8 @@ pub(crate) struct Wants {
     pub(crate) raw: bool,
     /// To be told of tokens that run out.
     pub(crate) reauth: bool,
+    /// To learn which log an offset belongs to.
+    pub(crate) positions: bool,
 }
 
 /// What a stream for calls asks for.
@@ -36,6 +38,7 @@ pub(crate) const CALLS: Wants = Wants {
     requests: true,
     raw: true,
     reauth: false,
+    positions: false,
 };
 
 /// What the stream that keeps tokens asks for.
@@ -46,6 +49,7 @@ pub(crate) const KEEPS: Wants = Wants {
     requests: false,
     raw: false,
     reauth: true,
+    positions: false,
 };
 
 impl Wants {
@@ -65,6 +69,7 @@ impl Wants {
                 (self.requests, Extension::Requests),
                 (self.raw, Extension::Raw),
                 (self.reauth, Extension::Reauth),
+                (self.positions, Extension::Positions),
             ]
             .into_iter()
             .filter_map(|(wanted, extension)| wanted.then_some(extension))
@@ -226,6 +231,7 @@ mod tests {
             requests: true,
             raw: true,
             reauth: true,
+            positions: true,
         }
         .offer();
         assert_eq!(all.flags, Some(Flags::ALL));

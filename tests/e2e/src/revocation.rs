@@ -277,6 +277,7 @@ pub async fn run(home: impl Fn() -> Result<Home, String>) -> Result<Vec<Delay>, 
             start: None,
             queue_capacity: None,
             records: false,
+            log: None,
         };
         let (_, events) = wire.subscribe(ask).await?;
         let mut events = events.ok_or_else(|| NotRevoked::Otherwise("no subscription".into()))?;

@@ -112,6 +112,7 @@ fn subscribe(stream: &str, records: bool) -> Subscribe {
         shard: None,
         queue_capacity: None,
         records,
+        log: None,
     }
 }
 

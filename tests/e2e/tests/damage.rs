@@ -55,6 +55,37 @@ async fn a_damaged_shard_is_listed_as_corrupt_and_the_others_are_served() {
     node.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn damage_that_a_read_finds_is_listed_and_is_not_reported_as_a_write() {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
+    let node = home.start().await.unwrap();
+    home.ok(&["pub", "orders", &"x".repeat(400)]).await.unwrap();
+    node.stop().await.unwrap();
+    let node = home.start().await.unwrap();
+    home.ok(&["pub", "orders", "open"]).await.unwrap();
+    let segment = home.segments("orders@").unwrap().pop().unwrap();
+    let file = std::fs::File::options().write(true).open(segment).unwrap();
+    file.write_all_at(b"????", 300).unwrap();
+
+    let read = home.felixctl(&["read", "orders"]).await.unwrap();
+    let told = String::from_utf8_lossy(&read.stderr);
+    assert_eq!(read.status.code(), Some(1), "{told}");
+    assert!(
+        told.contains("shard ls") && !told.contains("write"),
+        "{told}"
+    );
+    let listed = home.ok(&["shard", "ls", "--json"]).await.unwrap();
+    let states = shards(&serde_json::from_str(&listed).unwrap());
+    assert!(
+        states.contains(&("orders".into(), "corrupt".into())),
+        "{listed}"
+    );
+    assert_eq!(
+        node.metric("felix_broker_shards_corrupt").await.unwrap(),
+        1.0
+    );
+}
+
 /// The last part of each shard's stream name, and its state.
 fn shards(listed: &serde_json::Value) -> Vec<(String, String)> {
     let rows = listed

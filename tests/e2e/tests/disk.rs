@@ -173,6 +173,7 @@ async fn a_damaged_shard_is_refused_by_name_and_listed_with_what_is_wrong() {
         shard: None,
         queue_capacity: None,
         records: false,
+        log: None,
     };
     let (answer, _) = wire.subscribe(ask).await.unwrap();
     let Message::Error(refused) = answer else {

@@ -46,6 +46,7 @@ fn subscribe_from(offset: u64) -> Subscribe {
         start: Some(From::Offset(offset)),
         queue_capacity: None,
         records: false,
+        log: None,
     }
 }
 

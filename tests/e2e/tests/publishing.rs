@@ -336,6 +336,94 @@ async fn an_idempotent_batch_is_appended_once_whatever_its_form_also_across_a_ki
     node.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn the_same_payload_under_another_key_is_not_a_duplicate_also_across_a_kill() {
+    let home = home();
+    for _ in 0..2 {
+        let node = home.start().await.unwrap();
+        let mut stream = stream_of(&node).await;
+        let mut send = async |key| {
+            let producer = Some(Producer { id: 7, sequence: 0 });
+            let target = Target {
+                key,
+                producer,
+                ..to("orders", 1)
+            };
+            stream.send(&target, &[b"x"]).await.unwrap();
+            stream.message().await.unwrap()
+        };
+        assert_eq!(offset(&send(Some(b"a".as_slice())).await), Some(0));
+        for other in [Some(b"b".as_slice()), None] {
+            assert_eq!(reason(send(other).await), RefusedReason::SequenceReused);
+        }
+        node.kill().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn producers_are_known_without_reading_the_whole_log_unless_it_lost_records() {
+    use std::os::unix::fs::FileExt;
+    let home = home();
+    let node = home.start().await.unwrap();
+    let mut stream = stream_of(&node).await;
+    let id = producer(&mut stream).await;
+    // More than recovery checks by itself.
+    let large = "x".repeat(1_000_000);
+    for sequence in 0..10 {
+        assert_eq!(
+            offset(&binary(&mut stream, id, sequence, &large).await),
+            Some(sequence)
+        );
+    }
+    node.stop().await.unwrap();
+    let segment = home.segments("orders@").unwrap().pop().unwrap();
+    let file = std::fs::File::options().write(true).open(segment).unwrap();
+    // Reading the first batch would fail.
+    file.write_all_at(b"?", 500).unwrap();
+    for _ in 0..2 {
+        let node = home.start().await.unwrap();
+        let mut stream = stream_of(&node).await;
+        assert_eq!(offset(&binary(&mut stream, id, 0, &large).await), Some(0));
+        assert_eq!(
+            offset(&binary(&mut stream, id, 10, "later").await),
+            Some(10)
+        );
+        node.kill().await.unwrap();
+    }
+    file.write_all_at(b"x", 500).unwrap();
+    file.set_len(1_500_000).unwrap();
+    let node = home.start().await.unwrap();
+    let mut stream = stream_of(&node).await;
+    assert_eq!(offset(&binary(&mut stream, id, 1, "again").await), Some(1));
+}
+
+#[tokio::test]
+async fn a_stream_that_was_just_missed_is_usable_as_soon_as_it_is_created() {
+    let home = home();
+    let node = home.start().await.unwrap();
+    let mut stream = stream_of(&node).await;
+    let (token, path) = (
+        &node.ready().controlplane_token,
+        "/v1/tenants/dev/namespaces/default/streams",
+    );
+    for number in 0..100 {
+        let name = format!("new-{number}");
+        let missed = stream.publish(&to(&name, 1), &[b"x"]).await.unwrap();
+        assert_eq!(missed.outcome.unwrap_err().code(), Some(Code::NotFound));
+        let body = json!({"stream": name, "kind": "Stream", "shards": 1, "retention": {},
+            "consistency": "Leader", "delivery": "AtLeastOnce", "durable": false});
+        node.controlplane(token, reqwest::Method::POST, path, Some(&body))
+            .await
+            .unwrap();
+        stream
+            .publish(&to(&name, 2), &[b"x"])
+            .await
+            .unwrap()
+            .outcome
+            .unwrap();
+    }
+}
+
 /// What is refused of a producer whose next sequence is `next`.
 async fn refusals(stream: &mut Stream, id: u64, next: u64) {
     let gap = RefusedReason::SequenceGap { expected: next };

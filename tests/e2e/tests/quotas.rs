@@ -61,6 +61,7 @@ async fn subscribe(stream: &mut Stream) -> Message {
         start: None,
         queue_capacity: None,
         records: false,
+        log: None,
     };
     stream.ask(ask).await.unwrap()
 }

@@ -33,6 +33,7 @@ fn ask(stream: &str, start: Start) -> Subscribe {
         shard: None,
         queue_capacity: None,
         records: false,
+        log: None,
     }
 }
 

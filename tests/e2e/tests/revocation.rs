@@ -29,6 +29,7 @@ fn subscribe() -> Subscribe {
         start: None,
         queue_capacity: None,
         records: false,
+        log: None,
     }
 }
 
@@ -43,6 +44,7 @@ fn watch() -> CacheWatch {
         from_offset: None,
         retained: false,
         subscription_id: None,
+        log: None,
     }
 }
 
@@ -211,4 +213,32 @@ async fn our_clients_subscription_ends_with_the_code_whatever_was_revoked() {
             "{failed:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_revocation_does_not_wait_for_the_logs_to_be_opened() {
+    let home = home();
+    let node = home.start().await.unwrap();
+    home.ok(&["stream", "create", "slow"]).await.unwrap();
+    home.ok(&["pub", "slow", "x"]).await.unwrap();
+    node.stop().await.unwrap();
+    // Opening a pipe waits for a writer, so this log never finishes opening.
+    let pipe = home
+        .segments("slow@")
+        .unwrap()
+        .pop()
+        .unwrap()
+        .with_extension("seal");
+    rustix::fs::mkfifoat(rustix::fs::CWD, pipe, rustix::fs::Mode::RWXU).unwrap();
+    let node = home.start().await.unwrap();
+    let token = revocation::alice(&home, &node).await.unwrap();
+    let alice = Wire::connect(node.ready())
+        .await
+        .unwrap()
+        .with_token(token.as_str());
+    let (_, events) = alice.subscribe(subscribe()).await.unwrap();
+    revocation::revoke(&node, Kind::Principal, &token)
+        .await
+        .unwrap();
+    ends_revoked(&mut events.unwrap(), "principal").await;
 }

@@ -46,6 +46,7 @@ async fn stopped(node: &Node, stream: &str) -> (Wire, Listener) {
         shard: None,
         queue_capacity: None,
         records: false,
+        log: None,
     };
     let (answer, events) = wire.subscribe(ask).await.unwrap();
     assert!(matches!(answer, Message::Subscribed(_)), "{answer:?}");

@@ -199,6 +199,22 @@ async fn a_token_allows_what_it_says_and_nothing_else() {
     node.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_refused_publish_does_not_fail_the_next_ones_of_its_client() {
+    let home = home();
+    let node = home.start().await.unwrap();
+    let spec = json!({"permissions": ["stream.publish:stream:dev/default/orders"]});
+    let token = node.token(&home, spec).await.unwrap();
+    let client = node.client_with(&token).await.unwrap();
+    for _ in 0..3 {
+        let (refused, allowed) =
+            tokio::join!(client.publish("secret", "x"), client.publish("orders", "x"));
+        assert_eq!(refused.unwrap_err().code(), "forbidden");
+        allowed.unwrap();
+    }
+    assert_eq!(home.payloads("orders").await.unwrap().len(), 3);
+}
+
 fn parts(token: &str) -> [&str; 3] {
     let parts: Vec<&str> = token.split('.').collect();
     parts.try_into().unwrap()

@@ -29,6 +29,14 @@ pub(crate) struct Listed {
 }
 
 impl<S: Spec> Registry<S> {
+    /// How many open shards have damage that a read ran into.
+    pub(crate) fn damaged(&self) -> u64 {
+        let shards = self.open_shards().into_iter();
+        shards
+            .filter_map(|(_, _, cell)| cell.log()?.reader().damage())
+            .count() as u64
+    }
+
     /// Every shard that is on disk or open, sorted by name.
     pub(crate) fn listing(&self) -> Vec<Listed> {
         let mut listed: BTreeMap<(String, u64, u32), Listed> = BTreeMap::new();
@@ -71,6 +79,10 @@ impl<S: Spec> Registry<S> {
             row.detail = damage
                 .map(|damage| format!("group lane: {damage}"))
                 .or_else(|| spec.remark(&cell));
+            if let Some(damage) = cell.log().and_then(|log| log.reader().damage()) {
+                row.state = "corrupt";
+                row.detail = Some(damage.to_string());
+            }
         }
         listed
             .into_iter()

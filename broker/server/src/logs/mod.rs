@@ -6,6 +6,7 @@ pub(crate) mod cache;
 pub(crate) mod listing;
 pub(crate) mod log;
 pub(crate) mod mailbox;
+pub(crate) mod position;
 pub(crate) mod registry;
 pub(crate) mod stream;
 pub(crate) mod work_queue;

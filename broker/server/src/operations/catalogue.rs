@@ -11,7 +11,7 @@ use felix_journal::RetentionPolicy;
 use felix_meta::{CacheRecord, Catalogue, StreamRecord, TenantEntry};
 use felix_model::{StreamId, TenantId};
 
-use crate::limits::{UNKNOWN_NAME_TTL, UNKNOWN_NAMES_MAX};
+use crate::limits::CATALOGUE_PAUSE;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::logs::sync_mode;
 
@@ -19,8 +19,8 @@ use crate::logs::sync_mode;
 #[derive(Debug)]
 pub(crate) struct Names {
     follower: Follower,
-    /// Names that were asked for and not there, so that a misspelt one does not become load on the control plane.
-    unknown: Mutex<HashMap<String, Instant>>,
+    /// When the control plane last failed to answer.
+    unreachable: Mutex<Option<Instant>>,
     /// Key sets as they were made from a tenant's entry.
     keys: Mutex<HashMap<TenantId, MadeKeys>>,
     /// What was revoked, as it was made from a tenant's entry.
@@ -38,7 +38,7 @@ impl Names {
     pub(crate) fn new(follower: Follower) -> Self {
         Self {
             follower,
-            unknown: Mutex::default(),
+            unreachable: Mutex::default(),
             keys: Mutex::default(),
             revoked: Mutex::default(),
             caught_up: Mutex::default(),
@@ -118,7 +118,7 @@ impl Names {
     pub(crate) async fn catch_up(&self) -> bool {
         {
             let mut caught_up = lock(&self.caught_up);
-            if caught_up.is_some_and(|at| at.elapsed() < UNKNOWN_NAME_TTL) {
+            if caught_up.is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE) {
                 return false;
             }
             *caught_up = Some(Instant::now());
@@ -128,7 +128,7 @@ impl Names {
 
     /// A stream as the catalogue has it, after asking the control plane once if it is not known here.
     pub(crate) async fn stream(&self, id: &StreamId) -> Option<StreamSpec> {
-        self.find(&id.to_string(), |catalogue| {
+        self.find(|catalogue| {
             catalogue
                 .stream(
                     id.tenant.as_str(),
@@ -147,35 +147,21 @@ impl Names {
         namespace: &str,
         cache: &str,
     ) -> Option<Arc<CacheRecord>> {
-        self.find(
-            &format!("cache {tenant}/{namespace}/{cache}"),
-            |catalogue| catalogue.cache(tenant, namespace, cache).cloned(),
-        )
-        .await
+        self.find(|catalogue| catalogue.cache(tenant, namespace, cache).cloned())
+            .await
     }
 
-    async fn find<T>(&self, name: &str, look: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
+    /// That a name was missing is not remembered, because it may be created the next moment. Lookups share their
+    /// requests, so misspelt names cost the control plane one request at a time.
+    async fn find<T>(&self, look: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
         if let Some(found) = look(&self.catalogue()) {
             return Some(found);
         }
-        if lock(&self.unknown)
-            .get(name)
-            .is_some_and(|at| at.elapsed() < UNKNOWN_NAME_TTL)
-        {
-            return None;
+        let is_down = lock(&self.unreachable).is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
+        if !is_down && !self.refresh().await {
+            *lock(&self.unreachable) = Some(Instant::now());
         }
-        self.refresh().await;
-        let found = look(&self.catalogue());
-        if found.is_none() {
-            let mut unknown = lock(&self.unknown);
-            if unknown.len() >= UNKNOWN_NAMES_MAX {
-                unknown.retain(|_, at| at.elapsed() < UNKNOWN_NAME_TTL);
-            }
-            if unknown.len() < UNKNOWN_NAMES_MAX {
-                unknown.insert(name.to_owned(), Instant::now());
-            }
-        }
-        found
+        look(&self.catalogue())
     }
 
     async fn refresh(&self) -> bool {

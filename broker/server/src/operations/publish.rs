@@ -14,6 +14,7 @@ use super::fair_queue::Grant;
 use super::shared::Shared;
 use crate::clock::now;
 use crate::logs::stream::marker::Marker;
+use crate::logs::stream::producers::digest_with_key;
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 
@@ -156,9 +157,13 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
     }
 }
 
-pub(crate) fn produced(producer: Producer, content: &Content) -> Result<Produced, Failure> {
+pub(crate) fn produced(
+    producer: Producer,
+    key: Option<&[u8]>,
+    content: &Content,
+) -> Result<Produced, Failure> {
     let digest = match content {
-        Content::Payloads(payloads) => payload_digest(payloads.iter()),
+        Content::Payloads(payloads) => digest_with_key(payload_digest(payloads.iter()), key),
         Content::Records(_) => {
             return Err(Failure::new(
                 Code::FeatureNotEnabled,

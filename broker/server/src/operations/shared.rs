@@ -195,7 +195,9 @@ impl Shared {
             self.shards
                 .store
                 .as_ref()
-                .map_or(0, |store| store.corrupt().len() as u64),
+                .map_or(0, |store| store.corrupt().len() as u64)
+                + self.shards.damaged()
+                + self.caches.damaged(),
         ));
         metrics
             .catalogue_revision

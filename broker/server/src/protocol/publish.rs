@@ -150,7 +150,9 @@ async fn try_publish(
         size.records.into(),
     )?;
     let cell = shared.shards.open(&handle, shard).await?;
-    let producer = request.producer.map(|producer| produced(producer, content));
+    let producer = request
+        .producer
+        .map(|producer| produced(producer, key, content));
     let batch = Admitted {
         shard,
         cell,

@@ -46,7 +46,11 @@ pub(crate) async fn follow_changes(service: &Service) {
     let mut changes = shared.names.follower().watch();
     // Taken before the look at the disk, so that a deletion in the meantime is seen as one.
     let mut before = shared.names.catalogue();
-    shared.verify_shards().await;
+    // Opening every log can take minutes, and revocations must not wait for it.
+    tokio::select! {
+        () = shared.verify_shards() => {}
+        () = follow_access(service) => return,
+    }
     while changes.changed().await.is_ok() {
         let after = Arc::clone(&changes.borrow_and_update());
         // First, so that what is revoked with a tenant that is deleted is told so.
@@ -85,6 +89,21 @@ pub(crate) async fn follow_changes(service: &Service) {
             }
         }
         before = after;
+    }
+}
+
+/// Applies changes of the catalogue to logins and quotas only.
+async fn follow_access(service: &Service) {
+    let mut changes = service.shared.names.follower().watch();
+    let mut before = Arc::new(felix_meta::Catalogue::default());
+    loop {
+        let after = Arc::clone(&changes.borrow_and_update());
+        service.enforce(&before, &after);
+        service.shared.quotas.follow(&after);
+        before = after;
+        if changes.changed().await.is_err() {
+            return;
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod file_limit;
 mod follow;
 
 use std::net::SocketAddr;
@@ -240,7 +241,11 @@ fn open_store(
 ) -> Result<(DataDir, Arc<Store>), StartRefused> {
     let disk: Arc<dyn felix_journal::Disk> = Arc::new(RealDisk);
     let data_dir = DataDir::open(disk.as_ref(), directory, cluster, node)?;
-    let journal = Journal::start(Arc::clone(&disk), directory, JournalOptions::default())?;
+    let journal = Journal::start(
+        Arc::clone(&disk),
+        directory,
+        JournalOptions::for_file_limit(file_limit::raise()),
+    )?;
     Ok((
         data_dir,
         Store::new(journal, disk, directory, Arc::clone(metrics)),
@@ -314,6 +319,7 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.retain();
             shared.shards.save_states();
+            shared.shards.save_all_producers();
         });
         self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
         let service = Arc::clone(&self.service);

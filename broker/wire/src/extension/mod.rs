@@ -44,11 +44,19 @@ pub enum Extension {
     Raw,
     /// A fresh token for what is open.
     Reauth,
+    /// Subscriptions and watches name the log that their offsets belong to.
+    Positions,
 }
 
 impl Extension {
     /// Every extension this library knows.
-    pub const ALL: [Self; 4] = [Self::Records, Self::Requests, Self::Raw, Self::Reauth];
+    pub const ALL: [Self; 5] = [
+        Self::Records,
+        Self::Requests,
+        Self::Raw,
+        Self::Reauth,
+        Self::Positions,
+    ];
 
     /// The name it is negotiated by.
     pub const fn name(self) -> &'static str {
@@ -57,6 +65,7 @@ impl Extension {
             Self::Requests => "requests",
             Self::Raw => "raw",
             Self::Reauth => "reauth",
+            Self::Positions => "positions",
         }
     }
 
@@ -66,6 +75,7 @@ impl Extension {
             Self::Requests => 0x0002,
             Self::Raw => 0x0004,
             Self::Reauth => 0x0008,
+            Self::Positions => 0x0010,
         }
     }
 }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::position::{LogId, LogReset};
+
 /// Sets a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CachePut {
@@ -223,6 +225,9 @@ pub struct CacheWatch {
     /// Accepted and ignored: the broker assigns the id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription_id: Option<u64>,
+    /// `positions` extension: the log from which the offset was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogId>,
 }
 
 /// The watch stands; its event stream is on its way.
@@ -238,6 +243,12 @@ pub struct CacheWatchStarted {
     /// How many current values come first; present exactly when they were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained_count: Option<u64>,
+    /// `positions` extension: the log that is read from here on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogId>,
+    /// `positions` extension: the position that was asked for is not part of this log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reset: Option<LogReset>,
 }
 
 /// One change of a watched key.

@@ -9,6 +9,7 @@ mod cluster;
 mod commit;
 mod group;
 mod inspect;
+mod position;
 mod publish;
 mod read;
 mod subscribe;
@@ -43,6 +44,7 @@ pub use self::inspect::{
     ReplicaView, ShardAssignment, ShardFence, ShardInspect, ShardInspection, ShardLease, ShardView,
     SubscriptionCursor, SubscriptionFilter, SubscriptionView, SubscriptionsList, SubscriptionsPage,
 };
+pub use self::position::{BadPosition, LogId, LogPosition, LogReset, ResetCause};
 pub use self::publish::{
     AckMode, ProducerInit, ProducerInitOk, PublishBatch, PublishError, PublishIdempotent,
     PublishIf, PublishOk, PublishOne, PublishRefused, PublishWidth, RefusedReason, TrimBefore,

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use felix_model::Payloads;
 use serde::{Deserialize, Serialize};
 
+use super::position::{LogId, LogReset};
+
 /// Where reading begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -45,6 +47,9 @@ pub struct Subscribe {
         skip_serializing_if = "super::text::is_default"
     )]
     pub records: bool,
+    /// `positions` extension: the log from which the offset was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogId>,
 }
 
 /// The subscription stands; its event stream is on its way.
@@ -61,6 +66,12 @@ pub struct Subscribed {
     /// The queue length granted, in batches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_capacity: Option<u32>,
+    /// `positions` extension: the log that is read from here on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogId>,
+    /// `positions` extension: the position that was asked for is not part of this log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reset: Option<LogReset>,
 }
 
 /// Why a start offset cannot be served.

@@ -62,6 +62,7 @@ fn messages_are_read_into_the_fields_they_name() {
             shard: Some(3),
             queue_capacity: Some(1024),
             records: false,
+            log: None,
         }
     );
     let Ok(Message::PublishRefused(refused)) =

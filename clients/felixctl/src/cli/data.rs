@@ -104,6 +104,7 @@ Examples:
   felixctl sub orders
   felixctl sub orders --from earliest --count 10
   felixctl sub orders --from -10m -f '%o %k %v\\n'
+  felixctl sub orders --shard 0 --from 1000@7.2   # a `position` that --json printed
   felixctl sub orders --json | jq .value")]
 pub struct Sub {
     /// Stream to follow

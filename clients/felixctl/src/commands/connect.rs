@@ -16,7 +16,7 @@ use crate::settings::{Settings, read_token, trimmed};
 
 /// First pause between two attempts of `--wait`; each is twice the one before.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Longest pause between two attempts. A broker remembers for a second that a name is unknown.
+/// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Connects to the brokers of these settings.

@@ -279,6 +279,7 @@ async fn follow(app: &App, cache: &Cache, args: &CacheWatch) -> Result<(), Failu
             WatchSignal::CaughtUp { values } => {
                 eprintln!("that was what {values} keys hold; from here on changes");
             }
+            WatchSignal::Reset { shard, cause } => eprintln!("shard {shard}: the log was {cause}"),
             WatchSignal::Resnapshot { shard } => {
                 eprintln!("shard {shard}: its history is gone, so what its keys hold comes again")
             }

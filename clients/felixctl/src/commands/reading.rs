@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::time::{Duration, UNIX_EPOCH};
 
 use felix_client::{
-    Batch, CallFailed, Client, Event, MergedSubscription, PageLimits, ReadFailed, Signal,
-    Subscription,
+    Batch, CallFailed, Client, Event, LogId, LogPosition, MergedSubscription, PageLimits,
+    ReadFailed, Signal, Subscription,
 };
 
 use super::App;
@@ -26,6 +26,8 @@ pub(super) struct Printer {
     format: Option<Format>,
     left: Option<u64>,
     line: Vec<u8>,
+    /// The log of the next batch, if its records are to show their positions.
+    pub(super) log: Option<LogId>,
 }
 
 /// Whether to go on.
@@ -44,6 +46,7 @@ impl Printer {
             format: show.format.clone(),
             left: show.count,
             line: Vec::new(),
+            log: None,
         }
     }
 
@@ -85,8 +88,17 @@ impl Printer {
         match (&self.format, self.shape) {
             (Some(format), _) => format.write(&seen, self.terminal, &mut self.line),
             (None, Shape::Json | Shape::Ndjson) => {
-                self.line
-                    .extend_from_slice(seen.json().to_string().as_bytes());
+                let mut json = seen.json();
+                if let (Some(fields), Some(log), Some(offset)) =
+                    (json.as_object_mut(), self.log, seen.offset)
+                {
+                    let next = LogPosition {
+                        log,
+                        offset: offset.saturating_add(1),
+                    };
+                    fields.insert("position".into(), next.to_string().into());
+                }
+                self.line.extend_from_slice(json.to_string().as_bytes());
                 self.line.push(b'\n');
             }
             (None, _) if self.terminal => write_for_people(&seen, &mut self.line),
@@ -162,6 +174,14 @@ impl Reader {
         }
     }
 
+    /// The subscription to one of the shards that are read.
+    pub(super) fn shard(&self, shard: u32) -> Option<&Subscription> {
+        match self {
+            Self::One(one) => Some(one),
+            Self::All(all) => all.shard(shard),
+        }
+    }
+
     /// The next events of any shard, or what happened to it; nothing when it is over. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<(u32, Signal)>, Failure> {
         match self {
@@ -207,6 +227,7 @@ pub(super) fn client_start(from: Start) -> felix_client::Start {
         Start::Latest => felix_client::Start::Latest,
         Start::Earliest => felix_client::Start::Earliest,
         Start::Offset(offset) => felix_client::Start::Offset(offset),
+        Start::Position(position) => felix_client::Start::Position(position),
         Start::At(_) | Start::Ago(_) => {
             let ms = from.moment_ms(now_ms()).unwrap_or_default();
             let ms = u64::try_from(ms).unwrap_or_default();
@@ -230,6 +251,11 @@ pub(super) fn tell(shard: u32, signal: &Signal) {
             eprintln!("shard {shard}: connected again; what was published meanwhile is missing");
         }
         Signal::Moved { broker, .. } => eprintln!("shard {shard}: now read from {broker}"),
+        Signal::Reset { cause, from, at } => {
+            eprintln!(
+                "shard {shard}: the log was {cause}; continuing at offset {at} instead of {from}"
+            );
+        }
         Signal::Lagged { lost: 0, .. } => {}
         Signal::Lagged { lost, at: next } => {
             eprintln!(

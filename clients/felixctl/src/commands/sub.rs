@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use felix_client::{Client, Signal};
+use felix_client::{Client, Signal, Subscription};
 
 use super::App;
 use super::connect::connect;
@@ -24,6 +24,7 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
     let mut printer = Printer::new(app, &args.stream, &args.show);
     while let Some((shard, signal)) = reader.next().await? {
         tell(shard, &signal);
+        printer.log = reader.shard(shard).and_then(Subscription::log);
         if let Signal::Deleted = signal {
             return Err(deleted(&args.stream));
         }
@@ -83,6 +84,7 @@ async fn read_shard(
     let nothing = match args.from {
         Start::Latest => true,
         Start::Offset(offset) => offset == end,
+        Start::Position(_) => false,
         Start::Earliest | Start::At(_) | Start::Ago(_) => end == 0,
     };
     if nothing {
@@ -91,10 +93,21 @@ async fn read_shard(
     let mut show = args.show.clone();
     show.shard = Some(shard);
     let mut reader = Reader::open(app, settings, client, &args.stream, args.from, &show).await?;
+    if reader.shard(shard).is_some_and(|one| one.resets() > 0)
+        && let Some((shard, reset)) = reader.next().await?
+    {
+        tell(shard, &reset);
+    }
     while reader.position().is_none_or(|position| position < end) {
         let Some((shard, signal)) = reader.next().await? else {
             break;
         };
+        if let Signal::Reset { cause, .. } = signal {
+            let message = format!("shard {shard} was {cause} while it was read");
+            return Err(Failure::new(Exit::Conflict, message)
+                .with_code("log_reset")
+                .with_hint("read it again"));
+        }
         tell(shard, &signal);
         if let Signal::Deleted = signal {
             return Err(deleted(&args.stream));

@@ -3,6 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use felix_client::{BadPosition, LogPosition};
+
 use super::{BadDuration, BadTime, duration, rfc3339};
 
 /// Where a subscription or a read begins.
@@ -14,6 +16,8 @@ pub enum Start {
     Earliest,
     /// The record with this offset.
     Offset(u64),
+    /// The `position` of a record that `sub --json` printed: continues after that record.
+    Position(LogPosition),
     /// The first record at or after this moment, in Unix milliseconds.
     At(i64),
     /// The first record of the last so much time.
@@ -29,6 +33,9 @@ pub enum BadStart {
     /// It looks like a date and is none.
     #[error(transparent)]
     Time(#[from] BadTime),
+    /// It has an `@` and is not a position.
+    #[error(transparent)]
+    Position(#[from] BadPosition),
     /// It is nothing of the kind.
     #[error(
         "{text:?} is no position; write latest, earliest, an offset, -10m or \
@@ -56,6 +63,9 @@ impl FromStr for Start {
         if let Ok(offset) = text.parse() {
             return Ok(Self::Offset(offset));
         }
+        if text.contains('@') {
+            return Ok(Self::Position(text.parse()?));
+        }
         if text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('-') {
             return Ok(Self::At(rfc3339(text)?));
         }
@@ -70,7 +80,7 @@ impl Start {
     #[must_use]
     pub fn moment_ms(self, now_ms: i64) -> Option<i64> {
         match self {
-            Self::Latest | Self::Earliest | Self::Offset(_) => None,
+            Self::Latest | Self::Earliest | Self::Offset(_) | Self::Position(_) => None,
             Self::At(ms) => Some(ms),
             Self::Ago(ago) => {
                 Some(now_ms.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)))

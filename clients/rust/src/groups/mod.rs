@@ -334,6 +334,21 @@ impl Group {
             Start::Latest => message::Start::Latest,
             Start::Earliest => message::Start::Earliest,
             Start::Offset(offset) => message::Start::Offset(offset),
+            // The broker checks a position when a subscription begins at it.
+            Start::Position(position) => {
+                let checked = match self
+                    .client
+                    .subscribe(&self.stream)
+                    .shard(shard)
+                    .from(to)
+                    .await
+                {
+                    Ok(subscription) => subscription.position(),
+                    Err(crate::ReadFailed::Call(failed)) => return Err(failed),
+                    Err(_) => None,
+                };
+                message::Start::Offset(checked.unwrap_or(position.offset))
+            }
             Start::Time(time) => {
                 let found = self.client.offset_for_time(&self.stream, shard, time);
                 // When nothing is that recent, everything that comes is.

@@ -8,7 +8,7 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 
 use bytes::Bytes;
-use felix_wire::message::{CacheShards, Message};
+use felix_wire::message::{CacheShards, LogPosition, Message, ResetCause};
 use felix_wire::negotiate::Features;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -40,6 +40,7 @@ pub struct Watch {
     cache: Cache,
     what: What,
     from: WatchFrom,
+    resume: BTreeMap<u32, LogPosition>,
 }
 
 /// Which keys are watched.
@@ -86,6 +87,14 @@ pub enum WatchSignal {
         /// The shard.
         shard: u32,
     },
+    /// The shard's log was truncated or recreated while the watch was away, so changes that were handed out may be
+    /// undone. [`Resnapshot`](Self::Resnapshot) and the current values follow.
+    Reset {
+        /// The shard.
+        shard: u32,
+        /// What happened to its log.
+        cause: ResetCause,
+    },
 }
 
 /// A watch that runs. Dropping it ends it.
@@ -97,20 +106,36 @@ pub struct Watched {
     /// How many came of the other shards.
     values: u64,
     /// Ends with the watch.
-    _follows: JoinSet<()>,
+    follows: JoinSet<()>,
+    positions: BTreeMap<u32, LogPosition>,
+    /// How many shards are followed.
+    shards: u32,
+    /// Kept to follow the additional shards of a recreated cache.
+    watch: Box<Watch>,
+    tell: mpsc::WeakSender<Told>,
 }
 
 impl Watch {
     pub(super) fn key(cache: Cache, key: &str) -> Self {
         let what = What::Key(key.to_owned());
         let from = WatchFrom::Now;
-        Self { cache, what, from }
+        Self {
+            cache,
+            what,
+            from,
+            resume: BTreeMap::new(),
+        }
     }
 
     pub(super) fn prefix(cache: Cache, prefix: &str) -> Self {
         let what = What::Prefix(prefix.to_owned());
         let from = WatchFrom::Now;
-        Self { cache, what, from }
+        Self {
+            cache,
+            what,
+            from,
+            resume: BTreeMap::new(),
+        }
     }
 
     /// Begins here instead of with the first change from now on.
@@ -124,7 +149,13 @@ impl Watch {
         self.from(WatchFrom::Retained)
     }
 
-    async fn begin(self) -> Result<Watched, ReadFailed> {
+    /// Resumes at stored [positions](Watched::log_positions). A shard without one begins with its current values.
+    pub fn resume_at(mut self, positions: BTreeMap<u32, LogPosition>) -> Self {
+        self.resume = positions;
+        self.retained()
+    }
+
+    async fn begin(mut self) -> Result<Watched, ReadFailed> {
         let shards = match self.what {
             // The broker finds the shard of a key.
             What::Key(_) => 1,
@@ -140,21 +171,31 @@ impl Watch {
             });
         }
         let mut follows = JoinSet::new();
+        let mut positions = BTreeMap::new();
         while let Some(begun) = beginning.join_next().await {
             let (follow, started) = begun.map_err(|error| CallFailed::Protocol {
                 what: error.to_string(),
             })??;
-            follows.spawn(follow.run(started));
+            positions.extend(follow.first_position(&started));
+            follows.spawn(follow.run(Some(started)));
         }
         let catching_up = match self.from {
-            WatchFrom::Retained => (0..shards).map(|shard| (shard, 0)).collect(),
+            WatchFrom::Retained => (0..shards)
+                .filter(|shard| !self.resume.contains_key(shard))
+                .map(|shard| (shard, 0))
+                .collect(),
             WatchFrom::Now | WatchFrom::Offset(_) => BTreeMap::new(),
         };
+        self.resume.clear();
         Ok(Watched {
             told,
             catching_up,
             values: 0,
-            _follows: follows,
+            follows,
+            positions,
+            shards,
+            watch: Box::new(self.retained()),
+            tell: tell.downgrade(),
         })
     }
 }
@@ -204,7 +245,11 @@ impl Watched {
         loop {
             match self.next_signal().await? {
                 Some(WatchSignal::Change(change)) => return Ok(Some(change)),
-                Some(WatchSignal::CaughtUp { .. } | WatchSignal::Resnapshot { .. }) => {}
+                Some(
+                    WatchSignal::CaughtUp { .. }
+                    | WatchSignal::Resnapshot { .. }
+                    | WatchSignal::Reset { .. },
+                ) => {}
                 None => return Ok(None),
             }
         }
@@ -220,7 +265,18 @@ impl Watched {
                 return Ok(None);
             };
             match told {
+                Told::Live { shard, position } => {
+                    self.positions.insert(shard, position);
+                }
+                Told::Reset { shard, cause } => {
+                    self.positions.remove(&shard);
+                    return Ok(Some(WatchSignal::Reset { shard, cause }));
+                }
+                Told::Shards(shards) => self.widen(shards),
                 Told::Change(change) => {
+                    if let Some(position) = self.positions.get_mut(&change.shard) {
+                        position.offset = change.offset.saturating_add(1);
+                    }
                     if let Some(came) = self.catching_up.get_mut(&change.shard) {
                         *came += u64::from(change.retained);
                     }
@@ -236,6 +292,7 @@ impl Watched {
                     }
                 }
                 Told::Resnapshot { shard } => {
+                    self.positions.remove(&shard);
                     if let Some(came) = self.catching_up.get_mut(&shard) {
                         *came = 0;
                     }
@@ -244,5 +301,24 @@ impl Watched {
                 Told::Failed(failed) => return Err(failed),
             }
         }
+    }
+
+    /// Where each shard continues after what was handed out: store it, and resume with [`Watch::resume_at`]. A shard
+    /// has no position while its current values come. The watch of one key has shard 0.
+    #[must_use]
+    pub fn log_positions(&self) -> BTreeMap<u32, LogPosition> {
+        self.positions.clone()
+    }
+
+    /// Follows the shards that a recreated cache has and the old one had not.
+    fn widen(&mut self, shards: u32) {
+        let Some(tell) = self.tell.upgrade() else {
+            return;
+        };
+        for shard in self.shards..shards {
+            let follow = Follow::new(&self.watch, shard, tell.clone());
+            self.follows.spawn(follow.run(None));
+        }
+        self.shards = self.shards.max(shards);
     }
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use felix_wire::message::{self, Message};
+use felix_wire::message::{self, LogId, LogPosition, LogReset, Message};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::subscription::Subscription;
@@ -35,6 +35,9 @@ pub enum Start {
     Offset(u64),
     /// With the first record appended at or after this time.
     Time(SystemTime),
+    /// At a stored [position](Subscription::log_position). Unlike a bare offset, it lets the broker detect that the
+    /// log was truncated or recreated: see [`Signal::Reset`](crate::Signal::Reset).
+    Position(LogPosition),
 }
 
 /// A subscription to one shard that is about to begin; await it. Made by
@@ -47,6 +50,7 @@ pub struct Subscribe {
     shard: u32,
     start: Start,
     wants: Wants,
+    stops_on_reset: bool,
 }
 
 impl Subscribe {
@@ -58,6 +62,7 @@ impl Subscribe {
             shard: 0,
             start: Start::Latest,
             wants: Wants::default(),
+            stops_on_reset: false,
         }
     }
 
@@ -80,6 +85,17 @@ impl Subscribe {
     /// Begins with the first record appended at or after this time.
     pub fn from_time(self, time: SystemTime) -> Self {
         self.from(Start::Time(time))
+    }
+
+    /// Resumes at a stored [position](Subscription::log_position).
+    pub fn from_position(self, position: LogPosition) -> Self {
+        self.from(Start::Position(position))
+    }
+
+    /// Fails with [`ReadFailed::Reset`] when the log was truncated or recreated, instead of continuing at the cut.
+    pub fn stop_on_reset(mut self) -> Self {
+        self.stops_on_reset = true;
+        self
     }
 
     /// Reads this shard instead of the first.
@@ -106,9 +122,9 @@ impl Subscribe {
         self
     }
 
-    pub(super) fn with(mut self, wants: Wants) -> Self {
-        self.wants = wants;
-        self
+    /// How many shards the stream has now.
+    pub(super) async fn shards(&self) -> Result<u32, CallFailed> {
+        Ok(self.client.stream_shards(&self.stream).await?.shards)
     }
 
     async fn begin(self) -> Result<Subscription, ReadFailed> {
@@ -118,7 +134,11 @@ impl Subscribe {
             client: self.client,
             target: Arc::new(target),
             shard: self.shard,
-            wants: self.wants,
+            wants: Wants {
+                positions: true,
+                ..self.wants
+            },
+            stops_on_reset: self.stops_on_reset,
             slot,
         };
         let attached = wish.attach_at(self.start).await?;
@@ -143,6 +163,7 @@ pub(super) struct Wish {
     pub(super) shard: u32,
     wants: Wants,
     slot: usize,
+    stops_on_reset: bool,
 }
 
 /// A subscription that stands.
@@ -154,15 +175,26 @@ pub(super) struct Attached {
     pub(super) start: Option<u64>,
     /// Where the log ended when the subscription was attached; `None` on in-memory streams.
     pub(super) live: Option<u64>,
+    /// `None` from a broker without the `positions` extension.
+    pub(super) log: Option<LogId>,
+    /// The offset that was asked for, and why reading begins elsewhere.
+    pub(super) reset: Option<(u64, LogReset)>,
 }
 
 impl Wish {
     async fn attach_at(&self, start: Start) -> Result<Attached, ReadFailed> {
         match start {
-            Start::Latest => self.attach(message::Start::Latest, None).await,
-            Start::Earliest => self.attach(message::Start::Earliest, None).await,
-            Start::Offset(offset) => self.attach(message::Start::Offset(offset), None).await,
+            Start::Latest => self.attach(message::Start::Latest, None, None).await,
+            Start::Earliest => self.attach(message::Start::Earliest, None, None).await,
+            Start::Offset(offset) => {
+                self.attach(message::Start::Offset(offset), None, None)
+                    .await
+            }
             Start::Time(time) => self.attach_at_time(time).await,
+            Start::Position(LogPosition { log, offset }) => {
+                self.attach(message::Start::Offset(offset), Some(log), None)
+                    .await
+            }
         }
     }
 
@@ -172,12 +204,15 @@ impl Wish {
         let stream = self.target.stream.as_str();
         let ask = || self.client.offset_for_time(stream, self.shard, time);
         if let Some(offset) = ask().await? {
-            return self.attach(message::Start::Offset(offset), None).await;
+            return self
+                .attach(message::Start::Offset(offset), None, None)
+                .await;
         }
-        let latest = self.attach(message::Start::Latest, None).await?;
+        let latest = self.attach(message::Start::Latest, None, None).await?;
         match (ask().await?, latest.start) {
             (Some(offset), Some(start)) if offset < start => {
-                self.attach(message::Start::Offset(offset), None).await
+                self.attach(message::Start::Offset(offset), None, None)
+                    .await
             }
             _ => Ok(latest),
         }
@@ -186,6 +221,7 @@ impl Wish {
     pub(super) async fn attach(
         &self,
         start: message::Start,
+        log: Option<LogId>,
         at: Option<Address>,
     ) -> Result<Attached, ReadFailed> {
         let inner = &self.client.inner;
@@ -202,6 +238,7 @@ impl Wish {
             shard: (self.shard != 0).then_some(self.shard),
             queue_capacity: None,
             records: self.wants.records,
+            log,
         };
         let call = Call {
             wants: self.wants,
@@ -227,12 +264,25 @@ impl Wish {
                 .map_err(|_| lost("the event stream did not come in time"))?
                 .map_err(|_| lost("the connection was lost before the event stream came"))?,
         };
+        let reset = match start {
+            message::Start::Offset(from) => subscribed.reset.map(|reset| (from, reset)),
+            message::Start::Latest | message::Start::Earliest => None,
+        };
+        if let Some((from, LogReset { cause, offset: at })) = reset {
+            if self.stops_on_reset {
+                return Err(ReadFailed::Reset { cause, from, at });
+            }
+            let stream = self.target.stream.as_str();
+            tracing::warn!(stream, shard = self.shard, from, at, "the log was {cause}");
+        }
         let broker = link.broker.to_string();
         Ok(Attached {
             frames,
             broker,
             start: subscribed.start_offset,
             live: subscribed.live_offset.or(subscribed.start_offset),
+            log: subscribed.log,
+            reset,
         })
     }
 
@@ -240,12 +290,13 @@ impl Wish {
     pub(super) async fn attach_again(
         &self,
         start: message::Start,
+        log: Option<LogId>,
         mut at: Option<Address>,
     ) -> Result<Attached, ReadFailed> {
         let started = Instant::now();
         let mut backoff = Backoff::new(self.client.inner.brokers.config.reconnect);
         loop {
-            let failed = match self.attach(start, at.take()).await {
+            let failed = match self.attach(start, log, at.take()).await {
                 Ok(attached) => return Ok(attached),
                 Err(failed) => failed,
             };

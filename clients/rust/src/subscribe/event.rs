@@ -6,6 +6,7 @@ use bytes::Bytes;
 use felix_model::{Headers, Offset, Records, internal_headers};
 use felix_wire::event::EventBatch;
 use felix_wire::extension::Deliver;
+use felix_wire::message::ResetCause;
 
 use crate::error::CallFailed;
 
@@ -83,6 +84,16 @@ pub enum Signal {
     },
     /// The stream was deleted. Nothing follows.
     Deleted,
+    /// The log was truncated or recreated while the subscription was away. Events that were read at or above `at`
+    /// are no longer in it. Reading continues at `at`, so offsets may repeat, with other events.
+    Reset {
+        /// What happened to the log.
+        cause: ResetCause,
+        /// Where reading would have continued.
+        from: u64,
+        /// The next event's offset: the cut, or the start of a recreated stream.
+        at: u64,
+    },
 }
 
 impl Batch {

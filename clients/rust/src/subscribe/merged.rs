@@ -5,14 +5,14 @@ use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use felix_wire::message::LogPosition;
 use tokio::task::JoinSet;
 
-use super::attach::Start;
+use super::attach::{Start, Subscribe};
 use super::event::{Batch, Event, Signal};
 use super::subscription::Subscription;
 use crate::client::Client;
 use crate::error::{CallFailed, ReadFailed};
-use crate::session::Wants;
 
 /// Reading one shard failed; the others go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,27 +31,22 @@ pub struct ShardFailed {
 #[derive(Clone, Debug)]
 #[must_use = "a subscription begins when this is awaited"]
 pub struct SubscribeAll {
-    client: Client,
-    stream: String,
-    start: Start,
-    resume: BTreeMap<u32, u64>,
-    wants: Wants,
+    /// What the subscriptions to all shards have in common.
+    each: Subscribe,
+    resume: BTreeMap<u32, Start>,
 }
 
 impl SubscribeAll {
     pub(crate) fn new(client: Client, stream: &str) -> Self {
         Self {
-            client,
-            stream: stream.to_owned(),
-            start: Start::Latest,
+            each: Subscribe::new(client, stream),
             resume: BTreeMap::new(),
-            wants: Wants::default(),
         }
     }
 
     /// Begins here in every shard.
     pub fn from(mut self, start: Start) -> Self {
-        self.start = start;
+        self.each = self.each.from(start);
         self
     }
 
@@ -63,50 +58,78 @@ impl SubscribeAll {
     /// Goes on from these [positions](MergedSubscription::positions): the next offset of each shard (exclusive
     /// end of what was read). Shards that are not named begin where the others would.
     pub fn resume(mut self, positions: BTreeMap<u32, u64>) -> Self {
-        self.resume = positions;
+        let start = |(shard, offset)| (shard, Start::Offset(offset));
+        self.resume = positions.into_iter().map(start).collect();
+        self
+    }
+
+    /// As [`resume`](Self::resume), from [positions that name their log](MergedSubscription::log_positions). If the
+    /// stream was recreated, every shard is read from its start.
+    pub fn resume_at(mut self, positions: BTreeMap<u32, LogPosition>) -> Self {
+        let start = |(shard, position)| (shard, Start::Position(position));
+        self.resume = positions.into_iter().map(start).collect();
+        self
+    }
+
+    /// See [`Subscribe::stop_on_reset`].
+    pub fn stop_on_reset(mut self) -> Self {
+        self.each = self.each.stop_on_reset();
         self
     }
 
     /// Delivers whole records: key, headers and time. Needs a broker with the `records` extension.
     pub fn records(mut self) -> Self {
-        self.wants.records = true;
+        self.each = self.each.records();
         self
     }
 
     /// Delivers who published each event, where the broker knows it.
     pub fn publishers(mut self) -> Self {
-        self.wants.publishers = true;
+        self.each = self.each.publishers();
         self
     }
 
     /// Delivers when each event was appended.
     pub fn timestamps(mut self) -> Self {
-        self.wants.timestamps = true;
+        self.each = self.each.timestamps();
         self
     }
 
     async fn begin(self) -> Result<MergedSubscription, ReadFailed> {
-        let width = self.client.stream_shards(&self.stream).await?;
-        let mut beginning = JoinSet::new();
-        for shard in 0..width.shards {
-            let start = self
-                .resume
-                .get(&shard)
-                .map_or(self.start, |next| Start::Offset(*next));
-            let subscribe = self.client.subscribe(&self.stream);
-            let subscribe = subscribe.with(self.wants).shard(shard).from(start);
-            beginning.spawn(subscribe.into_future());
+        let Self { mut each, resume } = self;
+        let width = each.shards().await?;
+        let resumed = resume
+            .range(..width)
+            .map(|(shard, start)| each.clone().shard(*shard).from(*start));
+        let mut shards = begin_all(resumed.collect()).await?;
+        if shards.iter().any(|shard| shard.recreated) {
+            each = each.from_earliest();
         }
-        let mut shards = Vec::new();
-        while let Some(begun) = beginning.join_next().await {
-            let begun = begun.map_err(|error| CallFailed::Protocol {
-                what: error.to_string(),
-            })?;
-            shards.push(begun?);
-        }
+        let others = (0..width).filter(|shard| !resume.contains_key(shard));
+        let others = others.map(|shard| each.clone().shard(shard)).collect();
+        shards.extend(begin_all(others).await?);
         shards.sort_by_key(Subscription::shard);
-        Ok(MergedSubscription { shards, turn: 0 })
+        Ok(MergedSubscription {
+            shards,
+            turn: 0,
+            each: Box::new(each),
+            widening: JoinSet::new(),
+        })
     }
+}
+
+/// Begins subscriptions side by side and returns them in the order of their shards.
+async fn begin_all(subscribes: Vec<Subscribe>) -> Result<Vec<Subscription>, ReadFailed> {
+    let mut beginning: JoinSet<_> = subscribes.into_iter().map(Subscribe::into_future).collect();
+    let mut shards = Vec::new();
+    while let Some(begun) = beginning.join_next().await {
+        let begun = begun.map_err(|error| CallFailed::Protocol {
+            what: error.to_string(),
+        })?;
+        shards.push(begun?);
+    }
+    shards.sort_by_key(Subscription::shard);
+    Ok(shards)
 }
 
 impl IntoFuture for SubscribeAll {
@@ -124,6 +147,9 @@ pub struct MergedSubscription {
     shards: Vec<Subscription>,
     /// Who is asked first, so that a busy shard does not starve the others.
     turn: usize,
+    each: Box<Subscribe>,
+    /// Subscribes to the additional shards of a recreated stream. At most one task.
+    widening: JoinSet<Result<Vec<Subscription>, ReadFailed>>,
 }
 
 impl MergedSubscription {
@@ -171,10 +197,44 @@ impl MergedSubscription {
         self.shards.iter().filter_map(position).collect()
     }
 
+    /// The positions together with their logs: store them, and resume with [`SubscribeAll::resume_at`].
+    #[must_use]
+    pub fn log_positions(&self) -> BTreeMap<u32, LogPosition> {
+        let position = |shard: &Subscription| Some((shard.shard(), shard.log_position()?));
+        self.shards.iter().filter_map(position).collect()
+    }
+
+    /// The subscription to one of the shards.
+    #[must_use]
+    pub fn shard(&self, shard: u32) -> Option<&Subscription> {
+        self.shards.get(shard as usize)
+    }
+
     /// How many events were missed so far, in all shards.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.shards.iter().map(Subscription::lost).sum()
+    }
+
+    /// Adds the shards that a recreated stream has and the old one had not.
+    fn widen(&mut self, cx: &mut Context<'_>) -> Result<(), ShardFailed> {
+        let known = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
+        // Every stream has a first shard, so that one always hears of it.
+        if let Some(first) = self.shards.first_mut()
+            && std::mem::take(&mut first.recreated)
+        {
+            let each = self.each.clone().from_earliest();
+            self.widening = JoinSet::new();
+            self.widening.spawn(async move {
+                let added = known..each.shards().await?;
+                begin_all(added.map(|shard| each.clone().shard(shard)).collect()).await
+            });
+        }
+        if let Poll::Ready(Some(Ok(added))) = self.widening.poll_join_next(cx) {
+            self.shards
+                .extend(added.map_err(|why| ShardFailed { shard: known, why })?);
+        }
+        Ok(())
     }
 
     fn poll_any<T>(
@@ -182,6 +242,7 @@ impl MergedSubscription {
         cx: &mut Context<'_>,
         mut poll: impl FnMut(&mut Subscription, &mut Context<'_>) -> Poll<Result<Option<T>, ReadFailed>>,
     ) -> Poll<Result<Option<T>, ShardFailed>> {
+        self.widen(cx)?;
         let count = self.shards.len();
         let mut ended = 0;
         for step in 0..count {
@@ -201,6 +262,9 @@ impl MergedSubscription {
                     return Poll::Ready(Err(ShardFailed { shard, why }));
                 }
             }
+        }
+        if self.shards.first().is_some_and(|first| first.recreated) {
+            cx.waker().wake_by_ref();
         }
         if ended == count {
             Poll::Ready(Ok(None))

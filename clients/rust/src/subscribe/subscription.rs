@@ -11,7 +11,7 @@ use felix_wire::event::EventBatch;
 use felix_wire::extension::{Answer, Extension, ExtensionFrame, Extensions};
 use felix_wire::flags::Layout;
 use felix_wire::frame::{Frame, Incoming};
-use felix_wire::message::{self, Message, ShardMoved};
+use felix_wire::message::{self, LogId, LogPosition, LogReset, Message, ResetCause, ShardMoved};
 use tokio::task::JoinHandle;
 
 use super::attach::{Attached, Wish};
@@ -34,6 +34,13 @@ pub struct Subscription {
     /// Events of the batch that [`next`](Self::next) is in.
     events: VecDeque<Event>,
     lost: u64,
+    /// The log that `next` belongs to.
+    log: Option<LogId>,
+    /// Signals that come before the next event.
+    pending: VecDeque<Signal>,
+    resets: u64,
+    /// The stream was recreated, so it may have more shards than before.
+    pub(super) recreated: bool,
 }
 
 #[derive(Debug)]
@@ -71,14 +78,22 @@ type Signalled = Result<Option<Signal>, ReadFailed>;
 
 impl Subscription {
     pub(super) fn new(wish: Wish, attached: Attached) -> Self {
-        Self {
+        let mut subscription = Self {
             wish: Arc::new(wish),
             source: Source::Live(attached.frames),
             next: attached.start,
             live: attached.live,
             events: VecDeque::new(),
             lost: 0,
+            log: attached.log,
+            pending: VecDeque::new(),
+            resets: 0,
+            recreated: false,
+        };
+        if let Some((from, reset)) = attached.reset {
+            subscription.reset(from, reset);
         }
+        subscription
     }
 
     /// The next event; `None` when the stream was deleted or the broker ended the subscription in good order.
@@ -100,7 +115,12 @@ impl Subscription {
             match self.next_signal().await? {
                 Some(Signal::Batch(batch)) => return Ok(Some(batch)),
                 Some(Signal::Deleted) | None => return Ok(None),
-                Some(Signal::Resumed { .. } | Signal::Moved { .. } | Signal::Lagged { .. }) => {}
+                Some(
+                    Signal::Resumed { .. }
+                    | Signal::Moved { .. }
+                    | Signal::Lagged { .. }
+                    | Signal::Reset { .. },
+                ) => {}
             }
         }
     }
@@ -125,6 +145,26 @@ impl Subscription {
     #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.events.front().map_or(self.next, |event| event.offset)
+    }
+
+    /// The log that the latest events came from. `None` from a broker without the `positions` extension.
+    #[must_use]
+    pub fn log(&self) -> Option<LogId> {
+        self.log
+    }
+
+    /// The [position](Self::position) together with its log: store it, and resume with
+    /// [`from_position`](crate::Subscribe::from_position).
+    #[must_use]
+    pub fn log_position(&self) -> Option<LogPosition> {
+        let (log, offset) = self.log.zip(self.position())?;
+        Some(LogPosition { log, offset })
+    }
+
+    /// How often the log turned out to be truncated or recreated; see [`Signal::Reset`].
+    #[must_use]
+    pub fn resets(&self) -> u64 {
+        self.resets
     }
 
     /// Where the log ended when the subscription began (exclusive): what lies before it is history. `None` on
@@ -152,7 +192,12 @@ impl Subscription {
             match ready!(self.poll_signal(cx))? {
                 Some(Signal::Batch(batch)) => self.events.extend(batch.events()),
                 Some(Signal::Deleted) | None => return Poll::Ready(Ok(None)),
-                Some(Signal::Resumed { .. } | Signal::Moved { .. } | Signal::Lagged { .. }) => {}
+                Some(
+                    Signal::Resumed { .. }
+                    | Signal::Moved { .. }
+                    | Signal::Lagged { .. }
+                    | Signal::Reset { .. },
+                ) => {}
             }
         }
     }
@@ -160,6 +205,9 @@ impl Subscription {
     /// As [`next_signal`](Self::next_signal), for hand-written futures.
     pub fn poll_signal(&mut self, cx: &mut Context<'_>) -> Poll<Signalled> {
         loop {
+            if let Some(signal) = self.pending.pop_front() {
+                return Poll::Ready(Ok(Some(signal)));
+            }
             let signal = match &mut self.source {
                 Source::Live(frames) => match ready!(frames.poll_frame(cx)) {
                     Ok(Some(frame)) => self.hear(frame),
@@ -243,8 +291,8 @@ impl Subscription {
         self.next = next;
         let start = next.map_or(message::Start::Latest, message::Start::Offset);
         let at = at.and_then(|at| at.parse().ok());
-        let wish = Arc::clone(&self.wish);
-        let attaching = tokio::spawn(async move { wish.attach_again(start, at).await });
+        let (wish, log) = (Arc::clone(&self.wish), self.log);
+        let attaching = tokio::spawn(async move { wish.attach_again(start, log, at).await });
         self.source = Source::Seeking {
             attaching: Attaching(attaching),
             why,
@@ -266,15 +314,28 @@ impl Subscription {
         };
         self.source = Source::Live(attached.frames);
         self.next = self.next.or(attached.start);
+        self.log = attached.log;
+        if let Some((from, reset)) = attached.reset {
+            self.live = attached.live;
+            self.reset(from, reset);
+        }
         let at = self.next;
-        Ok(Some(match why {
+        self.pending.push_back(match why {
             Why::Disconnected => Signal::Resumed { at },
             Why::Moved => Signal::Moved {
                 at,
                 broker: attached.broker,
             },
             Why::Lagged { lost } => Signal::Lagged { lost, at },
-        }))
+        });
+        Ok(None)
+    }
+
+    fn reset(&mut self, from: u64, LogReset { cause, offset: at }: LogReset) {
+        self.next = Some(at);
+        self.resets += 1;
+        self.recreated |= cause == ResetCause::Recreated;
+        self.pending.push_back(Signal::Reset { cause, from, at });
     }
 
     fn end(&mut self, last: Signalled) -> Signalled {

@@ -238,6 +238,8 @@ pub(crate) fn subscribed(subscription_id: u64, start: Option<u64>) -> Subscribed
         start_offset: start,
         live_offset: start,
         queue_capacity,
+        log: None,
+        reset: None,
     }
 }
 

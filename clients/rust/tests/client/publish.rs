@@ -159,6 +159,23 @@ async fn the_byte_budget_makes_publishers_wait_and_a_larger_payload_still_goes()
 }
 
 #[tokio::test]
+async fn a_batch_counts_against_the_budget_with_all_its_records() {
+    let broker = FakeBroker::start();
+    let builder = broker.builder().inflight_bytes(1_000_000);
+    let (client, _conn, mut pipe) = broker.connected(builder).await;
+    let publisher = orders(&client);
+    let batch = || vec![vec![7u8; 900]; 1_000];
+    let first = publisher.send_batch(batch()).await.unwrap();
+    let second = publisher.send_batch(batch());
+    tokio::pin!(second);
+    assert!(is_pending(second.as_mut()).await);
+    let id = pipe.publish_id().await;
+    pipe.ack(id, None).await;
+    first.await.unwrap();
+    let _second = second.await.unwrap();
+}
+
+#[tokio::test]
 async fn an_error_on_the_stream_fails_what_is_outstanding_and_the_next_publish_gets_another() {
     let broker = FakeBroker::start();
     let (client, conn, mut pipe) = broker.client().await;

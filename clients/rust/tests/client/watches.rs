@@ -52,6 +52,8 @@ impl FakeConn {
                 resume_offset,
                 resnapshot,
                 retained_count,
+                log: None,
+                reset: None,
             })
             .await;
         (watch, self.events(subscription_id).await)

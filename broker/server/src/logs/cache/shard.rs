@@ -14,21 +14,25 @@ use felix_engine::cache::{
 use felix_engine::keyed::{Entry, Key, Remembered, Sum};
 use felix_engine::{CloseReason, Effect, Input, ReaderId, Start};
 use felix_model::forms::Keyed;
-use felix_model::{Offset, TimeMs};
+use felix_model::{Incarnation, Offset, TimeMs};
+use felix_wire::message::LogId;
 use slab::Slab;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::values::{Done, finish};
-use crate::clock::now;
+use crate::clock::steady_now;
 use crate::logs::log::{Core, Log, Marks, WriteReport};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
+use crate::logs::position::memory_incarnation;
 use crate::logs::registry::OpenShard;
 
 /// A cache's shard that is being served.
 pub(crate) struct Cell {
     queue: Mutex<Vec<Request>>,
     inner: Mutex<Inner>,
+    /// Replaces the incarnation in the positions of a shard that has no log.
+    memory_incarnation: Option<Incarnation>,
     /// Held while the index is written down.
     index: Mutex<()>,
     runtime: Handle,
@@ -67,8 +71,6 @@ pub(crate) struct Answered {
 
 struct Inner {
     core: CacheShard,
-    /// The time of the last turn.
-    clock: TimeMs,
     log: Option<Log>,
     /// With the key of a get or a delete, whose value may have to be read.
     asked: Slab<(Done, Option<Bytes>)>,
@@ -85,9 +87,9 @@ impl Cell {
         Arc::new(Self {
             queue: Mutex::default(),
             index: Mutex::default(),
+            memory_incarnation: log.is_none().then(memory_incarnation),
             inner: Mutex::new(Inner {
                 core,
-                clock: TimeMs(0),
                 log,
                 asked: Slab::new(),
                 readers: Slab::new(),
@@ -104,6 +106,14 @@ impl Cell {
         queue(&self.queue).extend(asked);
         // Whoever gets the mutex first takes what the others who wait for it brought, too.
         self.turn(|inner, cell| inner.take_asked(cell));
+    }
+
+    /// Names this shard's log to its readers.
+    pub(crate) fn log_id(&self, incarnation: Incarnation) -> LogId {
+        LogId {
+            incarnation: self.memory_incarnation.unwrap_or(incarnation).0,
+            generation: self.lock().core.shard().generation().0,
+        }
     }
 
     /// Subscribes. The answer comes through the mailbox.
@@ -123,18 +133,21 @@ impl Cell {
         self.turn(|inner, cell| inner.log_turn(cell, Input::Pull { reader, max_bytes }));
     }
 
-    /// Ends a subscription.
-    pub(crate) fn unsubscribe(self: &Arc<Self>, reader: ReaderId) {
+    /// Ends a subscription, unless it has ended: its number may belong to another reader by now, its mailbox never does.
+    pub(crate) fn unsubscribe(self: &Arc<Self>, reader: ReaderId, mailbox: &Arc<Mailbox>) {
         self.turn(|inner, cell| {
-            inner.log_turn(cell, Input::Unsubscribe { reader });
-            inner.forget_reader(reader);
+            let own = key(reader.0).and_then(|key| inner.readers.get(key));
+            if own.is_some_and(|own| Arc::ptr_eq(own, mailbox)) {
+                inner.log_turn(cell, Input::Unsubscribe { reader });
+                inner.forget_reader(reader);
+            }
         });
     }
 
     /// Deletes some of what expired, if anything did.
     pub(crate) fn expire(self: &Arc<Self>) {
         let due = self.lock().core.next_due();
-        if due.is_some_and(|due| due <= now()) {
+        if due.is_some_and(|due| due <= steady_now()) {
             self.turn(|inner, cell| inner.core_turn(cell, CacheInput::Expire));
         }
     }
@@ -143,7 +156,7 @@ impl Cell {
     pub(crate) fn checkpoint(self: &Arc<Self>, below: Offset, after: Option<&Key>) -> Option<Key> {
         self.turn(|inner, cell| {
             let mut effects = std::mem::take(&mut inner.effects);
-            let now = inner.now();
+            let now = steady_now();
             let next = inner.core.checkpoint(now, below, after, &mut effects);
             inner.perform_all(cell, effects);
             next
@@ -217,9 +230,7 @@ impl Cell {
 
     /// What compaction is to do with records, which are one batch's.
     pub(crate) fn sift(&self, records: &[(Keyed, Offset, TimeMs)]) -> Vec<Fate> {
-        let mut inner = self.lock();
-        let now = inner.now();
-        let inner = &*inner;
+        let (inner, now) = (self.lock(), steady_now());
         let fate = |(form, offset, time): &(Keyed, Offset, TimeMs)| {
             if inner.core.keeps(form, *offset, *time, now) {
                 return Fate::Stays;
@@ -296,12 +307,6 @@ impl Core for Cell {
 }
 
 impl Inner {
-    /// The time, which never goes back: what was found to be expired stays so, whatever is done to the clock.
-    fn now(&mut self) -> TimeMs {
-        self.clock = self.clock.max(now());
-        self.clock
-    }
-
     fn take_asked(&mut self, cell: &Arc<Cell>) {
         let asked = std::mem::take(&mut *queue(&cell.queue));
         if asked.is_empty() {
@@ -329,7 +334,7 @@ impl Inner {
 
     fn core_turn(&mut self, cell: &Arc<Cell>, input: CacheInput) {
         let mut effects = std::mem::take(&mut self.effects);
-        let now = self.now();
+        let now = steady_now();
         self.core.handle(now, input, &mut effects);
         self.perform_all(cell, effects);
     }
@@ -423,4 +428,33 @@ impl Inner {
 
 fn key(id: u64) -> Option<usize> {
     usize::try_from(id).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_engine::cache::{CacheOptions, Fold};
+    use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_watch_does_not_end_the_watch_that_got_its_number() {
+        let shard = Shard::new(
+            ShardOptions::memory(1024, 1024, Overflow::DropOld),
+            ProducerTable::new(0),
+        );
+        let options = CacheOptions::default();
+        let cell = Cell::new(
+            CacheShard::new(shard, options, Fold::new(options.once)),
+            None,
+            Handle::current(),
+        );
+        let (refused, refused_mailbox) = cell.subscribe(Start::Offset(Offset(7)));
+        let (watch, mailbox) = cell.subscribe(Start::Latest);
+        assert_eq!(refused, watch);
+        cell.unsubscribe(refused, &refused_mailbox);
+        assert!(cell.lock().core.shard().reader(watch).is_some());
+        cell.unsubscribe(watch, &mailbox);
+        assert!(cell.lock().core.shard().reader(watch).is_none());
+    }
 }

@@ -9,7 +9,7 @@ use felix_model::{Offset, Record};
 use felix_wire::error::{Code, Failure, Retry};
 
 use super::shard::{Answered, Cell};
-use crate::clock::now;
+use crate::clock::steady_now;
 use crate::errors::cache_refused;
 use crate::logs::registry::OpenShard;
 
@@ -119,7 +119,7 @@ pub(crate) fn read_current(
             return Ok(Some(found));
         }
         let current = cell.current(key);
-        let Some((entry, value)) = current.filter(|(entry, _)| entry.is_live(now())) else {
+        let Some((entry, value)) = current.filter(|(entry, _)| entry.is_live(steady_now())) else {
             return Ok(None);
         };
         found = Found {

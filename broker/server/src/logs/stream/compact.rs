@@ -198,7 +198,10 @@ mod tests {
             produced: Produced {
                 producer: ProducerId(producer),
                 sequence,
-                digest: payload_digest(payloads),
+                digest: crate::logs::stream::producers::digest_with_key(
+                    payload_digest(payloads),
+                    Some(b"k"),
+                ),
             },
             base,
             end: log.end(),

@@ -4,7 +4,8 @@ mod compact;
 pub(crate) mod log_start;
 pub(crate) mod marker;
 mod open;
-mod producers;
+mod producer_snapshot;
+pub(crate) mod producers;
 mod retention;
 pub(crate) mod shard;
 pub(crate) mod state_snapshot;
@@ -17,14 +18,14 @@ use std::time::Instant;
 use felix_engine::Overflow;
 use felix_journal::{DiskError, RetentionPolicy, SyncMode, data_dir};
 use felix_meta::Cleanup;
-use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
+use felix_model::{Incarnation, Offset, Routing, ShardIndex, StreamId};
 use metrics::Gauge;
 
 use self::marker::Marked;
 use self::retention::{RETENTION_SUSPENDED, has_bounds};
 use self::shard::Cell;
 use super::log::{RecoveryError, Store};
-use super::registry::{Handle, OnDisk, Registry, Spec};
+use super::registry::{Handle, OnDisk, OpenShard, Registry, Spec};
 use super::work_queue::timers::Timers;
 use crate::clock::now;
 use crate::metrics::Metrics;
@@ -89,7 +90,7 @@ impl Spec for StreamSpec {
     }
 
     fn segment_bytes(&self) -> u64 {
-        retention::segment_bytes(self)
+        felix_journal::limits::SEGMENT_BYTES
     }
 
     fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf {
@@ -125,6 +126,7 @@ impl Spec for StreamSpec {
 
     fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
         streams.save_state(handle, shard, cell);
+        streams.save_producers(handle, shard, cell, cell.marks().committed);
     }
 
     fn remark(&self, cell: &Cell) -> Option<String> {
@@ -137,6 +139,8 @@ impl Spec for StreamSpec {
 pub(crate) struct SideFiles {
     /// Held while the state snapshot is written.
     saving: Mutex<()>,
+    /// How far the producer snapshot reaches. Held while that is written.
+    producers_saved: Mutex<Offset>,
     marked: Marked,
 }
 

@@ -9,7 +9,7 @@ use super::log_start::recover_start;
 use super::marker::Marker;
 use super::producers::rebuild;
 use super::shard::Cell;
-use super::{Kind, StreamHandle, Streams, state_snapshot};
+use super::{Kind, StreamHandle, Streams, producer_snapshot, state_snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::registry::Spec;
 
@@ -38,7 +38,9 @@ impl Streams {
         options.start = opened.start.max(kept);
         let mut producers = ProducerTable::new(options.limits.producers_max);
         if Marker::Producers.is_at(store, &directory) {
-            rebuild(&log.reader(), opened.start..end, &mut producers)?;
+            let saved = producer_snapshot::load(store, &directory, &opened, &mut producers)?;
+            handle.set_producers_saved(shard, saved);
+            rebuild(&log.reader(), opened.start.max(saved)..end, &mut producers)?;
         }
         let mut state = None;
         if Marker::Commits.is_at(store, &directory) {

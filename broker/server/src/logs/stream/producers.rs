@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use felix_engine::{KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
-use felix_model::native::{digest_from_records, internal_headers};
-use felix_model::{BatchHeader, Offset};
+use felix_model::native::{digest_from_records, internal_headers, payload_digest};
+use felix_model::{BatchHeader, Offset, Records};
 
 use crate::logs::log::{RecoveryError, replay};
 
@@ -64,10 +64,20 @@ fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRe
     let Some(sent) = internal_headers(log)?.sequence else {
         return Ok(None);
     };
-    let digest = digest_from_records(log)?;
+    // All records of an idempotent batch have the same key.
+    let key = Records::new(log)?
+        .next()
+        .transpose()?
+        .and_then(|record| record.key);
+    let digest = digest_with_key(digest_from_records(log)?, key.as_deref());
     Ok(Some(Produced {
         producer: sent.producer,
         sequence: sent.sequence,
         digest,
     }))
+}
+
+/// Adds a batch's key to the digest of its payloads: the same payloads under another key are not a retry.
+pub(crate) fn digest_with_key(digest: u64, key: Option<&[u8]>) -> u64 {
+    key.map_or(digest, |key| payload_digest([key, &digest.to_be_bytes()]))
 }

@@ -1,14 +1,15 @@
 //! Applies a stream's retention limits.
 
-use felix_journal::{LogOptions, RetentionPolicy};
+use felix_journal::RetentionPolicy;
 use felix_meta::Cleanup;
 
-use super::{Kind, StreamSpec, Streams};
+use super::{Kind, StreamHandle, StreamSpec, Streams};
 use crate::clock::now;
 use crate::logs::registry::OpenShard;
 
 impl Streams {
-    /// Applies retention to every open durable shard that has bounds and is not compacted instead. Blocking.
+    /// Applies retention to every open durable shard that is not compacted instead. A log without bounds only notes
+    /// when its records were appended, in case it gets some. Blocking.
     pub(crate) fn retain(&self) {
         for (handle, shard, cell) in self.open_shards() {
             let (spec, shard) = (handle.spec(), shard.0);
@@ -21,17 +22,15 @@ impl Streams {
                 continue;
             };
             let Some(log) = cell.log() else { continue };
-            if retention == RetentionPolicy::default() {
-                continue;
-            }
+            // Taken first, so that a commit that arrives meanwhile lies above it.
+            let marks = cell.marks();
             // The state of entities is what their commits left: forgetting the oldest would change it.
             if cell.has_commits() {
-                if cell.tells_of_commits() {
+                if has_bounds(&spec) && cell.tells_of_commits() {
                     tracing::warn!(stream = %spec.id, shard, "{}", RETENTION_SUSPENDED);
                 }
                 continue;
             }
-            let marks = cell.marks();
             match log.retain(retention, now(), marks.committed) {
                 Ok(start) if start > marks.start => cell.trimmed(start),
                 Ok(_) => {}
@@ -40,6 +39,13 @@ impl Streams {
                 }
             }
         }
+    }
+}
+
+impl StreamHandle {
+    /// Whether commits exempt one of its open shards from retention.
+    pub(crate) fn has_commits(&self) -> bool {
+        self.open_cells().iter().any(|(_, cell)| cell.has_commits())
     }
 }
 
@@ -57,23 +63,4 @@ pub(crate) fn has_bounds(spec: &StreamSpec) -> bool {
         } => retention != RetentionPolicy::default(),
         Kind::Durable { .. } | Kind::Memory { .. } => false,
     }
-}
-
-/// Segments that a bound on a stream's bytes is divided into: what is kept beyond it is at most one of them.
-const RETAINED_SEGMENTS: u64 = 8;
-
-/// A segment of a stream with a tight bound; smaller ones would be more files than data.
-const SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
-
-/// How large the segments of a stream may grow. Only whole ones are forgotten, so a stream that may keep little has
-/// small ones.
-pub(crate) fn segment_bytes(spec: &StreamSpec) -> u64 {
-    let usual = LogOptions::default().segment_bytes;
-    let bound = match spec.kind {
-        Kind::Durable { retention, .. } => retention.max_bytes,
-        Kind::Memory { .. } => None,
-    };
-    bound.map_or(usual, |bytes| {
-        (bytes / RETAINED_SEGMENTS).clamp(SEGMENT_BYTES_MIN.min(usual), usual)
-    })
 }

@@ -13,9 +13,10 @@ use felix_engine::groups::{FeedId, ScheduleId};
 use felix_engine::state::{StateAnswer, StateView};
 use felix_engine::{
     AckWhen, Append, AppendRefused, Appended, Batch, CloseReason, Draft, Effect, Input, Produced,
-    ReaderId, ReaderView, Shard, Start, Ticket,
+    ProducerSnapshot, ReaderId, ReaderView, Shard, Start, Ticket,
 };
-use felix_model::{Generation, Offset, ProducerId, TimeMs};
+use felix_model::{Generation, Incarnation, Offset, ProducerId, TimeMs};
+use felix_wire::message::LogId;
 use slab::Slab;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -23,6 +24,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::clock::now;
 use crate::logs::log::{Core, Log, Marks, WriteReport};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
+use crate::logs::position::memory_incarnation;
 use crate::logs::registry::OpenShard;
 use crate::logs::work_queue::shard::GroupCell;
 
@@ -31,6 +33,8 @@ pub(crate) use self::commits::{KeptState, Saved, read_commit};
 /// A shard that is being served.
 pub(crate) struct Cell {
     inner: Mutex<Inner>,
+    /// Replaces the incarnation in the positions of a shard that has no log.
+    memory_incarnation: Option<Incarnation>,
     runtime: Handle,
     /// The shard's groups, while they are open. They close and reopen with it.
     groups: RwLock<Option<Arc<GroupCell>>>,
@@ -99,6 +103,7 @@ impl Cell {
             (Some(Box::new(state.view)), state.saved)
         });
         Arc::new(Self {
+            memory_incarnation: log.is_none().then(memory_incarnation),
             inner: Mutex::new(Inner {
                 clock: TimeMs(0),
                 log,
@@ -166,6 +171,14 @@ impl Cell {
                 }),
             );
         });
+    }
+
+    /// Names this shard's log to its readers.
+    pub(crate) fn log_id(&self, incarnation: Incarnation) -> LogId {
+        LogId {
+            incarnation: self.memory_incarnation.unwrap_or(incarnation).0,
+            generation: self.generation().0,
+        }
     }
 
     /// Subscribes. The answer comes through the mailbox.
@@ -319,6 +332,12 @@ impl Cell {
             .filter(|(_, _, end)| *end <= committed)
             .map(|(producer, base, _)| (producer, base))
             .collect()
+    }
+
+    /// What the committed batches say about idempotent producers. `None` when there are no producers.
+    pub(super) fn producer_snapshot(&self) -> Option<ProducerSnapshot> {
+        let core = &self.lock().core;
+        (!core.producers().is_empty()).then(|| ProducerSnapshot::of(core))
     }
 
     /// When held appends time out, if any are held.

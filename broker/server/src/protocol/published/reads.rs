@@ -13,6 +13,7 @@ use felix_wire::message::{
 };
 
 use super::subscribe::open_shard;
+use crate::errors::unreadable_at;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
 use crate::logs::log::Log;
 use crate::logs::registry::OpenShard;
@@ -89,6 +90,9 @@ async fn read_page(
             Ok(page) => page,
             Err(PageFailed::Read(ReadRefused::BelowStart { oldest })) => {
                 return Ok(cursor(CursorReason::TooOld, oldest));
+            }
+            Err(PageFailed::Read(ReadRefused::Damaged(damage))) => {
+                return Err(unreadable_at(damage.offset));
             }
             Err(error) => return Err(unreadable(error)),
         };

@@ -11,15 +11,16 @@ use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
 use felix_wire::message;
 use felix_wire::message::{
-    CursorReason, EventStreamHello, Message, ShardMoved, StreamDeleted, Subscribe,
-    SubscribeCursorError, Subscribed, SubscriptionLagged,
+    CursorReason, EventStreamHello, LogReset, Message, ResetCause, ShardMoved, StreamDeleted,
+    Subscribe, SubscribeCursorError, Subscribed, SubscriptionLagged,
 };
 use felix_wire::negotiate::{Ending, Peer};
 use quinn::SendStream;
 
-use crate::errors::closed;
+use crate::errors::{closed, unreadable_at};
 use crate::limits::PULL_BYTES;
 use crate::logs::mailbox::{Mailbox, ReaderEvent};
+use crate::logs::position;
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::check_stream;
@@ -86,11 +87,26 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
     let shard = ask.shard.unwrap_or(0);
     let (spec, cell) = open_shard(state, &id, shard).await?;
     let open = conn.open_subscription(&state.used, state.user(id.namespace.as_str()))?;
-    let start = match ask.start.unwrap_or(message::Start::Latest) {
+    let mut start = match ask.start.unwrap_or(message::Start::Latest) {
         message::Start::Latest => Start::Latest,
         message::Start::Earliest => Start::Earliest,
         message::Start::Offset(offset) => Start::Offset(Offset(offset)),
     };
+    let positions = state.peer.extensions.contains(Extension::Positions);
+    let log = positions.then(|| cell.log_id(spec.incarnation));
+    let mut reset = None;
+    if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
+        reset = position::check(&*cell, log, (known, offset)).await?;
+        start = match reset {
+            // The start of a busy stream moves on.
+            Some(LogReset {
+                cause: ResetCause::Recreated,
+                ..
+            }) => Start::Earliest,
+            Some(reset) => Start::Offset(Offset(reset.offset)),
+            None => start,
+        };
+    }
     let (reader, mailbox) = cell.subscribe(start);
     let reader = Reader {
         cell,
@@ -131,6 +147,11 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
         start_offset: offsets.then_some(start.0),
         live_offset: offsets.then_some(live.0),
         queue_capacity: ask.queue_capacity,
+        log,
+        reset: reset.map(|reset| LogReset {
+            offset: start.0,
+            ..reset
+        }),
     };
     let records = ask.records && state.peer.extensions.contains(Extension::Records);
     let form = Form::choose(&state.peer, subscription_id, offsets, records, &spec.id);
@@ -261,7 +282,7 @@ impl Egress {
                         }
                         Err(error) => {
                             tracing::error!(%error, "a stored batch cannot be delivered");
-                            let failure = Failure::new(Code::Storage, error.to_string());
+                            let failure = unreadable_at(self.position);
                             return self.end(Ending::Failed(failure)).await;
                         }
                     }
@@ -302,13 +323,7 @@ impl Egress {
                 subscription_id,
                 resume_from: position.0,
             }),
-            ReaderEnd::Unreadable { position } => Ending::Failed(
-                Failure::new(
-                    Code::Storage,
-                    format!("the log cannot be read at offset {position}"),
-                )
-                .with_reason("unreadable"),
-            ),
+            ReaderEnd::Unreadable { position } => Ending::Failed(unreadable_at(position)),
             ReaderEnd::Closed {
                 reason: CloseReason::Deleted,
                 ..

@@ -16,6 +16,7 @@ use felix_engine::{CloseReason, ReaderEnd, ReaderId, Start, SubscribeRefused};
 use felix_journal::LogReader;
 use felix_model::{CacheId, Offset, Record, Records, ShardIndex};
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::Extension;
 use felix_wire::message::{
     CacheWatch, CacheWatchLagged, CacheWatchStarted, CursorReason, EventStreamHello, Message,
     ShardMoved, SubscribeCursorError,
@@ -24,13 +25,14 @@ use felix_wire::negotiate::{Ending, Peer};
 use quinn::SendStream;
 
 use super::watch_events::{Filter, event, events};
-use crate::clock::now;
-use crate::errors::cache_closed;
+use crate::clock::steady_now;
+use crate::errors::{cache_closed, unreadable_at};
 use crate::limits::PULL_BYTES;
 use crate::logs::cache::shard::Cell;
 use crate::logs::cache::values::{read_current, unreadable, value_of};
 use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
+use crate::logs::position;
 use crate::logs::registry::OpenShard;
 use crate::operations::cache::shard_of_key;
 use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
@@ -138,7 +140,21 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         .map_err(Failure::from)?;
     let conn = &state.conn;
     let open = conn.open_subscription(&state.used, state.user(id.namespace.as_str()))?;
-    let attached = attach(&cell, ask.from_offset.map(Offset)).await?;
+    let positions = state.peer.extensions.contains(Extension::Positions);
+    let log = positions.then(|| cell.log_id(handle.spec().incarnation));
+    let from = ask.from_offset.map(Offset);
+    let (mut reset, mut is_stale) = (None, false);
+    if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
+        reset = position::check(&*cell, log, (known, from)).await?;
+        // Compaction may have removed the records that would show a cut.
+        let is_compacted = cell
+            .log()
+            .is_some_and(|log| from < log.reader().cleaned_to());
+        is_stale = reset.is_some() || (known != log && is_compacted);
+    }
+    // No later change undoes one that was lost, so the watcher needs the current values.
+    let mut attached = attach(&cell, from.filter(|_| !is_stale)).await?;
+    attached.resnapshot |= is_stale;
     let with_values = ask.retained || attached.resnapshot;
     let retained = if with_values {
         current(&cell, &filter, attached.live).await?
@@ -162,6 +178,8 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         resume_offset: attached.live.0,
         resnapshot: attached.resnapshot,
         retained_count: ask.retained.then_some(retained.len() as u64),
+        log,
+        reset,
     };
     conn.shared.metrics.cache_watches.increment(1.0);
     let watched = filter.clone();
@@ -231,6 +249,7 @@ async fn subscribe(cell: &Arc<Cell>, start: Start) -> Result<Attached, Subscribe
     let reader = Reader {
         cell: Arc::clone(cell),
         id,
+        mailbox: Arc::clone(&mailbox),
     };
     match mailbox.take().await {
         ReaderEvent::Subscribed { start, live } => Ok(Attached {
@@ -291,7 +310,7 @@ fn list(cell: &Cell, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>
     let mut found: Vec<(Key, Entry)> = Vec::new();
     if let Filter::Key(key) = filter {
         let entry = cell.current(key).map(|(entry, _)| entry);
-        let entry = entry.filter(|entry| entry.is_live(now()) && entry.offset < until);
+        let entry = entry.filter(|entry| entry.is_live(steady_now()) && entry.offset < until);
         return Ok(entry
             .map(|entry| (Key::from(key.as_ref()), entry))
             .into_iter()
@@ -302,7 +321,7 @@ fn list(cell: &Cell, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>
         let rows = cell.walk(filter.prefix(), after.as_ref(), ROWS_PER_STEP);
         let Some((last, _)) = rows.last() else { break };
         after = Some(Key::clone(last));
-        let now = now();
+        let now = steady_now();
         found.extend(
             rows.into_iter()
                 .filter(|(_, entry)| entry.is_live(now) && entry.offset < until),
@@ -323,11 +342,12 @@ fn list(cell: &Cell, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>
 struct Reader {
     cell: Arc<Cell>,
     id: ReaderId,
+    mailbox: Arc<Mailbox>,
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.cell.unsubscribe(self.id);
+        self.cell.unsubscribe(self.id, &self.mailbox);
     }
 }
 
@@ -416,7 +436,7 @@ impl Egress {
                 ReaderEvent::Deliver(delivery) => {
                     if let Err(error) = self.deliver(&delivery, &mut chunks) {
                         tracing::error!(%error, "a stored batch of a cache cannot be delivered");
-                        let failure = Failure::new(Code::Storage, error.to_string());
+                        let failure = unreadable_at(self.position);
                         return self.end(Some(Ending::Failed(failure))).await;
                     }
                     if let Some(last) = delivery.batches.iter().last() {
@@ -438,7 +458,7 @@ impl Egress {
         delivery: &Delivery,
         chunks: &mut Vec<Bytes>,
     ) -> Result<(), felix_model::BatchRefused> {
-        let now = now();
+        let now = steady_now();
         for batch in delivery.batches.iter() {
             events(batch, delivery.from, &self.filter, now, chunks)?;
         }
@@ -484,8 +504,7 @@ impl Egress {
         match why {
             ReaderEnd::TooOld { position, .. } => self.lagged(position).await,
             ReaderEnd::Unreadable { position } => {
-                let failure = unreadable(position, &"see the broker's own log");
-                let failure = failure.with_reason("unreadable");
+                let failure = unreadable_at(position);
                 self.end(Some(Ending::Failed(failure))).await;
             }
             // The connection is about to be closed, which is what makes a client resume elsewhere; a finished stream
@@ -551,7 +570,7 @@ fn retained_frames(cell: &Cell, rows: Vec<(Key, Entry)>) -> Result<Vec<Bytes>, F
         let found = read_current(cell, log.as_ref(), &key, found)?;
         let version = found.as_ref().map_or(entry.offset, |found| found.version);
         let value = found.and_then(|found| Some((found.value?, found.expires)));
-        frames.push(event(&key, value, version, now()));
+        frames.push(event(&key, value, version, steady_now()));
     }
     Ok(frames)
 }

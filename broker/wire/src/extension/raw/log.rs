@@ -204,6 +204,8 @@ impl DescribedStream {
     pub const COMPACTED: u32 = 0x0002;
     /// Records get the broker's time.
     pub const APPEND_TIME: u32 = 0x0004;
+    /// A shard holds commits, which exempt it from retention. Set only when the shards were asked for.
+    pub const HAS_COMMITS: u32 = 0x0008;
     /// The caller may publish.
     pub const MAY_PUBLISH: u32 = 0x0010;
     /// The caller may subscribe.

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use felix_wire::error::{Code, Failure};
 use felix_wire::frame::Incoming;
-use felix_wire::message::{CacheEvent, CacheWatch, CacheWatchStarted, Message};
+use felix_wire::message::{
+    CacheEvent, CacheWatch, CacheWatchStarted, LogId, LogPosition, LogReset, Message, ResetCause,
+};
 use felix_wire::negotiate::Features;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,6 +18,7 @@ use crate::calls::{Answered, Call, unexpected};
 use crate::error::{CallFailed, ReadFailed, Refused, Retry};
 use crate::frames::{Frames, FramesEnded};
 use crate::router::Claim;
+use crate::session::Wants;
 
 /// What the task of a shard tells the watcher.
 #[derive(Debug)]
@@ -28,6 +31,17 @@ pub(super) enum Told {
     Resnapshot {
         shard: u32,
     },
+    /// Changes follow in the order of the log, from this position.
+    Live {
+        shard: u32,
+        position: LogPosition,
+    },
+    Reset {
+        shard: u32,
+        cause: ResetCause,
+    },
+    /// The cache was recreated with this many shards.
+    Shards(u32),
     Failed(ReadFailed),
 }
 
@@ -38,6 +52,8 @@ pub(super) struct Follow {
     what: What,
     shard: u32,
     from: WatchFrom,
+    /// The log that `from` belongs to.
+    log: Option<LogId>,
     slot: usize,
     tell: mpsc::Sender<Told>,
 }
@@ -58,6 +74,8 @@ struct Place {
     /// Whoever watches has values that may be gone: that is said before current values come again.
     outdated: bool,
     told_caught_up: bool,
+    /// The log that was watched last.
+    log: Option<LogId>,
 }
 
 impl Place {
@@ -95,42 +113,58 @@ enum Ended {
 
 impl Follow {
     pub(super) fn new(watch: &Watch, shard: u32, tell: mpsc::Sender<Told>) -> Self {
+        let resume = watch.resume.get(&shard);
         Self {
             cache: watch.cache.clone(),
             what: watch.what.clone(),
             shard,
-            from: watch.from,
+            from: resume.map_or(watch.from, |position| WatchFrom::Offset(position.offset)),
+            log: resume.map(|position| position.log),
             slot: watch.cache.client.inner.next_slot(),
             tell,
         }
     }
 
     pub(super) async fn begin(&self) -> Result<Started, ReadFailed> {
-        self.attach(self.from).await
+        self.attach(self.from, self.log).await
     }
 
-    pub(super) async fn run(self, mut started: Started) {
+    /// The shard and its position before anything was handed out, unless current values were asked for.
+    pub(super) fn first_position(&self, begun: &Started) -> Option<(u32, LogPosition)> {
+        let offset = match self.from {
+            WatchFrom::Now => begun.started.resume_offset,
+            WatchFrom::Offset(offset) => offset,
+            WatchFrom::Retained => return None,
+        };
+        let log = self.log.or(begun.started.log)?;
+        Some((self.shard, LogPosition { log, offset }))
+    }
+
+    /// Follows the shard, attaching first if that has not been done.
+    pub(super) async fn run(self, mut started: Option<Started>) {
         let mut place = Place {
             from: self.from,
             outdated: false,
             told_caught_up: false,
+            log: self.log,
         };
         loop {
-            let ended = match self.follow(started, &mut place).await {
-                Ended::Again => match self.attach_again(&mut place).await {
-                    Ok(again) => {
-                        started = again;
-                        continue;
-                    }
-                    Err(ended) => ended,
-                },
-                ended @ (Ended::Deleted | Ended::Unheard | Ended::Failed(_)) => ended,
+            let attached = match started.take() {
+                Some(started) => Ok(started),
+                None => self.attach_again(&mut place).await,
             };
-            if let Ended::Failed(failed) = ended {
-                // Without a listener there is nobody to tell.
-                let _ = self.tell.send(Told::Failed(failed)).await;
+            let ended = match attached {
+                Ok(started) => self.follow(started, &mut place).await,
+                Err(ended) => ended,
+            };
+            match ended {
+                Ended::Again => {}
+                Ended::Deleted | Ended::Unheard => return,
+                Ended::Failed(failed) => {
+                    self.say(Told::Failed(failed)).await;
+                    return;
+                }
             }
-            return;
         }
     }
 
@@ -142,6 +176,10 @@ impl Follow {
             counts,
         } = started;
         let resume = started.resume_offset;
+        place.log = started.log;
+        if let Some(reset) = started.reset {
+            self.say_reset(reset).await;
+        }
         if started.resnapshot && counts && place.from != WatchFrom::Retained {
             // The same values again, but counted, so that their end is known.
             place.begin_anew();
@@ -160,11 +198,15 @@ impl Follow {
         if place.from == WatchFrom::Now {
             place.from = WatchFrom::Offset(resume);
         }
+        if matches!(phase, Phase::Live) {
+            self.say_live(place).await;
+        }
         loop {
             if let Phase::Retained { left: 0, resume } = phase {
                 place.from = WatchFrom::Offset(resume);
                 place.outdated = false;
                 phase = Phase::Live;
+                self.say_live(place).await;
                 let told = std::mem::replace(&mut place.told_caught_up, true);
                 if !told && !self.say(Told::CaughtUp { shard }).await {
                     return Ended::Unheard;
@@ -210,7 +252,26 @@ impl Follow {
         self.tell.send(told).await.is_ok()
     }
 
-    async fn attach(&self, from: WatchFrom) -> Result<Started, ReadFailed> {
+    async fn say_live(&self, place: &Place) {
+        if let (Some(log), WatchFrom::Offset(offset)) = (place.log, place.from) {
+            let (shard, position) = (self.shard, LogPosition { log, offset });
+            self.say(Told::Live { shard, position }).await;
+        }
+    }
+
+    async fn say_reset(&self, LogReset { cause, .. }: LogReset) {
+        let shard = self.shard;
+        self.say(Told::Reset { shard, cause }).await;
+        if cause == ResetCause::Recreated && shard == 0 && matches!(self.what, What::Prefix(_)) {
+            let told = match super::shards(&self.cache).await {
+                Ok(shards) => Told::Shards(shards),
+                Err(failed) => Told::Failed(failed.into()),
+            };
+            self.say(told).await;
+        }
+    }
+
+    async fn attach(&self, from: WatchFrom, log: Option<LogId>) -> Result<Started, ReadFailed> {
         let inner = &self.cache.client.inner;
         let names = &self.cache.names;
         let (key, prefix, shard) = match &self.what {
@@ -232,9 +293,14 @@ impl Follow {
             from_offset,
             retained,
             subscription_id: None,
+            log,
         };
         let call = Call {
             slot: self.slot,
+            wants: Wants {
+                positions: true,
+                ..Wants::default()
+            },
             ..Call::read(watch)
         };
         let needs = if retained {
@@ -274,7 +340,7 @@ impl Follow {
         let begun = Instant::now();
         let mut backoff = Backoff::new(self.cache.client.inner.brokers.config.reconnect);
         loop {
-            let failed = match self.attach(place.from).await {
+            let failed = match self.attach(place.from, place.log).await {
                 Ok(started) => return Ok(started),
                 // The cache lost what it held, as one in memory does with its broker.
                 Err(ReadFailed::InFuture { .. }) if place.from != WatchFrom::Retained => {

@@ -56,7 +56,11 @@ pub(super) async fn describe(
             if let Ok(spec) = spec
                 && want_shards
             {
+                let handle = shared.shards.handle(spec.clone());
                 described.shards = shards_of(&shared, spec).await;
+                if handle.has_commits() {
+                    described.flags |= DescribedStream::HAS_COMMITS;
+                }
             }
             streams.push(DescribedStream {
                 namespace,

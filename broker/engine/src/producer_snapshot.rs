@@ -1,0 +1,141 @@
+//! Encodes what a shard's committed batches say about idempotent producers.
+//!
+//! ```text
+//! magic "FXP1" | generation u32 | end u64 | batches, by producer | crc32c u32                    (big-endian)
+//! batch: producer u64 | base u64 | end u64 | 0 u8 | sequence u64 | digest u64                    (native)
+//!        producer u64 | base u64 | end u64 | 1 u8 | epoch i16 | first i32 | last i32             (Kafka)
+//! ```
+
+use bytes::{Buf, BufMut};
+use felix_model::batch::checksum;
+use felix_model::{Generation, Offset, ProducerId};
+
+use crate::input::Produced;
+use crate::kafka_producers::{KafkaObserved, KafkaProduced};
+use crate::producers::{Observed, ProducerTable};
+use crate::shard::Shard;
+
+const MAGIC: &[u8] = b"FXP1";
+
+/// The producers of a log up to an offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProducerSnapshot {
+    /// The shard's generation when the snapshot was taken.
+    pub generation: Generation,
+    /// It covers the batches below this offset.
+    pub end: Offset,
+    native: Vec<Observed>,
+    kafka: Vec<KafkaObserved>,
+}
+
+impl ProducerSnapshot {
+    /// Takes a snapshot at the committed mark. Batches in flight are left out.
+    pub fn of(shard: &Shard) -> Self {
+        let (table, end) = (shard.producers(), shard.committed());
+        Self {
+            generation: shard.generation(),
+            end,
+            native: table.iter().filter(|batch| batch.end <= end).collect(),
+            kafka: table
+                .iter_kafka()
+                .filter(|batch| batch.end <= end)
+                .collect(),
+        }
+    }
+
+    /// Adds the producers to an empty table.
+    pub fn restore(&self, table: &mut ProducerTable) {
+        self.native.iter().for_each(|batch| table.observe(*batch));
+        self.kafka
+            .iter()
+            .for_each(|batch| table.observe_kafka(*batch));
+    }
+
+    /// The snapshot as a file.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut to = MAGIC.to_vec();
+        to.put_u32(self.generation.0);
+        to.put_u64(self.end.0);
+        for Observed {
+            produced,
+            base,
+            end,
+        } in &self.native
+        {
+            to.put_slice(
+                [produced.producer.0, base.0, end.0]
+                    .map(u64::to_be_bytes)
+                    .as_flattened(),
+            );
+            to.put_u8(0);
+            to.put_u64(produced.sequence);
+            to.put_u64(produced.digest);
+        }
+        for KafkaObserved {
+            produced,
+            base,
+            end,
+        } in &self.kafka
+        {
+            to.put_slice(
+                [produced.producer.0, base.0, end.0]
+                    .map(u64::to_be_bytes)
+                    .as_flattened(),
+            );
+            to.put_u8(1);
+            to.put_i16(produced.epoch);
+            to.put_i32(produced.first);
+            to.put_i32(produced.last);
+        }
+        to.put_u32(checksum(&to));
+        to
+    }
+
+    /// Reads a file. `None` when it is damaged or of another format.
+    pub fn decode(file: &[u8]) -> Option<Self> {
+        let (body, sum) = file.split_last_chunk()?;
+        let mut from = body
+            .strip_prefix(MAGIC)
+            .filter(|_| checksum(body) == u32::from_be_bytes(*sum))?;
+        let mut snapshot = Self {
+            generation: Generation(from.try_get_u32().ok()?),
+            end: Offset(from.try_get_u64().ok()?),
+            native: Vec::new(),
+            kafka: Vec::new(),
+        };
+        while from.has_remaining() {
+            let producer = ProducerId(from.try_get_u64().ok()?);
+            let base = Offset(from.try_get_u64().ok()?);
+            let end = Offset(from.try_get_u64().ok()?);
+            match (from.try_get_u8().ok()?, from.remaining()) {
+                (0, 16..) => {
+                    let produced = Produced {
+                        producer,
+                        sequence: from.get_u64(),
+                        digest: from.get_u64(),
+                    };
+                    snapshot.native.push(Observed {
+                        produced,
+                        base,
+                        end,
+                    });
+                }
+                (1, 10..) => {
+                    let produced = KafkaProduced {
+                        producer,
+                        epoch: from.get_i16(),
+                        first: from.get_i32(),
+                        last: from.get_i32(),
+                    };
+                    snapshot.kafka.push(KafkaObserved {
+                        produced,
+                        base,
+                        end,
+                    });
+                }
+                _ => return None,
+            }
+        }
+        Some(snapshot)
+    }
+}

@@ -1,0 +1,28 @@
+//! Raises the process's limit on open files.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Enough for 10,000 shards that are written at the same time.
+const RECOMMENDED: u64 = 65_536;
+
+/// Raises the soft limit to the hard limit and returns the limit in force.
+pub(super) fn raise() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    ) {
+        tracing::warn!(%error, "the limit on open files could not be raised");
+    }
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    if limit < RECOMMENDED {
+        tracing::info!(
+            limit,
+            "few open files are allowed; raise `ulimit -Hn` to six for each busy shard"
+        );
+    }
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}

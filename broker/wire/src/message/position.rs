@@ -1,0 +1,103 @@
+//! The `positions` extension: offsets that name the log they were read from.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// Identifies the history of a shard that a reader follows. Written `7.2`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LogId {
+    /// Changes when the stream or cache is recreated, and when one in memory loses its broker.
+    pub incarnation: u64,
+    /// Rises after a crash or a change of leader, whether or not records were lost.
+    pub generation: u32,
+}
+
+/// Where a reader resumes, in a form that is safe to store. Written `1000@7.2`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LogPosition {
+    /// The log that was read.
+    pub log: LogId,
+    /// The first offset that was not read yet.
+    pub offset: u64,
+}
+
+/// Why a position is not part of the log any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ResetCause {
+    /// The log lost records that the reader had passed. Their offsets may hold other records now.
+    Truncated,
+    /// The log is a new one under the old name.
+    Recreated,
+}
+
+/// Tells a reader that it does not resume at the offset it asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogReset {
+    /// What happened to the log.
+    pub cause: ResetCause,
+    /// The first offset from which the log differs from what was read.
+    pub offset: u64,
+}
+
+/// A text that is not a [`LogPosition`] or a [`LogId`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a position is written OFFSET@INCARNATION.GENERATION, such as 1000@7.2")]
+pub struct BadPosition;
+
+impl ResetCause {
+    /// The word for it on the wire.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Truncated => "truncated",
+            Self::Recreated => "recreated",
+        }
+    }
+}
+
+impl fmt::Display for ResetCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl fmt::Display for LogId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.incarnation, self.generation)
+    }
+}
+
+impl fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.offset, self.log)
+    }
+}
+
+impl FromStr for LogId {
+    type Err = BadPosition;
+
+    fn from_str(text: &str) -> Result<Self, BadPosition> {
+        let (incarnation, generation) = pair(text, '.').ok_or(BadPosition)?;
+        Ok(Self {
+            incarnation,
+            generation,
+        })
+    }
+}
+
+impl FromStr for LogPosition {
+    type Err = BadPosition;
+
+    fn from_str(text: &str) -> Result<Self, BadPosition> {
+        let (offset, log) = pair(text, '@').ok_or(BadPosition)?;
+        Ok(Self { log, offset })
+    }
+}
+
+fn pair<A: FromStr, B: FromStr>(text: &str, separator: char) -> Option<(A, B)> {
+    let (left, right) = text.split_once(separator)?;
+    Some((left.parse().ok()?, right.parse().ok()?))
+}

@@ -1,0 +1,45 @@
+//! Retention frees the disk of a running node.
+
+use felix_client::Record;
+use felix_e2e::{Home, eventually};
+
+#[tokio::test]
+async fn lowered_bounds_free_the_disk_whatever_the_timestamps_unless_there_are_commits() {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
+    let node = home.start().await.unwrap();
+    let client = node.client().await.unwrap();
+    let streams = [
+        ("exempt", "--retention-age=1s"),
+        ("aged", "--retention-age=1s"),
+        ("sized", "--retention-size=1MiB"),
+    ];
+    for (stream, bound) in streams {
+        home.ok(&["stream", "create", stream]).await.unwrap();
+        for _ in 0..40 {
+            let record = Record::new(vec![b'x'; 100_000]).timestamp_ms(1 << 50);
+            client.publish(stream, record).await.unwrap();
+        }
+        if stream == "exempt" {
+            home.ok(&["commit", stream, "order-7", "paid", "--put", "status=paid"])
+                .await
+                .unwrap();
+        }
+        home.ok(&["stream", "set", stream, bound]).await.unwrap();
+    }
+    // In records of 100 kB.
+    let on_disk = |stream: &str| {
+        let segments = home.segments(stream).ok()?.into_iter();
+        let bytes = segments.map(|path| Some(path.metadata().ok()?.len()));
+        Some(bytes.sum::<Option<u64>>()? / 100_000)
+    };
+    let sizes = || ["aged@", "sized@", "exempt@"].map(on_disk);
+    let freed = eventually(|| async { (sizes() == [0, 11, 40].map(Some)).then_some(()) }).await;
+    assert!(freed.is_some(), "{:?}", sizes());
+    node.kill().await.unwrap();
+    let node = home.start().await.unwrap();
+    assert_eq!(home.payloads("sized").await.unwrap().len(), 11);
+    let client = node.client().await.unwrap();
+    for stream in ["aged", "sized"] {
+        assert_eq!(client.subscribe(stream).await.unwrap().position(), Some(40));
+    }
+}
