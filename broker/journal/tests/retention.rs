@@ -99,6 +99,19 @@ fn records_at_the_offsets_of_lost_ones_do_not_inherit_their_age() {
 }
 
 #[test]
+fn records_at_truncated_offsets_do_not_inherit_their_age() {
+    let mut log = reopen(&SimDisk::new(1));
+    for _ in 0..2 {
+        append(&mut log, 5);
+        sweep(&mut log, NO_BOUND, 0);
+    }
+    log.truncate_to(Offset(5)).unwrap();
+    append(&mut log, 5);
+    assert_eq!(sweep(&mut log, MINUTE, 3_600), 5);
+    assert_eq!(sweep(&mut log, MINUTE, 7_200), 10);
+}
+
+#[test]
 fn a_damaged_append_time_neither_expires_young_records_nor_pins_old_ones() {
     for byte in 0..200 {
         let disk = SimDisk::new(1);

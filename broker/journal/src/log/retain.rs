@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use felix_model::Offset;
 
+use super::append_times::AppendTimes;
 use super::index::Index;
 use super::scan::Stop;
 use super::segment::{self, Reach, Segment};
@@ -142,6 +143,8 @@ impl Log {
 
     fn cut_at(&mut self, target: &Arc<Segment>, place: Place) -> Result<(), DiskError> {
         let disk = Arc::clone(self.shared.files.disk());
+        AppendTimes::open(disk.as_ref(), &self.shared.dir)?.truncate(place.reach.next)?;
+        self.dated_to = 0;
         // The mark first: it must never claim what is no longer there.
         self.last_generation = place.generation.unwrap_or(self.last_generation);
         let mark = self.mark_at(target.base, place.reach);

@@ -198,7 +198,6 @@ impl Log {
         }
         let disk = self.shared.files.disk().as_ref();
         let mut times = AppendTimes::open(disk, &self.shared.dir)?;
-        times.truncate(self.shared.end())?;
         let mut last = times.last()?;
         let segments = self.shared.segments().clone();
         for segment in segments {
