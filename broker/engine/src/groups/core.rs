@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use felix_model::{Offset, TimeMs};
 
-use super::ask::{Answer, Holder, Poll, SettleRefused, Ticket};
 use super::io::{Effect, FeedId, Moment, Place, ReadId, Want};
-use super::lane::Lane;
 use super::limits;
+use super::log::Lane;
+use super::request::{Answer, Holder, Poll, SettleRefused, Ticket};
 use crate::options::CommitWhen;
 
 /// Names a group in memory. Never used twice, so that what is meant for a deleted group reaches no other.
@@ -65,17 +65,17 @@ pub(super) enum Reading {
     /// Records that were set aside, for a listing.
     Letters {
         ticket: Ticket,
-        letters: Vec<(super::ask::LetterView, Want)>,
+        letters: Vec<(super::request::LetterView, Want)>,
         more: bool,
     },
     /// Scheduled records, for a listing.
     Schedules {
         ticket: Ticket,
-        schedules: Vec<(super::ask::ScheduleView, Want)>,
+        schedules: Vec<(super::request::ScheduleView, Want)>,
         more: bool,
     },
     /// A scheduled record that is due.
-    Schedule(super::ask::ScheduleId),
+    Schedule(super::request::ScheduleId),
 }
 
 /// One record to be set aside, and who wants to hear of it.
@@ -228,7 +228,7 @@ impl Core {
     }
 
     /// Everybody who waits is refused, in order.
-    pub(super) fn refuse_held(&mut self, refused: super::ask::GroupRefused) {
+    pub(super) fn refuse_held(&mut self, refused: super::request::GroupRefused) {
         for held in std::mem::take(&mut self.held) {
             self.effects.push(Effect::Answer {
                 ticket: held.ticket,

@@ -18,7 +18,7 @@ use felix_model::TimeMs;
 
 use super::core::LeaseId;
 use super::io::ReadId;
-use super::lane::{Change, Fields, NewLetter, Writer, kind};
+use super::log::{Change, Fields, NewLetter, Writer, kind};
 use super::ranges::{Ranges, Run};
 
 /// The durable part of a group.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use felix_model::{Offset, TimeMs};
 
-use super::ask::{Answer, Description, GroupName, SettleRefused};
 use super::core::{Burial, Core, GroupId, LeaseId, Reading, Timer, Waiting};
 use super::feed::Feed;
 use super::fold::{Fold, State};
 use super::io::Effect;
-use super::lane::Change;
 use super::limits;
+use super::log::Change;
 use super::ranges::Run;
+use super::request::{Answer, Description, GroupName, SettleRefused};
 
 /// One group of a shard.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use felix_model::{Offset, Record, TimeMs};
 
-use super::ask::{Answer, Ask, ScheduleId, Ticket};
+use super::request::{Answer, Ask, ScheduleId, Ticket};
 use crate::batch::Batch;
 use crate::refused::{AppendRefused, WriteFailure};
 

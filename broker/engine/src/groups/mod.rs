@@ -8,23 +8,23 @@
 //! [`Groups::handle`] takes one [`Input`] and pushes the [`Effect`]s that follow; [`Groups::finish`] ends a turn and
 //! hands over what the turn has for the lane as one batch. Answers leave when everything decided before them is
 //! committed there. `fold.rs` is what is remembered and how changes change it, live and in replay alike; `serve.rs`
-//! hands out, `settle.rs` takes back, `lane.rs` draws what is written, `schedule.rs` appends records at their time.
+//! hands out, `settle.rs` takes back, `log.rs` draws what is written, `schedule.rs` appends records at their time.
 //!
 //! The promises: what was acknowledged is never handed out again; what was not always is, or is set aside; nobody
 //! gets a record more often than the attempts allow; first deliveries come in the order of offsets; a record that
 //! nobody can process does not hold up those behind it; nothing is skipped but what retention took, with a count.
 
-mod ask;
 mod core;
+mod dead_letters;
 mod feed;
 mod fold;
 mod group;
 mod io;
-mod lane;
-mod letters;
 pub mod limits;
+mod log;
 mod ranges;
 mod replay;
+mod request;
 mod schedule;
 mod serve;
 mod settle;
@@ -33,20 +33,20 @@ use std::collections::BTreeMap;
 
 use felix_model::{Generation, Offset, TimeMs};
 
-pub use ask::{
+pub use io::{Effect, FeedEnd, FeedId, Found, Input, Moment, Place, ReadId, Want};
+pub use log::LaneRefused;
+pub use replay::{Keeping, Replay};
+pub use request::{
     Answer, Ask, BadGroupName, Delivery, Description, GroupName, GroupRefused, Holder, Item,
     LetterView, Poll, ScheduleId, ScheduleView, SeekTo, Settle, SettleRefused, Ticket, Verb, Which,
 };
-pub use io::{Effect, FeedEnd, FeedId, Found, Input, Moment, Place, ReadId, Want};
-pub use lane::LaneRefused;
-pub use replay::{Keeping, Replay};
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
 
 use self::core::{Core, GroupId, Reading, Timer, Waiting};
 use self::fold::Fold;
 use self::group::Group;
-use self::lane::Change;
+use self::log::Change;
 use self::schedule::Schedules;
 use crate::options::CommitWhen;
 use crate::refused::WriteFailure;
@@ -557,7 +557,7 @@ impl Groups {
                 letters,
                 more,
             }) => {
-                let page = letters::page(letters, found, more);
+                let page = dead_letters::page(letters, found, more);
                 self.core.answer(ticket, page);
             }
             Some(Reading::Schedules {

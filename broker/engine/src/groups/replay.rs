@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use felix_model::{Offset, Record, Records};
 
-use super::ask::{GroupName, ScheduleId};
 use super::core::{Core, GroupId};
 use super::fold::Fold;
 use super::group::Group;
 use super::io::Moment;
-use super::lane::{self, Change, Entry, LaneRefused, Writer};
+use super::log::{self, Change, Entry, LaneRefused, Writer};
+use super::request::{GroupName, ScheduleId};
 use super::schedule::{InDoubt, Schedules};
 use super::{GroupOptions, Groups};
 
@@ -218,6 +218,6 @@ impl Groups {
 
     /// The record that a lane record keeps: of a dead letter, or of a schedule.
     pub fn kept(at: Offset, lane: &Record) -> Option<Record> {
-        lane::kept(at, lane)
+        log::kept(at, lane)
     }
 }

@@ -11,11 +11,11 @@ use bytes::{Bytes, BytesMut};
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
-use super::ask::{Answer, GroupRefused, ScheduleId, ScheduleView, Ticket};
 use super::core::{Core, Reading};
 use super::io::{Effect, Found, Place, Want};
-use super::lane::{Fields, Planned, Writer, kind};
 use super::limits;
+use super::log::{Fields, Planned, Writer, kind};
+use super::request::{Answer, GroupRefused, ScheduleId, ScheduleView, Ticket};
 use super::serve::carried_bytes;
 use crate::options::CommitWhen;
 use crate::refused::AppendRefused;

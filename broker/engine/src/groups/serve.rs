@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use felix_model::{Offset, Record};
 
-use super::ask::{Answer, Delivery, GroupRefused, Ticket};
 use super::core::{Core, Reading, Timer, Waiting};
 use super::feed::{Asked, Feed};
 use super::fold::{Open, State};
 use super::group::Group;
 use super::io::{Effect, FeedEnd, FeedId, Found, Place, ReadId, Want};
-use super::lane::Change;
 use super::limits;
+use super::log::Change;
 use super::ranges::Run;
+use super::request::{Answer, Delivery, GroupRefused, Ticket};
 
 /// New records taken out of a feed.
 #[derive(Debug, Default)]
@@ -110,7 +110,12 @@ impl Group {
     }
 
     /// Claims that the same member holds on older connections; each is another attempt. Once for a connection.
-    fn reclaim(&mut self, core: &mut Core, holder: &super::ask::Holder, most: usize) -> Vec<u64> {
+    fn reclaim(
+        &mut self,
+        core: &mut Core,
+        holder: &super::request::Holder,
+        most: usize,
+    ) -> Vec<u64> {
         let Some(member) = &holder.member else {
             return Vec::new();
         };
@@ -147,7 +152,7 @@ impl Group {
 
     /// Answers what the same member still asks on older connections, where nobody listens any more: what it would get
     /// there would be gone until the claim lapses.
-    fn dismiss_older(&mut self, core: &mut Core, holder: &super::ask::Holder) {
+    fn dismiss_older(&mut self, core: &mut Core, holder: &super::request::Holder) {
         let is_older = |waiting: &Waiting| {
             let asks = &waiting.poll.holder;
             asks.member == holder.member && asks.connection < holder.connection

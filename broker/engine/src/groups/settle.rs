@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use felix_model::{Record, TimeMs};
 
-use super::ask::{Holder, Item, Settle, SettleRefused, Ticket, Verb};
 use super::core::{Burial, Core, LeaseId, Reading, Settled};
 use super::fold::{Open, State, kept_bytes};
 use super::group::{Group, attempts_reason};
 use super::io::{Found, Want};
-use super::lane::{self, Change, NewLetter};
 use super::limits;
+use super::log::{self, Change, NewLetter};
 use super::ranges::Run;
+use super::request::{Holder, Item, Settle, SettleRefused, Ticket, Verb};
 use super::serve::want;
 
 /// How a record stands with a group.
@@ -319,7 +319,7 @@ impl Group {
 
     fn put_away(&mut self, core: &mut Core, burial: Burial, open: Open, found: Found) {
         let batch = match found {
-            Found::Record(record) => lane::alone(&record).unwrap_or_default(),
+            Found::Record(record) => log::alone(&record).unwrap_or_default(),
             Found::Nothing | Found::Unreadable => bytes::Bytes::new(),
         };
         let letter = NewLetter {
@@ -343,7 +343,7 @@ impl Group {
     ) {
         let offset = record.offset.0;
         self.leave(core, offset);
-        let batch = lane::alone(record).unwrap_or_default();
+        let batch = log::alone(record).unwrap_or_default();
         let letter = NewLetter {
             offset,
             attempts,

@@ -11,8 +11,8 @@ use tokio::task::{Id, JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::delivery::Delivery;
-use super::lane::{Handed, Lane};
 use super::membership::Membership;
+use super::poller::{Handed, Poller};
 use super::{Group, PollOptions};
 use crate::backoff::ReconnectPolicy;
 use crate::error::{CallFailed, Retry};
@@ -92,18 +92,18 @@ impl ConsumerOptions {
         let member = Membership::new(self.group.clone(), &self.name, self.session);
         let (out, handed) = mpsc::channel(self.prefetch);
         let (close, closing) = watch::channel(false);
-        let mut desk = Desk {
+        let mut supervisor = Supervisor {
             options: Arc::new(self),
             member,
             out,
-            lanes: BTreeMap::new(),
+            pollers: BTreeMap::new(),
             running: JoinSet::new(),
             renew_at: Instant::now(),
             holds_until: None,
         };
         // The first answer decides whether there is a consumer at all.
-        desk.renew().await?;
-        let task = tokio::spawn(desk.run(closing));
+        supervisor.renew().await?;
+        let task = tokio::spawn(supervisor.run(closing));
         Ok(Consumer {
             handed,
             close,
@@ -152,7 +152,7 @@ impl Consumer {
     /// group.
     pub async fn close(mut self) {
         self.close.send_replace(true);
-        // Lanes that wait for room to hand records out go on, and what they had is given back.
+        // Pollers that wait for room to hand records out go on, and what they had is given back.
         while let Some(handed) = self.handed.recv().await {
             if let Ok(delivery) = handed {
                 drop(delivery.nack(Duration::ZERO));
@@ -168,13 +168,13 @@ impl Drop for Consumer {
     }
 }
 
-/// Keeps the membership and the lanes in step.
+/// Keeps the membership and the pollers in step.
 #[derive(Debug)]
-struct Desk {
+struct Supervisor {
     options: Arc<ConsumerOptions>,
     member: Membership,
     out: mpsc::Sender<Handed>,
-    lanes: BTreeMap<u32, Held>,
+    pollers: BTreeMap<u32, Held>,
     running: JoinSet<()>,
     renew_at: Instant,
     /// Until when the last answer holds.
@@ -184,7 +184,7 @@ struct Desk {
 /// A shard that is held.
 #[derive(Debug)]
 struct Held {
-    /// Tells its lane to stop.
+    /// Tells its poller to stop.
     stop: watch::Sender<bool>,
     task: Id,
 }
@@ -194,7 +194,7 @@ pub(super) async fn is_set(said: &mut watch::Receiver<bool>) {
     let _ = said.wait_for(|said| *said).await;
 }
 
-impl Desk {
+impl Supervisor {
     async fn run(mut self, mut closing: watch::Receiver<bool>) {
         loop {
             tokio::select! {
@@ -232,39 +232,39 @@ impl Desk {
     }
 
     fn stop_all(&self) {
-        for held in self.lanes.values() {
+        for held in self.pollers.values() {
             held.stop.send_replace(true);
         }
     }
 
-    /// Tells what is held, and starts and stops lanes as the answer says.
+    /// Tells what is held, and starts and stops pollers as the answer says.
     async fn renew(&mut self) -> Result<(), CallFailed> {
-        let held: BTreeSet<u32> = self.lanes.keys().copied().collect();
+        let held: BTreeSet<u32> = self.pollers.keys().copied().collect();
         let asked = Instant::now();
         let assigned = self.member.renew(&held).await?;
         self.holds_until = assigned.holds.map(|holds| asked + holds);
         self.renew_at = Instant::now() + assigned.again;
-        for (shard, held) in &self.lanes {
+        for (shard, held) in &self.pollers {
             if !assigned.shards.contains(shard) {
                 held.stop.send_replace(true);
             }
         }
         for shard in assigned.shards {
             // One that is being given back starts again only after it was.
-            self.lanes.entry(shard).or_insert_with(|| {
+            self.pollers.entry(shard).or_insert_with(|| {
                 let (stop, stopped) = watch::channel(false);
                 let options = Arc::clone(&self.options);
-                let lane = Lane::new(options, shard, self.out.clone(), stopped);
-                let task = self.running.spawn(lane.run()).id();
+                let poller = Poller::new(options, shard, self.out.clone(), stopped);
+                let task = self.running.spawn(poller.run()).id();
                 Held { stop, task }
             });
         }
         Ok(())
     }
 
-    /// A lane ended, even by a panic. Telling the group so at once lets another begin.
+    /// A poller ended, even by a panic. Telling the group so at once lets another begin.
     fn given_back(&mut self, task: Id) {
-        self.lanes.retain(|_, held| held.task != task);
+        self.pollers.retain(|_, held| held.task != task);
         self.renew_at = Instant::now();
     }
 

@@ -5,8 +5,8 @@
 
 mod consumer;
 mod delivery;
-mod lane;
 mod membership;
+mod poller;
 mod settle;
 mod types;
 

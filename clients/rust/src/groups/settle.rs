@@ -54,7 +54,7 @@ struct State {
     closed: bool,
 }
 
-/// Closes a settler when it goes, however its lane ends.
+/// Closes a settler when it goes, however its poller ends.
 #[derive(Debug)]
 pub(super) struct Closing<'a>(pub(super) &'a Settler);
 

@@ -15,12 +15,12 @@ use super::settle::{Closing, Settler};
 use crate::backoff::{self, Backoff, ReconnectPolicy};
 use crate::error::{CallFailed, Retry};
 
-/// What a lane hands to the consumer.
+/// What a poller hands to the consumer.
 pub(super) type Handed = Result<Delivery, CallFailed>;
 
 /// A shard as its consumer holds it.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct Poller {
     options: Arc<ConsumerOptions>,
     shard: u32,
     out: mpsc::Sender<Handed>,
@@ -28,7 +28,7 @@ pub(super) struct Lane {
     stop: watch::Receiver<bool>,
 }
 
-impl Lane {
+impl Poller {
     pub(super) fn new(
         options: Arc<ConsumerOptions>,
         shard: u32,

@@ -5,13 +5,13 @@ use std::ops::Bound;
 
 use felix_model::Offset;
 
-use super::ask::{Answer, LetterView, Ticket, Which};
 use super::core::{Core, Reading};
 use super::group::Group;
 use super::io::{Found, Place, Want};
-use super::lane::Change;
 use super::limits;
+use super::log::Change;
 use super::ranges::Run;
+use super::request::{Answer, LetterView, Ticket, Which};
 use super::serve::carried_bytes;
 
 impl Group {

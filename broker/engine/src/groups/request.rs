@@ -1,4 +1,4 @@
-//! What can be asked of the groups of a shard, and what is answered.
+//! Requests to the groups of a shard, and their answers.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What is written into the lane, and how.
+//! The record format of the group log.
 //!
 //! A lane is a log like the stream's. Every record of it says one change; its key is the group's name, or nothing when
 //! it is about the shard. A value begins with a version and a kind; numbers are varints (LEB128, unsigned).
