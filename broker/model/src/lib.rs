@@ -17,6 +17,7 @@ mod ids;
 pub mod limits;
 mod names;
 pub mod native;
+mod retry;
 mod revoked;
 pub mod routing;
 
@@ -33,5 +34,6 @@ pub use native::{
     InternalHeaders, NativeProducer, Payloads, PayloadsRefused, internal_headers,
     payloads_from_records, records_from_payloads,
 };
+pub use retry::{BadRetryPolicy, RetryPolicy};
 pub use revoked::{RevokedKind, UnknownRevokedKind};
 pub use routing::{Routing, UnknownRouting, key_hash, murmur2};

@@ -1,10 +1,20 @@
 //! What a broker counts. The handles live here; the hot path holds clones and pays one atomic add.
 //!
-//! Labels are bounded: no stream, shard or node labels. Details are in listings.
+//! Labels are bounded: only the groups that lag most are named. Details are in listings.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use felix_controlplane_client::CredentialEvent;
 use felix_process::Export;
 use metrics::{Counter, Gauge, Histogram};
+
+const TOP_LAG: (&str, &str, &str) = (
+    "gauge",
+    "felix_group_top_lag_records",
+    "Records not finished, by stream and group, for the 100 groups that lag most.",
+);
+const TOP_LAG_GROUPS: usize = 100;
 
 /// Every metric a broker exports: kind, name, help. `docs/OPERATING.md` is compared with it.
 pub const CATALOGUE: &[(&str, &str, &str)] = &[
@@ -260,6 +270,7 @@ pub const CATALOGUE: &[(&str, &str, &str)] = &[
         "felix_group_lag_records",
         "Records not finished, summed over all consumer groups.",
     ),
+    TOP_LAG,
     (
         "gauge",
         "felix_group_in_flight_records",
@@ -437,9 +448,21 @@ impl Metrics {
         }
     }
 
-    /// The text of `/metrics`.
-    pub(crate) fn render(&self) -> String {
-        self.export.render()
+    /// The text of `/metrics`. The lags by stream and group bypass the recorder, which never forgets a series.
+    pub(crate) fn render(&self, lags: BTreeMap<(String, String), u64>) -> String {
+        let (kind, name, help) = TOP_LAG;
+        let mut text = self.export.render();
+        text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        let mut lags = Vec::from_iter(lags);
+        lags.sort_by_key(|(_, lag)| Reverse(*lag));
+        for ((stream, group), lag) in lags.into_iter().take(TOP_LAG_GROUPS) {
+            let group = group
+                .replace('\\', r"\\")
+                .replace('"', "\\\"")
+                .replace('\n', r"\n");
+            text += &format!("{name}{{stream=\"{stream}\",group=\"{group}\"}} {lag}\n");
+        }
+        text
     }
 
     /// Moves samples out of the histograms' buffers; called once a second so that memory stays bounded.
@@ -491,7 +514,7 @@ mod tests {
         ] {
             gauge.set(0.0);
         }
-        let text = metrics.render();
+        let text = metrics.render(BTreeMap::new());
         let shown: Vec<&str> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

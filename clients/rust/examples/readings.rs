@@ -37,12 +37,11 @@ async fn main() -> Result<(), Error> {
 
     let mut worker = client
         .group("orders", "billing")?
-        .consumer("worker-1")
+        .worker("worker-1")
         .await?;
-    if let Some(record) = worker.next().await? {
-        println!("{:?} for the {}. time", record.value, record.attempts);
-        record.ack().await?;
-    }
+    let job = worker.next().await?;
+    println!("{:?}, attempt {}", job.value, job.attempts);
+    job.ack().await?;
     worker.close().await;
     client.close().await;
     Ok(())

@@ -42,7 +42,7 @@ mod tls;
 mod token;
 mod transport;
 
-pub use felix_model::{Headers, Routing};
+pub use felix_model::{BadRetryPolicy, Headers, RetryPolicy, Routing};
 pub use felix_wire::message::{
     BadPosition, BrokerAddress, LogId, LogPosition, ResetCause, ShardOwner, ShardView,
     StreamRecord, SubscriptionCursor, SubscriptionFilter, SubscriptionView,
@@ -56,8 +56,9 @@ pub use self::error::{
     PublishFailed, ReadFailed, Refused, Retry, SettleFailed,
 };
 pub use self::groups::{
-    Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupRecord, GroupStanding,
-    LettersMoved, PollOptions, Position, Settled, Unsettled,
+    AfterFailure, Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupRecord,
+    GroupStanding, Job, LettersMoved, PollOptions, Position, Settled, Unsettled, Worker,
+    WorkerOptions,
 };
 pub use self::keyed::{
     Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, Entry, KeyEntry,

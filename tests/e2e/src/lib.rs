@@ -19,6 +19,7 @@ pub mod kills;
 mod node;
 pub mod outside;
 mod proxy;
+pub mod queue;
 pub mod raw;
 pub mod readings;
 pub mod revocation;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use felix_e2e::{Home, browsers, idle, kills, readings, stopped_reader};
+use felix_e2e::{Home, browsers, idle, kills, queue, readings, stopped_reader};
 use felixctl::surroundings::Surroundings;
 use indicatif::ProgressBar;
 
@@ -28,6 +28,8 @@ enum Command {
         #[arg(long)]
         seed: Option<u64>,
     },
+    /// Runs jobs on workers that are killed and stopped, through an outage of their target
+    Queue(queue::Plan),
     /// Measures what a subscriber that stops reading does to the others, and whether it catches up
     StoppedReader {
         /// Length of each of the two phases
@@ -87,6 +89,7 @@ async fn main() -> ExitCode {
             seed,
         } => campaign(count, seed).await,
         Command::Kills { count, seed, .. } => readings_campaign(count, seed).await,
+        Command::Queue(plan) => work_queue(&plan).await,
         Command::Broker => felix_e2e::broker::serve().await,
         Command::Revocation => revocation().await,
         Command::IdleConnections { count } => idle_connections(count).await,
@@ -157,6 +160,18 @@ async fn browsers(load: browsers::Load) -> Result<(), String> {
     );
     if measured.delivered < measured.expected {
         return Err("events are missing".into());
+    }
+    println!("1 passed, 0 failed");
+    Ok(())
+}
+
+async fn work_queue(plan: &queue::Plan) -> Result<(), String> {
+    let totals = queue::run(&home()?, plan)
+        .await
+        .map_err(|error| error.to_string())?;
+    println!("{totals:#?}");
+    if !totals.is_correct() {
+        return Err("jobs were lost, repeated or dead-lettered".into());
     }
     println!("1 passed, 0 failed");
     Ok(())

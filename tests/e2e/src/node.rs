@@ -275,7 +275,8 @@ impl Home {
         Ok(text.lines().map(str::to_owned).collect())
     }
 
-    fn command(&self) -> Command {
+    /// The command line of this home, without arguments. Dropping its process kills it.
+    pub fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         let home = self.directory.path();
         command

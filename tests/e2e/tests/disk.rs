@@ -8,6 +8,7 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use felix_client::Retry;
 use felix_e2e::raw::{Target, Wire};
@@ -108,6 +109,36 @@ async fn a_full_disk_refuses_writes_by_one_name_serves_reads_and_recovers_by_its
     let node = home.start().await.unwrap();
     assert_eq!(home.payloads("safe").await.unwrap(), ["first", "after"]);
     node.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn groups_recover_when_a_schedule_fell_due_while_their_shard_opened_on_a_full_disk() {
+    let home = home();
+    let broker = home.data().join("broker");
+    let Some(_disk) = SmallDisk::mount(&broker) else {
+        return;
+    };
+    let node = home.start().await.unwrap();
+    let schedule = node.client().await.unwrap().schedule("orders").unwrap();
+    let due = SystemTime::now() + Duration::from_secs(2);
+    schedule.add(due, "job").await.unwrap();
+    node.stop().await.unwrap();
+    // There is room to open the logs, but less than the reserve that a write must leave.
+    let space = rustix::fs::statvfs(&broker).unwrap();
+    let ballast = broker.join("ballast");
+    std::fs::write(
+        &ballast,
+        vec![0; (space.f_bavail * space.f_frsize) as usize - 128 * 1024],
+    )
+    .unwrap();
+    eventually(async || due.elapsed().ok()).await.unwrap();
+    let _node = home.start().await.unwrap();
+    // A read waits until the shard is open.
+    home.payloads("orders").await.unwrap();
+    std::fs::remove_file(&ballast).unwrap();
+    let poll = ["group", "poll", "orders", "g", "--wait", "30s"];
+    assert_eq!(home.ok(&poll).await.unwrap(), "job\n");
+    assert_eq!(home.payloads("orders").await.unwrap(), ["job"]);
 }
 
 #[tokio::test]

@@ -40,3 +40,4 @@ mod strangers;
 mod tokens;
 mod trim;
 mod words;
+mod workers;

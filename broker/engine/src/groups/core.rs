@@ -8,7 +8,7 @@ use felix_model::{Offset, TimeMs};
 use super::io::{Effect, FeedId, Moment, Place, ReadId, Want};
 use super::limits;
 use super::log::Lane;
-use super::request::{Answer, Holder, Poll, SettleRefused, Ticket};
+use super::request::{Answer, Holder, Outcome, Poll, SettleRefused, Ticket};
 use crate::options::CommitWhen;
 
 /// Names a group in memory. Never used twice, so that what is meant for a deleted group reaches no other.
@@ -44,6 +44,8 @@ pub(super) enum Timer {
 pub(super) struct Waiting {
     pub(super) ticket: Ticket,
     pub(super) poll: Poll,
+    /// It only waits for a record to be available, and claims none.
+    pub(super) only_waits: bool,
     pub(super) deadline: TimeMs,
 }
 
@@ -93,7 +95,7 @@ pub(super) struct SettlingId(u64);
 #[derive(Debug)]
 struct Settling {
     ticket: Ticket,
-    results: Vec<Result<u64, SettleRefused>>,
+    results: Vec<Result<Outcome, SettleRefused>>,
     left: usize,
 }
 
@@ -362,7 +364,7 @@ impl Core {
     pub(super) fn tell(
         &mut self,
         told: Option<(SettlingId, usize)>,
-        result: Result<u64, SettleRefused>,
+        result: Result<Outcome, SettleRefused>,
     ) {
         let Some((id, index)) = told else { return };
         let Some(settling) = self.settling.get_mut(&id) else {
@@ -384,7 +386,7 @@ impl Core {
 #[derive(Debug)]
 pub(super) struct Settled {
     pub(super) id: SettlingId,
-    pub(super) results: Vec<Result<u64, SettleRefused>>,
+    pub(super) results: Vec<Result<Outcome, SettleRefused>>,
     /// Burials still to come.
     pub(super) left: usize,
 }

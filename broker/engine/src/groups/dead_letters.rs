@@ -116,7 +116,7 @@ impl Group {
         let (mut runs, mut missing) = (Vec::new(), Vec::new());
         match which {
             Which::All => {
-                for &offset in self.fold.letters.keys().take(limits::MOVED_MAX) {
+                for &offset in self.fold.letters.keys() {
                     Run::add(&mut runs, offset);
                 }
             }

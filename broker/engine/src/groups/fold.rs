@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_model::TimeMs;
+use felix_model::{RetryPolicy, TimeMs};
 
 use super::core::LeaseId;
 use super::io::ReadId;
@@ -36,6 +36,7 @@ pub(super) struct Fold {
     pub(super) letters: BTreeMap<u64, Letter>,
     /// Bytes kept of those.
     pub(super) letter_bytes: u64,
+    pub(super) policy: Option<RetryPolicy>,
 }
 
 /// One record that was handed out and is not finished.
@@ -140,6 +141,7 @@ impl Fold {
                 self.ahead.clear();
                 self.next = *to;
             }
+            Change::Policy(policy) => self.policy = *policy,
             Change::Deleted => *self = Self::default(),
             Change::Skipped { below } => self.skip(*below),
             Change::Cut { end } => {
@@ -256,6 +258,7 @@ impl Fold {
             out.number(letter.bytes);
             out.number(letter.lane);
         }
+        out.policy(self.policy);
         out
     }
 
@@ -300,6 +303,10 @@ impl Fold {
         for (offset, letter) in letters {
             fold.letter_bytes += letter.bytes;
             fold.letters.insert(offset, letter);
+        }
+        // Older checkpoints end here.
+        if !fields.is_empty() {
+            fold.policy = fields.policy()?;
         }
         Some(fold)
     }

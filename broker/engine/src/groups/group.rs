@@ -112,7 +112,7 @@ impl Group {
 
     /// Makes open records owed; poison among them is set aside.
     pub(super) fn owe(&mut self, core: &mut Core, offsets: impl IntoIterator<Item = u64>) {
-        let limit = core.options.attempts_max;
+        let limit = self.attempts_max(core);
         let is_full = self.fold.letters.len() >= limits::LETTERS_MAX;
         let mut burials = Vec::new();
         let mut later = Vec::new();
@@ -277,9 +277,13 @@ impl Group {
         let tail = core.moment.tail;
         let open = self.fold.open.len();
         let ahead: u64 = self.fold.ahead.iter().map(|run| run.count).sum();
-        let never = tail
-            .0
-            .saturating_sub(self.fold.next.max(core.moment.start.0));
+        // Only control batches lie between a drained feed and the tail.
+        let never = if self.feed.as_ref().is_some_and(Feed::is_drained) {
+            0
+        } else {
+            tail.0
+                .saturating_sub(self.fold.next.max(core.moment.start.0))
+        };
         Description {
             group: self.name.clone(),
             committed: self.fold.persisted.then(|| Offset(self.fold.position())),

@@ -38,7 +38,7 @@ pub const VISIBILITY_MS_MAX: u64 = 12 * 3_600_000;
 /// Longest rest of a record that was given back, in milliseconds: twelve hours.
 pub const DELAY_MS_MAX: u64 = 12 * 3_600_000;
 
-/// How often a record is handed out before it is set aside, unless the broker says otherwise.
+/// How often a record is handed out before it is set aside, unless its group has a retry policy.
 pub const ATTEMPTS_MAX: u32 = 5;
 
 /// Groups of one shard.
@@ -57,8 +57,8 @@ pub const LETTER_BYTES_MAX: u64 = 64 << 20;
 /// How long poison rests before it is tried again to set it aside, in milliseconds.
 pub const BURY_AGAIN_MS: u64 = 30_000;
 
-/// Longest reason a consumer can give, in bytes.
-pub const REASON_BYTES_MAX: usize = 256;
+/// Longest reason a consumer can give, in bytes. [`LETTERS_MAX`] of them must fit a frame and a checkpoint.
+pub const REASON_BYTES_MAX: usize = 512;
 
 /// Ranges that may be finished above what was handed out: acks of what an earlier state handed out.
 pub const AHEAD_RANGES_MAX: usize = 10_000;
@@ -66,7 +66,7 @@ pub const AHEAD_RANGES_MAX: usize = 10_000;
 /// Entries of one page of a listing.
 pub const PAGE_MAX: u32 = 1_000;
 
-/// Records settled, redriven or discarded in one go.
+/// Offsets that one request may name to settle, redrive or discard.
 pub const MOVED_MAX: usize = 10_000;
 
 /// A group that nobody asked about for this long lets its cursor go, in milliseconds.

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 1  delivered    next, runs            first deliveries: attempts 1
-//! 2  redelivered  count, (offset, attempts)*
+//! 2  redelivered  count, (offset, attempts)*        also a release, which lowers the attempts
 //! 3  finished     runs
 //! 4  returned     count, (offset, due ms)*          due 0: at once
 //! 5  letter       offset, attempts, at ms, reason, record batch v2 of one record, or nothing
@@ -15,6 +15,7 @@
 //! 9  deleted
 //! 10 skipped      below                 retention took what lies below
 //! 11 cut          end                   the stream's log lost what lies at or above
+//! 12 policy       0, or 1, attempts, backoff ms, maximum ms, multiplier, jitter percent
 //! 16 scheduled    due ms, record batch v2 of one record     (key: the schedule's id, as for the next three)
 //! 17 firing       data end              from here on the record may be in the stream, at or above this offset
 //! 18 fired        at ms
@@ -27,10 +28,13 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use felix_model::batch::BuildRefused;
-use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Record, Records, TimeMs, patch};
+use felix_model::{
+    BatchBuilder, BatchOptions, Generation, Offset, Record, Records, RetryPolicy, TimeMs, patch,
+};
 
 use super::io::Effect;
 use super::ranges::Run;
@@ -54,6 +58,7 @@ pub(super) enum Change {
     Deleted,
     Skipped { below: u64 },
     Cut { end: u64 },
+    Policy(Option<RetryPolicy>),
 }
 
 /// A record that is set aside.
@@ -297,6 +302,7 @@ pub(super) mod kind {
     pub(in super::super) const DELETED: u8 = 9;
     pub(in super::super) const SKIPPED: u8 = 10;
     pub(in super::super) const CUT: u8 = 11;
+    pub(in super::super) const POLICY: u8 = 12;
     pub(in super::super) const SCHEDULED: u8 = 16;
     pub(in super::super) const FIRING: u8 = 17;
     pub(in super::super) const FIRED: u8 = 18;
@@ -345,6 +351,10 @@ impl Change {
                 out.kind(kind::MOVED);
                 out.number(*to);
             }
+            Self::Policy(policy) => {
+                out.kind(kind::POLICY);
+                out.policy(*policy);
+            }
             Self::Deleted => out.kind(kind::DELETED),
             Self::Skipped { below } => {
                 out.kind(kind::SKIPPED);
@@ -382,6 +392,7 @@ impl Change {
             kind::MOVED => Self::Moved {
                 to: fields.number()?,
             },
+            kind::POLICY => Self::Policy(fields.policy()?),
             kind::DELETED => Self::Deleted,
             kind::SKIPPED => Self::Skipped {
                 below: fields.number()?,
@@ -445,7 +456,7 @@ impl Entry {
         }
         let key = || record.key.clone().ok_or_else(malformed);
         match kind {
-            kind::DELIVERED..=kind::CUT => {
+            kind::DELIVERED..=kind::POLICY => {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
@@ -499,6 +510,17 @@ impl Writer {
         self.0.put_slice(bytes);
     }
 
+    pub(super) fn policy(&mut self, policy: Option<RetryPolicy>) {
+        self.number(policy.is_some().into());
+        if let Some(policy) = policy {
+            self.number(policy.attempts.into());
+            self.number(policy.backoff_ms());
+            self.number(policy.backoff_max_ms());
+            self.number(policy.multiplier.into());
+            self.number(policy.jitter_percent.into());
+        }
+    }
+
     /// Runs ascend and do not overlap.
     pub(super) fn runs(&mut self, runs: impl Iterator<Item = Run>, count: usize) {
         self.number(count as u64);
@@ -550,6 +572,20 @@ impl Fields {
     pub(super) fn text(&mut self) -> Option<Arc<str>> {
         let bytes = self.bytes()?;
         std::str::from_utf8(&bytes).ok().map(Arc::from)
+    }
+
+    /// The outer `None` means that the field is malformed.
+    pub(super) fn policy(&mut self) -> Option<Option<RetryPolicy>> {
+        if self.number()? == 0 {
+            return Some(None);
+        }
+        let mut policy = RetryPolicy::default();
+        policy.attempts = self.small()?;
+        policy.backoff = Duration::from_millis(self.number()?);
+        policy.backoff_max = Duration::from_millis(self.number()?);
+        policy.multiplier = self.small()?;
+        policy.jitter_percent = self.small()?;
+        Some(Some(policy))
     }
 
     pub(super) fn runs(&mut self) -> Option<Vec<Run>> {
@@ -609,6 +645,8 @@ mod tests {
             Change::Deleted,
             Change::Skipped { below: 1 },
             Change::Cut { end: 2 },
+            Change::Policy(None),
+            Change::Policy(Some(RetryPolicy::default())),
         ]
     }
 

@@ -8,7 +8,8 @@
 //! [`Groups::handle`] takes one [`Input`] and pushes the [`Effect`]s that follow; [`Groups::finish`] ends a turn and
 //! hands over what the turn has for the lane as one batch. Answers leave when everything decided before them is
 //! committed there. `fold.rs` is what is remembered and how changes change it, live and in replay alike; `serve.rs`
-//! hands out, `settle.rs` takes back, `log.rs` draws what is written, `schedule.rs` appends records at their time.
+//! hands out, `settle.rs` takes back, `retry.rs` retries,
+//! `log.rs` draws what is written, `schedule.rs` appends records at their time.
 //!
 //! The promises: what was acknowledged is never handed out again; what was not always is, or is set aside; nobody
 //! gets a record more often than the attempts allow; first deliveries come in the order of offsets; a record that
@@ -25,6 +26,7 @@ mod log;
 mod ranges;
 mod replay;
 mod request;
+mod retry;
 mod schedule;
 mod serve;
 mod settle;
@@ -38,7 +40,8 @@ pub use log::LaneRefused;
 pub use replay::{Keeping, Replay};
 pub use request::{
     Answer, Ask, BadGroupName, Delivery, Description, GroupName, GroupRefused, Holder, Item,
-    LetterView, Poll, ScheduleId, ScheduleView, SeekTo, Settle, SettleRefused, Ticket, Verb, Which,
+    LetterView, Outcome, Poll, ScheduleId, ScheduleView, SeekTo, Settle, SettleRefused, Ticket,
+    Verb, Which,
 };
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
@@ -321,7 +324,13 @@ impl Groups {
 
     fn ask(&mut self, ticket: Ticket, ask: Ask) {
         match ask {
-            Ask::Poll(poll) => self.poll(ticket, poll),
+            Ask::Poll(poll) => self.poll(ticket, poll, false),
+            Ask::Wait(poll) => self.poll(ticket, poll, true),
+            Ask::Policy { group } => {
+                let policy = self.find(&group).and_then(|(group, _)| group.fold.policy);
+                self.core.answer(ticket, Answer::Policy(policy));
+            }
+            Ask::SetPolicy { group, policy } => self.set_policy(ticket, &group, policy),
             Ask::Settle(settle) => {
                 let count = settle.items.len();
                 if count > limits::MOVED_MAX {
@@ -441,7 +450,7 @@ impl Groups {
         Ok(id)
     }
 
-    fn poll(&mut self, ticket: Ticket, poll: Poll) {
+    fn poll(&mut self, ticket: Ticket, poll: Poll, only_waits: bool) {
         let limit = limits::POLLS_MAX;
         if self.core.polls.len() >= limit {
             return self.refuse(ticket, GroupRefused::TooManyPolls { limit });
@@ -451,6 +460,7 @@ impl Groups {
         let waiting = Waiting {
             ticket,
             poll,
+            only_waits,
             deadline,
         };
         self.with_group(ticket, &name, |group, core| group.poll(core, waiting));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use felix_model::{Offset, Record, Records};
+use felix_model::{BatchHeader, Offset, Record, Records};
 
 use super::core::{Core, GroupId};
 use super::fold::Fold;
@@ -47,6 +47,10 @@ impl Replay {
     /// # Errors
     /// [`LaneRefused`]: the lane is not what groups write, or is newer than this build.
     pub fn batch(&mut self, batch: &Bytes) -> Result<(), LaneRefused> {
+        // Replication writes control batches. They say nothing about groups.
+        if BatchHeader::parse(batch)?.is_control() {
+            return Ok(());
+        }
         for record in Records::new(batch)? {
             self.record(&record?)?;
         }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_model::{Offset, Record, TimeMs};
+use felix_model::{BadRetryPolicy, Offset, Record, RetryPolicy, TimeMs};
 
 use super::limits;
 
@@ -93,6 +93,20 @@ impl ScheduleId {
 pub enum Ask {
     /// Records to work on. Answered by [`Answer::Records`].
     Poll(Poll),
+    /// Waits until this poll would find a record, and claims nothing. Answered by empty [`Answer::Records`].
+    Wait(Poll),
+    /// Reads the retry policy. Answered by [`Answer::Policy`].
+    Policy {
+        /// The group.
+        group: GroupName,
+    },
+    /// Sets the retry policy. Answered by [`Answer::Policy`].
+    SetPolicy {
+        /// The group, which is created if it is new.
+        group: GroupName,
+        /// `None` removes the policy.
+        policy: Option<RetryPolicy>,
+    },
     /// What became of records. Answered by [`Answer::Settled`], one result for each.
     Settle(Settle),
     /// Which records were set aside. Answered by [`Answer::Letters`].
@@ -216,6 +230,15 @@ pub enum Verb {
         /// 0: at once. At most [`limits::DELAY_MS_MAX`] counts.
         delay_ms: u64,
     },
+    /// Their attempts failed. They are retried, or become dead letters after the last attempt.
+    Fail {
+        /// Replaces the backoff of the retry policy.
+        delay_ms: Option<u64>,
+        /// Goes on the dead letter; cut to [`limits::REASON_BYTES_MAX`].
+        reason: Option<Arc<str>>,
+    },
+    /// They are given back at once, and their attempts do not count.
+    Release,
     /// Their claims last this much longer from now.
     Extend {
         /// More than 0. At most [`limits::VISIBILITY_MS_MAX`] is granted.
@@ -226,6 +249,19 @@ pub enum Verb {
         /// What the consumer says about it; cut to [`limits::REASON_BYTES_MAX`].
         reason: Option<Arc<str>>,
     },
+}
+
+/// What settling did to one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It was acknowledged or released, or there was nothing left to do.
+    Done,
+    /// Its claim lasts this many milliseconds from now.
+    Extended(u64),
+    /// It is delivered again after this many milliseconds.
+    Retry(u64),
+    /// It is a dead letter.
+    DeadLetter,
 }
 
 /// One record that was handed out.
@@ -242,7 +278,7 @@ pub struct Item {
 pub enum Which {
     /// These.
     These(Vec<Offset>),
-    /// Every one, at most [`limits::MOVED_MAX`] in one go, lowest first.
+    /// Every one.
     All,
 }
 
@@ -262,8 +298,8 @@ pub enum SeekTo {
 pub enum Answer {
     /// To a poll; none when the wait was in vain.
     Records(Vec<Delivery>),
-    /// To a settlement, in the order of its items. For `Extend`, the milliseconds granted; 0 otherwise.
-    Settled(Vec<Result<u64, SettleRefused>>),
+    /// To a settlement, in the order of its items.
+    Settled(Vec<Result<Outcome, SettleRefused>>),
     /// A page of the records that were set aside, ascending.
     Letters {
         /// The page.
@@ -289,6 +325,8 @@ pub enum Answer {
     },
     /// To a description.
     Description(Description),
+    /// The retry policy; `None` when the defaults apply.
+    Policy(Option<RetryPolicy>),
     /// To a deletion: whether there was something.
     Deleted {
         /// It existed.
@@ -438,6 +476,9 @@ pub enum GroupRefused {
         /// The committed mark.
         tail: Offset,
     },
+    /// The caller's: a retry policy with an impossible value.
+    #[error("the retry policy is refused: {0}")]
+    BadPolicy(BadRetryPolicy),
     /// As many groups as a shard may have.
     #[error("the shard has {limit} groups, which is the limit")]
     TooManyGroups {

@@ -32,7 +32,8 @@ pub(super) struct Schedules {
     /// Those that are being appended.
     firing: BTreeSet<ScheduleId>,
     bytes: u64,
-    /// Ids of records that were appended a short time ago.
+    /// Ids of records that were appended a short time ago. They age by the steady clock, so that a jump of the wall
+    /// clock cannot make a repeated request look new.
     fired: BTreeMap<ScheduleId, TimeMs>,
     fired_order: BTreeSet<(TimeMs, ScheduleId)>,
     order: u64,
@@ -98,7 +99,7 @@ impl Schedules {
         batch: Bytes,
     ) {
         let now = core.wall();
-        self.forget_fired(now);
+        self.forget_fired(core.now());
         if let Some(schedule) = self.by_id.get(&id) {
             let due = schedule.due;
             return core.answer(
@@ -109,7 +110,8 @@ impl Schedules {
                 },
             );
         }
-        if let Some(&due) = self.fired.get(&id) {
+        if let Some(&fired) = self.fired.get(&id) {
+            let due = TimeMs(now.0.saturating_sub(core.now().since(fired)));
             return core.answer(
                 ticket,
                 Answer::Scheduled {
@@ -297,7 +299,7 @@ impl Schedules {
     ) {
         match outcome {
             Ok(()) => {
-                let planned = Planned::Fired { at: core.wall() };
+                let planned = Planned::Fired { at: core.now() };
                 let at = core.lane.push_planned(
                     core.moment.wall,
                     id.as_bytes(),

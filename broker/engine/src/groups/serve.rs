@@ -57,10 +57,11 @@ impl Group {
 
     /// Answers a poll that does not want to wait, unless records are on their way to it.
     fn send_away(&mut self, core: &mut Core, ticket: Ticket) {
-        let coming = self
-            .feed
-            .as_ref()
-            .is_some_and(|feed| feed.asked == Asked::Yes && feed.position < core.moment.tail.0);
+        let coming = self.feed.as_ref().is_some_and(|feed| {
+            feed.asked == Asked::Yes
+                && !feed.is_overdue(core.now())
+                && feed.position < core.moment.tail.0
+        });
         if coming {
             return;
         }
@@ -84,6 +85,16 @@ impl Group {
                 core.crowded |= core.claims >= limits::CLAIMS_MAX;
                 return;
             }
+            if first.only_waits {
+                let has_new = self.room(core) > 0 && self.feed.as_mut().is_some_and(Feed::has_next);
+                if self.owed.is_empty() && !has_new {
+                    return self.ask_for_more(core);
+                }
+                if let Some(waiting) = self.waiting.pop_front() {
+                    self.answer_empty(core, &waiting);
+                }
+                continue;
+            }
             let owed: Vec<u64> = self.owed.iter().take(most).copied().collect();
             if !owed.is_empty() {
                 if let Some(waiting) = self.waiting.pop_front() {
@@ -93,7 +104,8 @@ impl Group {
             }
             let space = bytes_max(first) as u64;
             let tail = core.moment.tail.0;
-            let is_short = |feed: &Feed| feed.is_short(most, space, tail);
+            let is_short =
+                |feed: &Feed| feed.is_short(most, space, tail) && !feed.is_overdue(core.now());
             if self.room(core) > 0 && self.feed.as_ref().is_some_and(is_short) {
                 return self.ask_for_more(core);
             }
@@ -422,6 +434,7 @@ impl Group {
             && feed.asked == Asked::No
         {
             feed.asked = Asked::Yes;
+            feed.asked_at = core.now();
             core.effects.push(Effect::Pull { feed: feed.id });
         }
     }
@@ -433,6 +446,8 @@ impl Group {
         {
             feed.asked = Asked::Parked;
         }
+        // Polls may have waited for a fuller answer, where the log ends in control batches.
+        self.serve(core);
         self.dismiss(core);
     }
 

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_model::{Record, TimeMs};
+use felix_model::Record;
 
 use super::core::{Burial, Core, LeaseId, Reading, Settled};
 use super::fold::{Open, State, kept_bytes};
-use super::group::{Group, attempts_reason};
+use super::group::Group;
 use super::io::{Found, Want};
 use super::limits;
 use super::log::{self, Change, NewLetter};
 use super::ranges::Run;
-use super::request::{Holder, Item, Settle, SettleRefused, Ticket, Verb};
+use super::request::{Holder, Item, Outcome, Settle, SettleRefused, Ticket, Verb};
 use super::serve::want;
 
 /// How a record stands with a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+pub(super) enum Standing {
     /// Out on this claim.
-    Claimed(LeaseId, u32),
+    Claimed(LeaseId),
     /// Handed out, and without a claim now.
     Open(State),
     /// Finished, or never there.
@@ -40,7 +40,14 @@ impl Group {
         } = settle;
         let settled = match verb {
             Verb::Ack => self.ack(core, &items, holder.as_ref()),
-            Verb::Nack { delay_ms } => self.nack(core, &items, holder.as_ref(), delay_ms),
+            Verb::Nack { delay_ms } => {
+                self.fail(core, &items, holder.as_ref(), Some(delay_ms), None)
+            }
+            Verb::Fail { delay_ms, reason } => {
+                let reason = reason.map(shortened);
+                self.fail(core, &items, holder.as_ref(), delay_ms, reason.as_ref())
+            }
+            Verb::Release => self.release(core, &items, holder.as_ref()),
             Verb::Extend { ms } => self.extend(core, &items, holder.as_ref(), ms),
             Verb::Bury { reason } => self.bury_asked(core, &items, holder.as_ref(), reason),
         };
@@ -48,7 +55,7 @@ impl Group {
         self.serve(core);
     }
 
-    fn standing(
+    pub(super) fn standing(
         &self,
         core: &Core,
         item: Item,
@@ -80,7 +87,7 @@ impl Group {
                 if other || foreign {
                     Err(SettleRefused::Stale)
                 } else {
-                    Ok(Standing::Claimed(lease, open.attempts))
+                    Ok(Standing::Claimed(lease))
                 }
             }
             // Nobody got it since, so this is still the latest delivery: the claim went with a restart, or lapsed.
@@ -108,9 +115,9 @@ impl Group {
             results.push(match self.standing(core, item, holder) {
                 Ok(Standing::Claimed(..) | Standing::Open(_)) => {
                     finished.push(item.offset.0);
-                    Ok(0)
+                    Ok(Outcome::Done)
                 }
-                Ok(Standing::Done) => Ok(0),
+                Ok(Standing::Done) => Ok(Outcome::Done),
                 Ok(Standing::Inherited) if ahead >= limits::AHEAD_RANGES_MAX => {
                     Err(SettleRefused::TooScattered {
                         ranges: limits::AHEAD_RANGES_MAX,
@@ -119,7 +126,7 @@ impl Group {
                 Ok(Standing::Inherited) => {
                     ahead += 1;
                     finished.push(item.offset.0);
-                    Ok(0)
+                    Ok(Outcome::Done)
                 }
                 Err(refused) => Err(refused),
             });
@@ -132,64 +139,6 @@ impl Group {
         }
         self.finish(core, runs);
         at_once(core, results)
-    }
-
-    fn nack(
-        &mut self,
-        core: &mut Core,
-        items: &[Item],
-        holder: Option<&Holder>,
-        delay_ms: u64,
-    ) -> Settled {
-        let id = core.begin_settling();
-        let due = match delay_ms.min(limits::DELAY_MS_MAX) {
-            0 => TimeMs(0),
-            ms => core.now().plus(ms),
-        };
-        let limit = core.options.attempts_max;
-        let mut results = Vec::with_capacity(items.len());
-        let mut returned = BTreeMap::new();
-        let mut burials: BTreeMap<u64, Burial> = BTreeMap::new();
-        for (index, &item) in items.iter().enumerate() {
-            let offset = item.offset.0;
-            let result = match self.standing(core, item, holder) {
-                Ok(Standing::Claimed(_, attempts)) if attempts >= limit => {
-                    burials.entry(offset).or_insert_with(|| Burial {
-                        offset,
-                        reason: attempts_reason(attempts),
-                        told: Some((id, index)),
-                    });
-                    Ok(0)
-                }
-                Ok(Standing::Claimed(..) | Standing::Open(State::Owed | State::Resting(_))) => {
-                    returned.insert(offset, due.0);
-                    Ok(0)
-                }
-                Ok(Standing::Open(_) | Standing::Done | Standing::Inherited) => Ok(0),
-                Err(refused) => Err(refused),
-            };
-            results.push(result);
-        }
-        for &offset in returned.keys() {
-            self.leave(core, offset);
-        }
-        let returned: Vec<(u64, u64)> = returned.into_iter().collect();
-        if !returned.is_empty() {
-            self.commit(core, &Change::Returned(returned.clone()));
-        }
-        for (offset, due) in returned {
-            match due {
-                0 => self.owe(core, [offset]),
-                due => self.rest(core, offset, TimeMs(due)),
-            }
-        }
-        let left = burials.len();
-        let burials: Vec<Burial> = burials.into_values().collect();
-        for burial in &burials {
-            self.leave(core, burial.offset);
-        }
-        self.bury(core, burials);
-        Settled { id, results, left }
     }
 
     fn extend(
@@ -206,21 +155,24 @@ impl Group {
                 results.push(Err(SettleRefused::ZeroExtension));
                 continue;
             }
-            let standing = self.standing(core, item, holder);
-            let Ok(Standing::Claimed(lease, _)) = standing else {
+            let owner = match self.standing(core, item, holder) {
+                Ok(Standing::Claimed(lease)) => core.holder(lease),
+                // The claim lapsed or went with a restart, and nobody else has the record: its worker keeps it.
+                Ok(Standing::Open(State::Owed)) => holder.filter(|holder| holder.member.is_some()),
+                Ok(Standing::Open(_) | Standing::Done | Standing::Inherited) | Err(_) => None,
+            };
+            let Some(owner) = owner.cloned() else {
                 results.push(Err(SettleRefused::Stale));
                 continue;
             };
             let offset = item.offset.0;
-            if let Some(holder) = core.holder(lease).cloned() {
-                self.leave(core, offset);
-                self.claimed += 1;
-                let lease = core.lease(self.id, holder, granted, vec![offset]);
-                if let Some(open) = self.fold.open.get_mut(&offset) {
-                    open.state = State::Claimed(lease);
-                }
+            self.leave(core, offset);
+            self.claimed += 1;
+            let lease = core.lease(self.id, owner, granted, vec![offset]);
+            if let Some(open) = self.fold.open.get_mut(&offset) {
+                open.state = State::Claimed(lease);
             }
-            results.push(Ok(granted));
+            results.push(Ok(Outcome::Extended(granted)));
         }
         at_once(core, results)
     }
@@ -245,7 +197,7 @@ impl Group {
                         reason: Arc::clone(&reason),
                         told: Some((id, index)),
                     });
-                    Ok(0)
+                    Ok(Outcome::Done)
                 }
                 Ok(Standing::Done) => Err(SettleRefused::Finished),
                 Ok(Standing::Inherited) => Err(SettleRefused::NotHandedOut),
@@ -289,11 +241,11 @@ impl Group {
         let mut again = Vec::new();
         for burial in burials {
             let Some(&open) = self.fold.open.get(&burial.offset) else {
-                core.tell(burial.told, Ok(0));
+                core.tell(burial.told, Ok(Outcome::Done));
                 continue;
             };
             if open.state != State::Burying {
-                core.tell(burial.told, Ok(0));
+                core.tell(burial.told, Ok(Outcome::Done));
                 continue;
             }
             match found.remove(&want(burial.offset, &open)) {
@@ -330,7 +282,7 @@ impl Group {
             batch: kept_bytes(&batch, limits::LETTER_BYTES_MAX, self.fold.letter_bytes),
         };
         self.commit(core, &Change::Letter(Box::new(letter)));
-        core.tell(burial.told, Ok(0));
+        core.tell(burial.told, Ok(Outcome::DeadLetter));
     }
 
     /// Sets a record aside that is at hand.
@@ -355,7 +307,7 @@ impl Group {
     }
 }
 
-fn at_once(core: &mut Core, results: Vec<Result<u64, SettleRefused>>) -> Settled {
+pub(super) fn at_once(core: &mut Core, results: Vec<Result<Outcome, SettleRefused>>) -> Settled {
     Settled {
         id: core.begin_settling(),
         results,
@@ -372,9 +324,9 @@ fn shortened(reason: Arc<str>) -> Arc<str> {
     if reason.len() <= limits::REASON_BYTES_MAX {
         return reason;
     }
-    let mut end = limits::REASON_BYTES_MAX;
+    let mut end = limits::REASON_BYTES_MAX - '…'.len_utf8();
     while !reason.is_char_boundary(end) {
         end -= 1;
     }
-    reason.get(..end).unwrap_or_default().into()
+    format!("{}…", reason.get(..end).unwrap_or_default()).into()
 }

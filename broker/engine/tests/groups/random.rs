@@ -40,6 +40,14 @@ enum Step {
         pick: usize,
         delay: u64,
     },
+    Fail {
+        group: usize,
+        pick: usize,
+    },
+    Release {
+        group: usize,
+        pick: usize,
+    },
     Bury {
         group: usize,
         pick: usize,
@@ -72,6 +80,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (group.clone(), any::<usize>(), 0..3_u64)
             .prop_map(|(group, pick, delay)| Step::Nack { group, pick, delay: delay * 500 }),
         1 => (group.clone(), any::<usize>()).prop_map(|(group, pick)| Step::Bury { group, pick }),
+        2 => (group.clone(), any::<usize>()).prop_map(|(group, pick)| Step::Fail { group, pick }),
+        2 => (group.clone(), any::<usize>()).prop_map(|(group, pick)| Step::Release { group, pick }),
         1 => group.prop_map(|group| Step::Redrive { group }),
         2 => (1..40_000_u64).prop_map(|ms| Step::Wait { ms }),
         4 => Just(Step::Report),
@@ -133,6 +143,16 @@ impl Run {
                     self.world.ask(settle(GROUPS[group], verb, &[(offset, 0)]));
                 }
             }
+            Step::Fail { group, pick } => {
+                if let Some(offset) = self.pick(group, pick) {
+                    let verb = Verb::Fail {
+                        delay_ms: None,
+                        reason: None,
+                    };
+                    self.world.ask(settle(GROUPS[group], verb, &[(offset, 0)]));
+                }
+            }
+            Step::Release { group, pick } => self.release(group, pick),
             Step::Redrive { group } => self.redrive(group),
             Step::Wait { ms } => self.world.at(self.world.now + ms),
             Step::Report => drop(self.world.report()),
@@ -153,6 +173,21 @@ impl Run {
             }
         }
         self.hear();
+    }
+
+    /// A release takes back one attempt, however often it is sent.
+    fn release(&mut self, group: usize, pick: usize) {
+        self.world.settle();
+        self.hear();
+        let Some(offset) = self.pick(group, pick) else {
+            return;
+        };
+        for _ in 0..2 {
+            self.world
+                .ask(settle(GROUPS[group], Verb::Release, &[(offset, 0)]));
+        }
+        let attempts = self.known[group].attempts.entry(offset).or_default();
+        *attempts = attempts.saturating_sub(1);
     }
 
     /// A redriven record has its attempts again, also when somebody acknowledged it after it was set aside.
@@ -217,6 +252,7 @@ impl Run {
                 | Answer::Moved { .. }
                 | Answer::Position { .. }
                 | Answer::Description(_)
+                | Answer::Policy(_)
                 | Answer::Deleted { .. }
                 | Answer::Listed { .. }
                 | Answer::Scheduled { .. }

@@ -5,6 +5,8 @@
 //! set_back MS (by so much the clock on the wall is behind the one that nobody sets, which `at` moves)
 //! poll 1 g [max=N] [wait=MS] [visibility=MS] [from=CONNECTION] [as=MEMBER] [reclaim]
 //! ack 2 g 0 1      nack 3 g 0/1 [delay=MS]      extend 4 g 0/1 ms=MS      bury 5 g 0 [reason=WORD] [from=..] [as=..]
+//! fail 3 g 0/1 [delay=MS] [reason=WORD]      release 4 g 0/1      wait 5 g wait=MS
+//! policy 6 g [reset | attempts=N [backoff=MS] [max=MS] [jitter=PERCENT]]      control (appends a control batch)
 //! letters 6 g      redrive 7 g 0|all      discard 8 g 0|all
 //! seek 9 g earliest|latest|N [if_new]      describe 10 g      delete 11 g      list 12
 //! schedule 13 ID due=MS "a"      cancel 14 ID      schedules 15      stream
@@ -16,13 +18,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use super::world::{World, holder, name, poll, settle};
 use felix_engine::groups::{
-    Answer, Ask, Delivery, Description, GroupName, Item, ScheduleId, SeekTo, Settle, Ticket, Verb,
-    Which,
+    Answer, Ask, Delivery, Description, GroupName, Item, Outcome, ScheduleId, SeekTo, Settle,
+    Ticket, Verb, Which,
 };
-use felix_model::{BatchBuilder, BatchOptions, Offset, TimeMs};
+use felix_model::{BatchBuilder, BatchOptions, Offset, RetryPolicy, TimeMs};
 
 #[test]
 fn every_script_gives_its_transcript() {
@@ -83,6 +86,22 @@ fn what_was_appended_before_the_groups_were_opened_again_is_handed_out_in_place_
     // The lane has the cut by now.
     world.crash(0);
     assert_eq!(take(&mut world), []);
+}
+
+#[test]
+fn replay_skips_control_batches() {
+    let mut world = World::usual();
+    world.publish(0, &[b"a"]);
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder
+        .push(0, Some(&[0, 0, 0, 2]), Some(&[0; 6]), &[])
+        .unwrap();
+    let mut control = builder.finish().unwrap();
+    control[21..23].copy_from_slice(&felix_model::batch::ATTR_CONTROL.to_be_bytes());
+    world.lane.push((control.freeze(), Offset(1)));
+    world.crash(1);
+    let polled = world.asked(Ask::Poll(poll("g", holder(1, None), 9)));
+    assert_eq!(show(polled), "0 \"a\" x1");
 }
 
 fn rerun(script: &str) -> String {
@@ -185,6 +204,7 @@ impl Run {
             "trim" => self.world.trim(words.0[1].parse().unwrap()),
             "at" => self.world.at(words.0[1].parse().unwrap()),
             "set_back" => self.world.set_back = words.0[1].parse().unwrap(),
+            "control" => self.world.tail += 1,
             "hold" => self.held = true,
             "commit" => self.held = false,
             "crash" => {
@@ -241,14 +261,24 @@ fn ask(words: &Words<'_>) -> Ask {
     let due = words.number("due").unwrap_or(0);
     let id = || ScheduleId::new(words.0[2].as_bytes()).unwrap();
     match words.0[0] {
-        "poll" => {
+        verb @ ("poll" | "wait") => {
             let max = words.number("max").unwrap_or(10) as u32;
             let mut poll = poll(words.0[2], who.clone(), max);
             poll.wait_ms = words.number("wait").unwrap_or(0);
             poll.visibility_ms = words.number("visibility").unwrap_or(0);
             poll.reclaim = words.has("reclaim");
-            Ask::Poll(poll)
+            if verb == "wait" {
+                Ask::Wait(poll)
+            } else {
+                Ask::Poll(poll)
+            }
         }
+        "policy" => policy(words),
+        "release" => settle(Verb::Release),
+        "fail" => settle(Verb::Fail {
+            delay_ms: words.number("delay"),
+            reason: words.named("reason").map(Into::into),
+        }),
         "ack" => settle(Verb::Ack),
         "nack" => settle(Verb::Nack {
             delay_ms: words.number("delay").unwrap_or(0),
@@ -311,13 +341,32 @@ fn ask(words: &Words<'_>) -> Ask {
     }
 }
 
+fn policy(words: &Words<'_>) -> Ask {
+    let group = words.group();
+    let policy = words.number("attempts").map(|attempts| {
+        let mut policy = RetryPolicy::default();
+        policy.attempts = attempts as u32;
+        policy.backoff = Duration::from_millis(words.number("backoff").unwrap_or(0));
+        policy.backoff_max = Duration::from_millis(words.number("max").unwrap_or(0));
+        policy.jitter_percent = words.number("jitter").unwrap_or(0) as u32;
+        policy
+    });
+    if policy.is_some() || words.has("reset") {
+        Ask::SetPolicy { group, policy }
+    } else {
+        Ask::Policy { group }
+    }
+}
+
 fn show(answer: Answer) -> String {
     match answer {
         Answer::Records(records) if records.is_empty() => "nothing".to_owned(),
         Answer::Records(records) => join(records.iter().map(delivery)),
         Answer::Settled(results) => join(results.iter().map(|result| match result {
-            Ok(0) => "ok".to_owned(),
-            Ok(ms) => format!("ok, {ms} ms"),
+            Ok(Outcome::Done | Outcome::Retry(0)) => "ok".to_owned(),
+            Ok(Outcome::Retry(ms)) => format!("retry in {ms} ms"),
+            Ok(Outcome::DeadLetter) => "dead letter".to_owned(),
+            Ok(Outcome::Extended(ms)) => format!("ok, {ms} ms"),
             Err(refused) => refused.to_string(),
         })),
         Answer::Letters { letters, more } => {
@@ -341,6 +390,7 @@ fn show(answer: Answer) -> String {
         }
         Answer::Position { offset, moved } => format!("position {offset} moved={moved}"),
         Answer::Description(group) => description(&group),
+        Answer::Policy(policy) => format!("{policy:?}"),
         Answer::Deleted { existed } => format!("deleted existed={existed}"),
         Answer::Listed { groups, .. } => join(groups.iter().map(description)),
         Answer::Scheduled { due, created } => format!("due at {due} created={created}"),

@@ -2,6 +2,7 @@
 //!
 //! [`call`] is the one way in, for JSON messages and for the frames of our own extension alike.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -63,7 +64,7 @@ pub(crate) async fn call(
         written.map_err(|exceeded| shared.exceeded(exceeded))?;
     }
     let cell = open_cell(shared, handle, shard).await?;
-    let waits = matches!(&ask, Ask::Poll(poll) if poll.wait_ms > 0);
+    let waits = matches!(&ask, Ask::Poll(poll) | Ask::Wait(poll) if poll.wait_ms > 0);
     let reply = reply();
     if !waits {
         cell.ask(ask, reply);
@@ -145,6 +146,15 @@ pub(crate) fn totals(shared: &Shared) -> Totals {
         }
     }
     sum
+}
+
+/// The lag of each stream and group, summed over the open shards.
+pub(crate) fn lags(shared: &Shared) -> BTreeMap<(String, String), u64> {
+    let mut lags = BTreeMap::new();
+    for listed in listing(shared) {
+        *lags.entry((listed.stream, listed.group)).or_default() += listed.lag;
+    }
+    lags
 }
 
 /// Every group of every open shard.

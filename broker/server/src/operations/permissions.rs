@@ -54,12 +54,15 @@ pub(crate) fn check_group(principal: &Principal, id: &StreamId, ask: &Ask) -> Re
         stream,
     };
     let (action, group) = match ask {
-        Ask::Poll(poll) => (Action::GroupConsume, Some(&poll.group)),
+        Ask::Poll(poll) | Ask::Wait(poll) => (Action::GroupConsume, Some(&poll.group)),
         Ask::Settle(settle) => (Action::GroupConsume, Some(&settle.group)),
-        Ask::Letters { group, .. } | Ask::Describe { group } => (Action::GroupConsume, Some(group)),
+        Ask::Letters { group, .. } | Ask::Describe { group } | Ask::Policy { group } => {
+            (Action::GroupConsume, Some(group))
+        }
         Ask::Redrive { group, .. }
         | Ask::Discard { group, .. }
         | Ask::Seek { group, .. }
+        | Ask::SetPolicy { group, .. }
         | Ask::Delete { group } => (Action::GroupManage, Some(group)),
         Ask::List { .. } => (Action::GroupConsume, None),
         Ask::Schedule { .. } | Ask::Cancel { .. } | Ask::Schedules { .. } => {

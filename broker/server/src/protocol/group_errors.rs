@@ -10,6 +10,7 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
     match why {
         GroupRefused::OutOfRange { .. } => invalid(message).with_reason("out_of_range"),
         GroupRefused::TooFarAhead { .. } => invalid(message).with_reason("too_far_ahead"),
+        GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
         GroupRefused::TooMany { .. } => invalid(message).with_reason("too_many"),
         GroupRefused::BeingAppended => invalid(message).with_reason("being_appended"),
         GroupRefused::TooManyGroups { .. } => {

@@ -47,7 +47,9 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     shared.refresh_gauges();
     (
         [("content-type", "text/plain; version=0.0.4")],
-        shared.metrics.render(),
+        shared
+            .metrics
+            .render(crate::operations::group::lags(&shared)),
     )
         .into_response()
 }

@@ -1,14 +1,16 @@
 //! One of every call and of every reply, made from a handful of parts.
 
 use bytes::Bytes;
+use felix_model::RetryPolicy;
 use felix_wire::extension::requests::{
     Ask, CacheDelete, CacheDeleted, CacheGet, CacheGetMany, CacheGot, CacheGotMany, CacheList,
     CacheListed, CachePut, CacheStored, Change, Claim, Claimed, Commit, Committed, Condition,
     CounterAdd, CounterGet, CounterValue, DeadLetter, DeadLetters, Entry, GroupAck,
     GroupDeadLetters, GroupDelete, GroupDeleted, GroupDescribe, GroupDescribed, GroupDiscard,
-    GroupExtend, GroupExtended, GroupList, GroupListed, GroupListing, GroupNack, GroupPoll,
-    GroupPolled, GroupRedrive, GroupSeek, GroupSetAside, GroupSought, GroupStanding, Header,
-    LettersMoved, List, Listed, MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave,
+    GroupExtend, GroupExtended, GroupFail, GroupFailed, GroupList, GroupListed, GroupListing,
+    GroupNack, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupPoll, GroupPolled, GroupRedrive,
+    GroupRelease, GroupSeek, GroupSetAside, GroupSought, GroupStanding, GroupWait, GroupWaited,
+    Header, LettersMoved, List, Listed, MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave,
     MemberLeft, Precondition, Reply, ScheduleAdd, ScheduleCancel, ScheduleCancelled, ScheduleList,
     ScheduleListed, Scheduled, Settled, Slot, StateEntry, StateGet, StateGot, StateList,
     StateListed, Text, Unsettled, Versioned, Waiting,
@@ -173,6 +175,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
     let mut asks = keyed_asks(p);
     asks.extend(group_asks(p));
     asks.extend(other_asks(p));
+    asks.extend(worker_asks(p));
     asks
 }
 
@@ -389,6 +392,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     let mut replies = keyed_replies(p);
     replies.extend(group_replies(p));
     replies.extend(other_replies(p));
+    replies.extend(worker_replies(p));
     replies
 }
 
@@ -538,5 +542,60 @@ fn other_replies(p: &Parts) -> Vec<Reply> {
             records: p.list(waiting),
             cursor: p.maybe(p.key()),
         }),
+    ]
+}
+
+fn worker_asks(p: &Parts) -> Vec<Ask> {
+    let shard = p.narrow;
+    vec![
+        GroupWait {
+            shard,
+            group: p.text(),
+            wait_ms: p.narrow,
+        }
+        .into(),
+        GroupRelease {
+            shard,
+            group: p.text(),
+            claims: p.claims(),
+            consumer: p.maybe(p.text()),
+        }
+        .into(),
+        GroupFail {
+            shard,
+            group: p.text(),
+            claim: Claim {
+                offset: p.wide,
+                attempts: p.narrow,
+            },
+            reason: p.text(),
+            consumer: p.maybe(p.text()),
+            delay_ms: p.number(),
+        }
+        .into(),
+        GroupPolicyGet {
+            shard,
+            group: p.text(),
+        }
+        .into(),
+        GroupPolicySet {
+            shard,
+            group: p.text(),
+            policy: p.maybe(RetryPolicy::default()),
+        }
+        .into(),
+    ]
+}
+
+fn worker_replies(p: &Parts) -> Vec<Reply> {
+    let (policy, unsettled) = (p.maybe(RetryPolicy::default()), p.unsettled());
+    vec![
+        Reply::GroupWait(GroupWaited {}),
+        Reply::GroupRelease(Settled { unsettled }),
+        Reply::GroupFail(GroupFailed {
+            retry_ms: p.number(),
+        }),
+        Reply::GroupPolicyGet(GroupPolicy { policy }),
+        Reply::GroupPolicySet(GroupPolicy { policy }),
     ]
 }

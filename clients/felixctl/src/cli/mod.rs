@@ -4,6 +4,7 @@
 mod bench;
 mod catalogue;
 mod data;
+mod group;
 mod identity;
 mod operate;
 mod readings;
@@ -18,6 +19,10 @@ pub use catalogue::{
     StreamSet, TenantCommand, TenantCreate,
 };
 pub use data::{AckWord, Presentation, Pub, Read, Source, Sub};
+pub use group::{
+    AckMode, DeadLettersCommand, GroupClaims, GroupCommand, GroupConsume, GroupOf, GroupPolicy,
+    GroupPoll,
+};
 pub use identity::{
     AccountCommand, AccountCreate, AuditCommand, AuditFilter, AuditLs, GroupingCommand,
     GroupingRule, IdpAdd, IdpCommand, KeysCommand, Login, NewKey, PolicyCommand, PolicyRule,
@@ -29,8 +34,7 @@ pub use operate::{
 };
 
 pub use readings::{
-    AckMode, CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, DeadLettersCommand,
-    GroupClaims, GroupCommand, GroupConsume, GroupOf, GroupPoll, ScheduleCommand, StateCommand,
+    CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, ScheduleCommand, StateCommand,
     ValueSource,
 };
 pub use template::{TemplateCommand, TemplateSet};

@@ -162,6 +162,8 @@ impl Inner {
             let wait_ms = millis_u32(how.patience);
             if let Ask::GroupPoll(poll) = &mut call.ask {
                 poll.wait_ms = poll.wait_ms.min(wait_ms);
+            } else if let Ask::GroupWait(wait) = &mut call.ask {
+                wait.wait_ms = wait.wait_ms.min(wait_ms);
             } else if let Ask::RawFetch(fetch) = &mut call.ask {
                 fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
             }

@@ -68,7 +68,7 @@ impl ConsumerOptions {
     }
 
     /// How many records may wait for [`next`](Consumer::next) in this process; 32 unless said otherwise. They are
-    /// claimed already, so few for slow work.
+    /// claimed already, and a lapsed claim counts as an attempt: for slow work use [`Group::worker`].
     pub fn prefetch(mut self, prefetch: usize) -> Self {
         self.prefetch = prefetch.max(1);
         self
@@ -148,14 +148,14 @@ impl Consumer {
         }
     }
 
-    /// Stops polling, gives back what was not handed out, waits until what was is settled or lapses, and leaves the
+    /// Stops polling, releases what was fetched ahead, waits until what was is settled or lapses, and leaves the
     /// group.
     pub async fn close(mut self) {
         self.close.send_replace(true);
         // Pollers that wait for room to hand records out go on, and what they had is given back.
         while let Some(handed) = self.handed.recv().await {
             if let Ok(delivery) = handed {
-                drop(delivery.nack(Duration::ZERO));
+                drop(delivery.release());
             }
         }
         let _ = (&mut self.task).await;
@@ -165,6 +165,10 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.close.send_replace(true);
+        self.handed.close();
+        while let Ok(handed) = self.handed.try_recv() {
+            drop(handed.map(Delivery::release));
+        }
     }
 }
 

@@ -61,6 +61,11 @@ impl Delivery {
         self.settle(Settle::Nack(delay))
     }
 
+    /// Gives the record back untouched. The attempt does not count.
+    pub fn release(self) -> Settled {
+        self.settle(Settle::Release)
+    }
+
     /// Sets the record aside as one that cannot be processed.
     pub fn set_aside(self, reason: &str) -> Settled {
         self.settle(Settle::SetAside(reason.to_owned()))

@@ -144,10 +144,11 @@ impl Membership {
     }
 
     /// Leaves; the shards go to others at once.
-    pub(super) async fn leave(self) {
+    pub(super) async fn leave(&mut self) {
         if !matches!(self.state, State::In { .. }) {
             return;
         }
+        self.state = State::Out;
         let ask = MemberLeave {
             group: self.group.name.clone(),
             member: self.member.clone(),

@@ -1,14 +1,18 @@
 //! Consumer groups: records are handed out, worked on, and settled one by one.
 //!
-//! [`Group`] is the plain calls, shard by shard. [`Consumer`] is a worker: it joins the group, polls the shards it is
-//! assigned, and settles in batches.
+//! [`Group`] is the plain calls, shard by shard. [`Worker`] runs jobs: it claims one record when asked, and renews the
+//! claim. [`Consumer`] is for quick work in bulk: it fetches ahead and settles in batches.
 
+mod assignment;
 mod consumer;
 mod delivery;
+mod job;
 mod membership;
 mod poller;
+mod retry;
 mod settle;
 mod types;
+mod worker;
 
 use std::time::Duration;
 
@@ -22,9 +26,12 @@ use felix_wire::publish::Names;
 
 pub use self::consumer::{Consumer, ConsumerOptions};
 pub use self::delivery::{Delivery, Settled};
+pub use self::job::Job;
+pub use self::retry::AfterFailure;
 pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, PollOptions, Position, Unsettled,
 };
+pub use self::worker::{Worker, WorkerOptions};
 use crate::asks::{How, Repeat};
 use crate::client::Client;
 use crate::error::CallFailed;

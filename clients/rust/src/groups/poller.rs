@@ -86,8 +86,8 @@ impl Poller {
             }
             for record in records {
                 let delivery = Delivery::new(record, settler, lapses);
-                if self.out.send(Ok(delivery)).await.is_err() {
-                    return;
+                if let Err(unsent) = self.out.send(Ok(delivery)).await {
+                    drop(unsent.0.map(Delivery::release));
                 }
             }
         }

@@ -18,6 +18,7 @@ const CLAIMS_PER_REQUEST: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Settle {
     Ack,
+    Release,
     Nack(Duration),
     SetAside(String),
     Extend(Duration),
@@ -180,6 +181,7 @@ impl Settler {
         let consumer = Some(consumer);
         let outcome = match settle {
             Settle::Ack => group.ack(shard, &claims, consumer).await,
+            Settle::Release => group.release(shard, &claims, consumer).await,
             Settle::Nack(delay) => group.nack(shard, &claims, *delay, consumer).await,
             Settle::SetAside(reason) => group.set_aside(shard, &claims, reason, consumer).await,
             Settle::Extend(by) => {

@@ -337,9 +337,10 @@ async fn a_worker_that_closes_gives_back_what_it_did_not_hand_out_and_leaves() {
                     line.reply(id, polled(if polls == 1 { 0..3 } else { 0..0 }))
                         .await;
                 }
-                (id, Ask::GroupNack(nack)) => {
-                    back.extend(nack.claims.iter().map(|claim| claim.offset));
-                    line.reply(id, Reply::GroupNack(settled(Vec::new()))).await;
+                (id, Ask::GroupRelease(release)) => {
+                    back.extend(release.claims.iter().map(|claim| claim.offset));
+                    line.reply(id, Reply::GroupRelease(settled(Vec::new())))
+                        .await;
                 }
                 (id, Ask::GroupAck(_)) => {
                     line.reply(id, Reply::GroupAck(settled(Vec::new()))).await;

@@ -163,6 +163,11 @@ impl Family {
             | Ask::GroupDescribe(_)
             | Ask::GroupDelete(_)
             | Ask::GroupList(_)
+            | Ask::GroupWait(_)
+            | Ask::GroupRelease(_)
+            | Ask::GroupFail(_)
+            | Ask::GroupPolicyGet(_)
+            | Ask::GroupPolicySet(_)
             | Ask::ScheduleAdd(_)
             | Ask::ScheduleCancel(_)
             | Ask::ScheduleList(_) => Self::Groups,

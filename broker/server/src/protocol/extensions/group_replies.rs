@@ -2,15 +2,16 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_engine::groups::{
-    Answer, Delivery, Description, Item, LetterView, ScheduleView, SettleRefused,
+    Answer, Delivery, Description, Item, LetterView, Outcome, ScheduleView, SettleRefused,
 };
 use felix_model::forms::users_headers;
 use felix_model::{Record, TimeMs};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
-    Claimed, DeadLetter, DeadLetters, GroupDeleted, GroupDescribed, GroupExtended, GroupListed,
-    GroupListing, GroupPolled, GroupSought, GroupStanding, Header, LettersMoved, List, Reply,
-    ScheduleCancelled, ScheduleListed, Scheduled, Settled, Text, Unsettled, Waiting,
+    Claimed, DeadLetter, DeadLetters, GroupDeleted, GroupDescribed, GroupExtended, GroupFailed,
+    GroupListed, GroupListing, GroupPolicy, GroupPolled, GroupSought, GroupStanding, GroupWaited,
+    Header, LettersMoved, List, Reply, ScheduleCancelled, ScheduleListed, Scheduled, Settled, Text,
+    Unsettled, Waiting,
 };
 
 use crate::protocol::group_errors::{refused, unsettled};
@@ -18,6 +19,10 @@ use crate::protocol::group_errors::{refused, unsettled};
 /// In which form a call is answered, with what the answer repeats of it.
 pub(crate) enum Form {
     Polled,
+    Waited,
+    Failed,
+    Policy,
+    PolicySet,
     Settled(Settles, Vec<Item>),
     Letters,
     Moved(Moves),
@@ -42,6 +47,7 @@ pub(crate) enum Form {
 pub(crate) enum Settles {
     Ack,
     Nack,
+    Release,
     Extend,
     SetAside,
 }
@@ -60,6 +66,10 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
     };
     Ok(match (answer, form) {
         (Answer::Refused(why), _) => return Err(refused(why)),
+        (Answer::Records(_), Form::Waited) => Reply::GroupWait(GroupWaited {}),
+        (Answer::Policy(policy), Form::PolicySet) => Reply::GroupPolicySet(GroupPolicy { policy }),
+        (Answer::Policy(policy), _) => Reply::GroupPolicyGet(GroupPolicy { policy }),
+        (Answer::Settled(results), Form::Failed) => failed(&results).map_err(unsettled)?,
         (Answer::Records(deliveries), _) => {
             let records = List::build(deliveries.into_iter().map(claimed)).map_err(too_long)?;
             Reply::GroupPoll(GroupPolled { records })
@@ -131,8 +141,18 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
     })
 }
 
+fn failed(results: &[Result<Outcome, SettleRefused>]) -> Result<Reply, SettleRefused> {
+    let retry_ms = match results.first().copied().transpose()? {
+        Some(Outcome::Retry(ms)) => Some(ms),
+        Some(Outcome::DeadLetter) => None,
+        // The record is finished, or on its way to another worker.
+        Some(Outcome::Done | Outcome::Extended(_)) | None => return Err(SettleRefused::Stale),
+    };
+    Ok(Reply::GroupFail(GroupFailed { retry_ms }))
+}
+
 fn settled(
-    results: &[Result<u64, SettleRefused>],
+    results: &[Result<Outcome, SettleRefused>],
     by: Settles,
     items: &[Item],
 ) -> Result<Reply, Failure> {
@@ -147,13 +167,17 @@ fn settled(
     });
     let unsettled = List::build(failed)
         .map_err(|error| Failure::new(Code::LimitExceeded, error.to_string()))?;
-    let visible_ms = results.iter().flatten().max().copied().unwrap_or(0);
+    let granted = results.iter().find_map(|result| match result {
+        Ok(Outcome::Extended(ms)) => Some(*ms),
+        Ok(_) | Err(_) => None,
+    });
     Ok(match by {
         Settles::Ack => Reply::GroupAck(Settled { unsettled }),
         Settles::Nack => Reply::GroupNack(Settled { unsettled }),
+        Settles::Release => Reply::GroupRelease(Settled { unsettled }),
         Settles::SetAside => Reply::GroupSetAside(Settled { unsettled }),
         Settles::Extend => Reply::GroupExtend(GroupExtended {
-            visible_ms,
+            visible_ms: granted.unwrap_or(0),
             unsettled,
         }),
     })

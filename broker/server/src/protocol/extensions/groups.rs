@@ -148,6 +148,45 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             });
             question(poll.shard, ask, Form::Polled)
         }
+        Wire::GroupWait(wait) => {
+            let ask = Ask::Wait(Poll {
+                group: name(&wait.group)?,
+                holder: who(state, None)?,
+                max_records: 1,
+                wait_ms: wait.wait_ms.into(),
+                visibility_ms: 0,
+                reclaim: false,
+                bytes_max: 0,
+                record_bytes_max: RECORD_BYTES_MAX,
+            });
+            question(wait.shard, ask, Form::Waited)
+        }
+        Wire::GroupRelease(release) => {
+            let consumer = release.consumer.as_ref();
+            let settled = Settling::new(state, &release.group, &release.claims, consumer)?;
+            let (ask, items) = settled.ask(Verb::Release);
+            question(release.shard, ask, Form::Settled(Settles::Release, items))
+        }
+        Wire::GroupFail(fail) => {
+            let (reason, delay_ms) = (fail.reason.as_str(), fail.delay_ms);
+            let reason = (!reason.is_empty()).then(|| reason.into());
+            let (offset, attempts) = (Offset(fail.claim.offset), fail.claim.attempts);
+            let ask = Ask::Settle(Settle {
+                group: name(&fail.group)?,
+                verb: Verb::Fail { delay_ms, reason },
+                items: vec![Item { offset, attempts }],
+                holder: Some(who(state, fail.consumer.as_ref())?),
+            });
+            question(fail.shard, ask, Form::Failed)
+        }
+        Wire::GroupPolicyGet(get) => {
+            let group = name(&get.group)?;
+            question(get.shard, Ask::Policy { group }, Form::Policy)
+        }
+        Wire::GroupPolicySet(set) => {
+            let (group, policy) = (name(&set.group)?, set.policy);
+            question(set.shard, Ask::SetPolicy { group, policy }, Form::PolicySet)
+        }
         Wire::GroupAck(ack) => {
             let settled = Settling::new(state, &ack.group, &ack.claims, ack.consumer.as_ref())?;
             let (ask, items) = settled.ask(Verb::Ack);

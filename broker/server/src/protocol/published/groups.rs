@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use felix_auth::Principal;
 use felix_engine::groups::{
-    Answer, Ask, Delivery, GroupName, Holder, Item, Poll, SeekTo, Settle, Verb, Which,
+    Answer, Ask, Delivery, GroupName, Holder, Item, Outcome, Poll, SeekTo, Settle, Verb, Which,
 };
 use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
@@ -246,7 +246,7 @@ fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Fail
             .into()
         }
         Answer::Settled(results) => match results.first() {
-            Some(Ok(visible_ms)) if *visible_ms > 0 => GroupExtended {
+            Some(Ok(Outcome::Extended(visible_ms))) => GroupExtended {
                 visible_ms: *visible_ms,
                 request_id,
             }
@@ -291,6 +291,7 @@ fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Fail
         Answer::Refused(why) => return Err(refused(why)),
         // Nothing of the published protocol asks for these.
         Answer::Listed { .. }
+        | Answer::Policy(_)
         | Answer::Scheduled { .. }
         | Answer::Cancelled { .. }
         | Answer::Schedules { .. } => {

@@ -22,6 +22,7 @@ mod group;
 mod member;
 mod schedule;
 mod state;
+mod worker;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -44,6 +45,10 @@ pub use self::schedule::{
     Waiting,
 };
 pub use self::state::{StateEntry, StateGet, StateGot, StateList, StateListed, Versioned};
+pub use self::worker::{
+    GroupFail, GroupFailed, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupRelease, GroupWait,
+    GroupWaited,
+};
 use super::raw::{
     ConsumerDescribe, ConsumerDescribed, ConsumerHeartbeat, ConsumerHeld, KafkaCommit,
     KafkaCommits, KafkaCommitted, KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed,
@@ -234,6 +239,16 @@ calls! {
     0x0262 ScheduleCancel => ScheduleCancelled,
     /// Lists scheduled records.
     0x0263 ScheduleList => ScheduleListed,
+    /// Waits for a record without claiming it.
+    0x0271 GroupWait => GroupWaited,
+    /// Gives records back without counting their attempts.
+    0x0272 GroupRelease => Settled,
+    /// Reports a failed attempt.
+    0x0273 GroupFail => GroupFailed,
+    /// Reads a retry policy.
+    0x0274 GroupPolicyGet => GroupPolicy,
+    /// Sets a retry policy.
+    0x0275 GroupPolicySet => GroupPolicy,
     /// Appends a record batch as it is.
     0x0301 RawAppend => RawAppended,
     /// Fetches record batches as they are.

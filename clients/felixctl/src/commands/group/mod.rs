@@ -1,21 +1,34 @@
 //! `group …`: polling and settling by hand, working through a group, and looking after it.
 
 mod consume;
+mod dead_letters;
+mod exec;
+mod policy;
+mod print;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use felix_client::{CallFailed, Claim, Client, Group, GroupStanding, PollOptions, Unsettled};
+use felix_client::{
+    CallFailed, Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled,
+    WorkerOptions,
+};
 use serde_json::{Value, json};
 
+use self::print::note;
 use super::App;
 use super::connect::{connect, failure};
 use super::reading::{client_start, named};
-use crate::cli::{DeadLettersCommand, GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
+use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, Shape, json_text};
-use crate::parse::{Start, show_time};
+use crate::output::{Field, Report, Shape};
+use crate::parse::{Start, show_duration};
 use crate::settings::Settings;
+use crate::suggest::close_matches;
+
+/// The bounds of one poll in the published protocol.
+const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
+const POLL_RECORDS_MAX: u32 = 1_000;
 
 const STANDING_FIELDS: &[Field] = &[
     Field::plain("group"),
@@ -38,13 +51,19 @@ pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure>
         GroupCommand::Poll(args) => poll(app, &args).await,
         GroupCommand::Ack(claims) => settle(app, &claims, Settle::Finish).await,
         GroupCommand::Nack { claims, delay } => {
-            settle(app, &claims, Settle::GiveBack(delay.unwrap_or_default())).await
+            settle(
+                app,
+                &claims,
+                Settle::GiveBack(delay.map(capped_delay).unwrap_or_default()),
+            )
+            .await
         }
         GroupCommand::Extend { claims, visibility } => {
-            settle(app, &claims, Settle::Hold(visibility)).await
+            settle(app, &claims, Settle::Hold(capped_visibility(visibility))).await
         }
         GroupCommand::Consume(args) => consume::run(app, &args).await,
-        GroupCommand::DeadLetters(command) => dead_letters(app, command).await,
+        GroupCommand::DeadLetters(command) => dead_letters::run(app, command).await,
+        GroupCommand::Policy(args) => policy::run(app, &args).await,
     }
 }
 
@@ -79,6 +98,58 @@ impl Open {
         let width = named(app, &self.settings, stream, None, ask).await?;
         Ok((0..width.shards).collect())
     }
+
+    /// The error for a group that no shard knows. A caller who may not list groups cannot tell, and gets none.
+    async fn unknown_group(
+        &self,
+        app: &App,
+        stream: &str,
+        group: &str,
+    ) -> Result<Option<Failure>, Failure> {
+        let mut names = Vec::new();
+        for shard in self.shards(app, stream, None).await? {
+            match self.client.groups(stream, shard).await {
+                Ok(groups) if groups.iter().all(|(name, _)| name != group) => {
+                    names.extend(groups.into_iter().map(|(name, _)| name));
+                }
+                Ok(_) | Err(_) => return Ok(None),
+            }
+        }
+        let failure = Failure::new(
+            Exit::NotFound,
+            format!("no such group: {group:?} on stream {stream}"),
+        )
+        .with_code("not_found")
+        .with_matches(close_matches(group, names.iter().map(String::as_str)))
+        .with_hint("a group begins with its first worker, or with `felixctl group create`");
+        Ok(Some(failure))
+    }
+
+    async fn warn_if_unknown(&self, app: &App, args: &GroupOf) -> Result<(), Failure> {
+        if let Some(unknown) = self.unknown_group(app, &args.stream, &args.group).await? {
+            note(&unknown.for_people().replacen("error", "warning", 1));
+        }
+        Ok(())
+    }
+}
+
+fn capped_delay(delay: Duration) -> Duration {
+    capped("--delay", delay, RetryPolicy::DELAY_MAX)
+}
+
+fn capped_visibility(visibility: Duration) -> Duration {
+    capped("--visibility", visibility, WorkerOptions::VISIBILITY_MAX)
+}
+
+/// Cuts a time to the broker's limit, with a warning.
+fn capped(flag: &str, time: Duration, limit: Duration) -> Duration {
+    if time > limit {
+        let (time, limit) = (show_duration(time), show_duration(limit));
+        note(&format!(
+            "warning: {flag} {time} is over the limit; {limit} is used"
+        ));
+    }
+    time.min(limit)
 }
 
 pub(super) fn failed(error: CallFailed) -> Failure {
@@ -116,6 +187,9 @@ async fn ls(app: &App, stream: &str, shard: Option<u32>) -> Result<(), Failure> 
 
 async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     let open = Open::new(app).await?;
+    if let Some(unknown) = open.unknown_group(app, &args.stream, &args.group).await? {
+        return Err(unknown);
+    }
     let group = open.group(&args.stream, &args.group)?;
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
@@ -176,10 +250,16 @@ async fn delete(app: &App, args: &GroupOf, yes: bool) -> Result<(), Failure> {
 async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
+    if args.max > POLL_RECORDS_MAX {
+        note(&format!(
+            "warning: --max {} is over the limit; {POLL_RECORDS_MAX} is used",
+            args.max
+        ));
+    }
     let options = PollOptions {
         max_records: args.max,
-        wait: args.wait.unwrap_or_default(),
-        visibility: args.visibility.unwrap_or_default(),
+        wait: capped("--wait", args.wait.unwrap_or_default(), POLL_WAIT_MAX),
+        visibility: args.visibility.map(capped_visibility).unwrap_or_default(),
         consumer: args.consumer.clone(),
         reclaim: false,
     };
@@ -187,9 +267,8 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
     let records = named(app, &open.settings, &args.stream, None, ask).await?;
     let mut text = Vec::new();
     for record in &records {
-        consume::write(app, &args.stream, record, &mut text);
+        print::format(app, &args.stream, record, &mut text);
     }
-    consume::print(&text)?;
     let claims: Vec<Claim> = records
         .iter()
         .map(|record| Claim {
@@ -197,9 +276,16 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
             attempts: record.attempts,
         })
         .collect();
+    let consumer = args.consumer.as_deref();
+    if let Err(error) = print::write(&text) {
+        group
+            .release(args.shard, &claims, consumer)
+            .await
+            .map_err(failed)?;
+        return Err(print::failure(&error));
+    }
     let unsettled = match args.ack && !claims.is_empty() {
         true => {
-            let consumer = args.consumer.as_deref();
             let acked = group.ack(args.shard, &claims, consumer).await;
             acked.map_err(failed)?
         }
@@ -280,115 +366,6 @@ fn all_settled(unsettled: &[Unsettled]) -> Result<(), Failure> {
     Err(Failure::new(Exit::Conflict, message)
         .with_code(first.code.clone())
         .with_hint("the claim has lapsed or was settled; the record may be handed out again"))
-}
-
-async fn dead_letters(app: &App, command: DeadLettersCommand) -> Result<(), Failure> {
-    match command {
-        DeadLettersCommand::Ls { group, limit } => list_letters(app, &group, limit).await,
-        DeadLettersCommand::Redrive { group, offsets } => {
-            move_letters(app, &group, &offsets, Letters::Redrive).await
-        }
-        DeadLettersCommand::Discard {
-            group,
-            offsets,
-            yes,
-        } => {
-            let what = format!("dead letters of group {}", group.group);
-            confirm::destroy(&what, &group.group, yes.into())?;
-            move_letters(app, &group, &offsets, Letters::Discard).await
-        }
-    }
-}
-
-async fn list_letters(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("offset"),
-        Field::plain("attempts"),
-        Field::plain("reason"),
-        Field::plain("set_aside_at"),
-        Field::plain("set_aside_at_ms"),
-        Field::plain("key"),
-        Field::plain("key_encoding"),
-        Field::plain("value"),
-        Field::plain("value_encoding"),
-    ];
-    let open = Open::new(app).await?;
-    let group = open.group(&args.stream, &args.group)?;
-    let mut rows = Vec::new();
-    for shard in open.shards(app, &args.stream, args.shard).await? {
-        let letters = group.dead_letters(shard, None, limit).await;
-        for letter in letters.map_err(failed)? {
-            let (key, key_encoding) = json_text(letter.key.as_deref());
-            let (value, value_encoding) = json_text(letter.value.as_deref());
-            // A broker that tells only offsets has no time to tell.
-            let at = Some(letter.set_aside_at_ms).filter(|&ms| ms != 0);
-            rows.push(json!({
-                "shard": shard,
-                "offset": letter.offset,
-                "attempts": letter.attempts,
-                "reason": letter.reason,
-                "set_aside_at": at.map(show_time),
-                "set_aside_at_ms": at,
-                "key": key,
-                "key_encoding": key_encoding,
-                "value": value,
-                "value_encoding": value_encoding,
-            }));
-        }
-    }
-    open.client.close().await;
-    let report = Report::list("felixctl.group.dead_letters/1", FIELDS, rows);
-    Ok(app.output.report(&report)?)
-}
-
-/// What is done with dead letters.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Letters {
-    Redrive,
-    Discard,
-}
-
-async fn move_letters(
-    app: &App,
-    args: &GroupOf,
-    offsets: &[u64],
-    how: Letters,
-) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("count"),
-        Field::plain("missing"),
-    ];
-    if !offsets.is_empty() && args.shard.is_none() {
-        return Err(Failure::usage(
-            "--offset needs --shard: offsets are of one shard",
-        ));
-    }
-    let open = Open::new(app).await?;
-    let group = open.group(&args.stream, &args.group)?;
-    let chosen = (!offsets.is_empty()).then_some(offsets);
-    let (mut rows, mut missing) = (Vec::new(), Vec::new());
-    for shard in open.shards(app, &args.stream, args.shard).await? {
-        let moved = match how {
-            Letters::Redrive => group.redrive(shard, chosen).await,
-            Letters::Discard => group.discard(shard, chosen).await,
-        }
-        .map_err(failed)?;
-        rows.push(json!({"shard": shard, "count": moved.count, "missing": moved.missing}));
-        missing.extend(moved.missing);
-    }
-    open.client.close().await;
-    let report = Report::list("felixctl.group.letters/1", FIELDS, rows);
-    app.output.report(&report)?;
-    match missing.first() {
-        None => Ok(()),
-        Some(offset) => Err(Failure::new(
-            Exit::NotFound,
-            format!("{offset} is no dead letter of {}", args.group),
-        )
-        .with_code("not_a_dead_letter")),
-    }
 }
 
 /// Whether records are printed as JSON.

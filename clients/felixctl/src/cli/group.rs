@@ -1,0 +1,265 @@
+//! The arguments of the `group` commands.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::parse::Start;
+
+/// A group of a stream, on one shard or all of them.
+#[derive(Clone, Debug, Args)]
+pub struct GroupOf {
+    /// The stream
+    pub stream: String,
+    /// The group
+    pub group: String,
+    /// Only this shard (all of them otherwise)
+    #[arg(long, value_name = "N")]
+    pub shard: Option<u32>,
+}
+
+/// One shard of a group, and records of it.
+#[derive(Clone, Debug, Args)]
+pub struct GroupClaims {
+    /// The stream
+    pub stream: String,
+    /// The group
+    pub group: String,
+    /// The records: OFFSET, or OFFSET:ATTEMPT for one of its deliveries
+    #[arg(required = true, value_name = "OFFSET[:ATTEMPT]")]
+    pub records: Vec<String>,
+    /// The shard
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub shard: u32,
+    /// Who holds them, if they were polled under a name
+    #[arg(long, value_name = "NAME")]
+    pub consumer: Option<String>,
+}
+
+/// Commands on consumer groups.
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// List the groups of a stream
+    #[command(visible_alias = "list")]
+    Ls {
+        /// The stream
+        stream: String,
+        /// Only this shard (all of them otherwise)
+        #[arg(long, value_name = "N")]
+        shard: Option<u32>,
+    },
+    /// Show how a group is doing, shard by shard
+    #[command(visible_alias = "info")]
+    Describe(GroupOf),
+    /// Create a group where it shall begin; one that has begun stays where it is
+    Create {
+        /// Which group.
+        #[command(flatten)]
+        group: GroupOf,
+        /// Where it begins: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
+        #[arg(
+            long,
+            default_value = "earliest",
+            allow_hyphen_values = true,
+            value_name = "POSITION"
+        )]
+        at: Start,
+    },
+    /// Show or change how a group retries failed jobs
+    Policy(GroupPolicy),
+    /// Move a group, and void its claims
+    Seek {
+        /// Which group.
+        #[command(flatten)]
+        group: GroupOf,
+        /// Where to: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
+        #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
+        to: Start,
+    },
+    /// Forget a group: its position, claims and dead letters
+    Delete {
+        /// Which group.
+        #[command(flatten)]
+        group: GroupOf,
+        /// Do not ask
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
+    /// Take records to work on, and print them
+    Poll(GroupPoll),
+    /// Finish records
+    Ack(GroupClaims),
+    /// Give records back
+    Nack {
+        /// Which records.
+        #[command(flatten)]
+        claims: GroupClaims,
+        /// Hand them out again after this long
+        #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+        delay: Option<Duration>,
+    },
+    /// Hold records for longer
+    Extend {
+        /// Which records.
+        #[command(flatten)]
+        claims: GroupClaims,
+        /// How long from now on
+        #[arg(long, value_parser = crate::parse::duration, default_value = "30s", value_name = "TIME")]
+        visibility: Duration,
+    },
+    /// Work on a group's records until Ctrl-C
+    Consume(GroupConsume),
+    /// List, redrive and discard what could not be processed
+    #[command(subcommand)]
+    DeadLetters(DeadLettersCommand),
+}
+
+/// Show or change a retry policy.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  felixctl group policy orders billing
+  felixctl group policy orders billing --attempts 10 --backoff 2s --backoff-max 1h
+
+Values that are not given stay as they are. The defaults are 5 attempts, a backoff of 5s, a multiplier
+of 4, a maximum of 10m and 20% jitter. Setting a policy creates the group, at the oldest record.")]
+pub struct GroupPolicy {
+    /// The stream
+    pub stream: String,
+    /// The group
+    pub group: String,
+    /// Attempts before a job becomes a dead letter, the first included
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub attempts: Option<u32>,
+    /// Delay after the first failed attempt
+    #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+    pub backoff: Option<Duration>,
+    /// Longest delay
+    #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+    pub backoff_max: Option<Duration>,
+    /// Each delay is this many times the one before
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub multiplier: Option<u32>,
+    /// Shorten each delay at random by up to this share
+    #[arg(long, value_name = "PERCENT", allow_negative_numbers = true)]
+    pub jitter: Option<u32>,
+    /// Go back to the defaults
+    #[arg(long, conflicts_with_all = ["attempts", "backoff", "backoff_max", "multiplier", "jitter"])]
+    pub reset: bool,
+}
+
+/// Take records to work on.
+#[derive(Clone, Debug, Args)]
+pub struct GroupPoll {
+    /// The stream
+    pub stream: String,
+    /// The group
+    pub group: String,
+    /// The shard
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub shard: u32,
+    /// At most this many records
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub max: u32,
+    /// How long to wait for the first one
+    #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+    pub wait: Option<Duration>,
+    /// How long the claims last [default: the broker's, 30s]
+    #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+    pub visibility: Option<Duration>,
+    /// Poll under this name
+    #[arg(long, value_name = "NAME")]
+    pub consumer: Option<String>,
+    /// Finish what is printed at once
+    #[arg(long)]
+    pub ack: bool,
+}
+
+/// What happens to a record that was printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum AckMode {
+    /// It is finished
+    Auto,
+    /// Nothing: it comes again when its claim lapses
+    None,
+}
+
+/// Work on a group's records.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  felixctl group consume orders billing
+  felixctl group consume orders billing --exec 'curl -sf -d @- https://example.com/hook'
+
+The command of --exec gets the value on standard input and FELIX_STREAM, FELIX_SHARD, FELIX_OFFSET,
+FELIX_ATTEMPTS, FELIX_KEY and FELIX_KEY_BASE64 in its environment. Exit status 0 finishes the record.
+Any other is a failed attempt, which is retried as `felixctl group policy` says.
+
+SIGTERM and Ctrl-C are passed on to the command. If it does not succeed within --grace, its record is
+given back and the attempt does not count.")]
+pub struct GroupConsume {
+    /// The stream
+    pub stream: String,
+    /// The group
+    pub group: String,
+    /// Name of this worker; after a restart it gets back first what it held [default: a random one]
+    #[arg(long, value_name = "NAME")]
+    pub consumer: Option<String>,
+    /// What happens to a record that was printed
+    #[arg(long, value_enum, default_value_t = AckMode::Auto, value_name = "WHEN")]
+    pub ack: AckMode,
+    /// Run this with the shell for each record; when it fails the record is retried
+    #[arg(long, value_name = "COMMAND", conflicts_with = "ack")]
+    pub exec: Option<String>,
+    /// Retry a failed job after this long [default: the backoff of the group's policy]
+    #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+    pub delay: Option<Duration>,
+    /// End a job that runs longer; it counts as a failed attempt [default: no limit]
+    #[arg(long, value_parser = crate::parse::duration, requires = "exec", value_name = "TIME")]
+    pub job_timeout: Option<Duration>,
+    /// How long a job has to end after a signal, before it is killed
+    #[arg(long, value_parser = crate::parse::duration, default_value = "10s", value_name = "TIME")]
+    pub grace: Duration,
+    /// Length of the claim, which is renewed while the job runs
+    #[arg(long, value_parser = crate::parse::duration, default_value = "30s", value_name = "TIME")]
+    pub visibility: Duration,
+    /// Stop after this many records
+    #[arg(long, value_name = "N")]
+    pub count: Option<u64>,
+}
+
+/// Commands on what could not be processed.
+#[derive(Debug, Subcommand)]
+pub enum DeadLettersCommand {
+    /// List what was set aside
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Which group.
+        #[command(flatten)]
+        group: GroupOf,
+        /// At most this many of a shard
+        #[arg(long, value_name = "N", default_value_t = 100)]
+        limit: usize,
+    },
+    /// Hand out again what was set aside
+    Redrive {
+        /// Which group.
+        #[command(flatten)]
+        group: GroupOf,
+        /// Which records; all of them otherwise
+        #[arg(long = "offset", value_name = "OFFSET")]
+        offsets: Vec<u64>,
+    },
+    /// Drop what was set aside
+    Discard {
+        /// Which group.
+        #[command(flatten)]
+        group: GroupOf,
+        /// Which records; all of them otherwise
+        #[arg(long = "offset", value_name = "OFFSET")]
+        offsets: Vec<u64>,
+        /// Do not ask
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
+}

@@ -1,0 +1,127 @@
+//! `group dead-letters`: lists, redrives and discards dead letters.
+
+use serde_json::json;
+
+use super::print::note;
+use super::{Open, failed};
+use crate::cli::{DeadLettersCommand, GroupOf};
+use crate::commands::App;
+use crate::confirm;
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report, json_text};
+use crate::parse::show_time;
+
+pub(super) async fn run(app: &App, command: DeadLettersCommand) -> Result<(), Failure> {
+    match command {
+        DeadLettersCommand::Ls { group, limit } => list(app, &group, limit).await,
+        DeadLettersCommand::Redrive { group, offsets } => {
+            apply(app, &group, &offsets, Action::Redrive).await
+        }
+        DeadLettersCommand::Discard {
+            group,
+            offsets,
+            yes,
+        } => {
+            let what = format!("dead letters of group {}", group.group);
+            confirm::destroy(&what, &group.group, yes.into())?;
+            apply(app, &group, &offsets, Action::Discard).await
+        }
+    }
+}
+
+async fn list(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[
+        Field::plain("shard"),
+        Field::plain("offset"),
+        Field::plain("attempts"),
+        Field::plain("reason"),
+        Field::plain("set_aside_at"),
+        Field::plain("set_aside_at_ms"),
+        Field::plain("key"),
+        Field::plain("key_encoding"),
+        Field::plain("value"),
+        Field::plain("value_encoding"),
+    ];
+    let open = Open::new(app).await?;
+    let group = open.group(&args.stream, &args.group)?;
+    open.warn_if_unknown(app, args).await?;
+    let (mut rows, mut more) = (Vec::new(), false);
+    for shard in open.shards(app, &args.stream, args.shard).await? {
+        let letters = group
+            .dead_letters(shard, None, limit.saturating_add(1))
+            .await
+            .map_err(failed)?;
+        more |= letters.len() > limit;
+        for letter in letters.into_iter().take(limit) {
+            let (key, key_encoding) = json_text(letter.key.as_deref());
+            let (value, value_encoding) = json_text(letter.value.as_deref());
+            // A broker that tells only offsets has no time to tell.
+            let at = Some(letter.set_aside_at_ms).filter(|&ms| ms != 0);
+            rows.push(json!({
+                "shard": shard,
+                "offset": letter.offset,
+                "attempts": letter.attempts,
+                "reason": letter.reason,
+                "set_aside_at": at.map(show_time),
+                "set_aside_at_ms": at,
+                "key": key,
+                "key_encoding": key_encoding,
+                "value": value,
+                "value_encoding": value_encoding,
+            }));
+        }
+    }
+    open.client.close().await;
+    let shown = rows.len();
+    let report = Report::list("felixctl.group.dead_letters/1", FIELDS, rows);
+    app.output.report(&report)?;
+    if more {
+        note(&format!("{shown} shown; use --limit for more"));
+    }
+    Ok(())
+}
+
+/// What is done with dead letters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Redrive,
+    Discard,
+}
+
+async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[
+        Field::plain("shard"),
+        Field::plain("count"),
+        Field::plain("missing"),
+    ];
+    if !offsets.is_empty() && args.shard.is_none() {
+        return Err(Failure::usage(
+            "--offset needs --shard: offsets are of one shard",
+        ));
+    }
+    let open = Open::new(app).await?;
+    let group = open.group(&args.stream, &args.group)?;
+    open.warn_if_unknown(app, args).await?;
+    let chosen = (!offsets.is_empty()).then_some(offsets);
+    let (mut rows, mut missing) = (Vec::new(), Vec::new());
+    for shard in open.shards(app, &args.stream, args.shard).await? {
+        let moved = match how {
+            Action::Redrive => group.redrive(shard, chosen).await,
+            Action::Discard => group.discard(shard, chosen).await,
+        }
+        .map_err(failed)?;
+        rows.push(json!({"shard": shard, "count": moved.count, "missing": moved.missing}));
+        missing.extend(moved.missing);
+    }
+    open.client.close().await;
+    let report = Report::list("felixctl.group.letters/1", FIELDS, rows);
+    app.output.report(&report)?;
+    match missing.first() {
+        None => Ok(()),
+        Some(offset) => Err(Failure::new(
+            Exit::NotFound,
+            format!("{offset} is no dead letter of {}", args.group),
+        )
+        .with_code("not_a_dead_letter")),
+    }
+}

@@ -1,0 +1,72 @@
+//! Prints claimed records. A closed pipe is an error here, because a printed record is acknowledged.
+
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+
+use felix_client::GroupRecord;
+use serde_json::Value;
+use tokio::io::Interest;
+use tokio::net::unix::pipe::Sender;
+
+use super::in_json;
+use crate::commands::App;
+use crate::exit::Failure;
+use crate::output::{Format, Seen, write_for_people};
+
+/// One record as it is printed.
+pub(super) fn format(app: &App, stream: &str, record: &GroupRecord, line: &mut Vec<u8>) {
+    let seen = Seen {
+        stream: stream.to_owned(),
+        shard: record.shard,
+        offset: Some(record.offset),
+        timestamp_ms: Some(record.timestamp_ms).filter(|&ms| ms != 0),
+        key: record.key.clone(),
+        value: record.value.clone(),
+        headers: record.headers.clone(),
+        skipped_before: record.skipped_before,
+        publisher: None,
+    };
+    if in_json(app.output.shape) {
+        let mut json = seen.json();
+        if let Value::Object(object) = &mut json {
+            object.insert("attempts".into(), record.attempts.into());
+        }
+        line.extend_from_slice(json.to_string().as_bytes());
+        line.push(b'\n');
+    } else if app.output.terminal {
+        write_for_people(&seen, line);
+    } else {
+        Format::raw().write(&seen, false, line);
+    }
+}
+
+pub(super) fn write(text: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text)?;
+    out.flush()
+}
+
+/// Whether standard output is a pipe that has lost its reader.
+pub(super) async fn is_closed() -> bool {
+    /// A full pipe is never ready, and is not closed.
+    const PATIENCE: Duration = Duration::from_millis(100);
+    // The checked constructor would make the descriptor non-blocking, also for the jobs that share it.
+    let out = io::stdout().as_fd().try_clone_to_owned();
+    let Ok(out) = out.and_then(Sender::from_owned_fd_unchecked) else {
+        return false;
+    };
+    let ready = tokio::time::timeout(PATIENCE, out.ready(Interest::WRITABLE)).await;
+    matches!(ready, Ok(Ok(ready)) if ready.is_write_closed())
+}
+
+pub(super) fn failure(error: &io::Error) -> Failure {
+    Failure::failed(format!("cannot write to standard output: {error}"))
+        .with_code("output_failed")
+        .with_hint("the records that were not written stay in the queue")
+}
+
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic when that is closed.
+pub(super) fn note(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}

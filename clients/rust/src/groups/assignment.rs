@@ -1,0 +1,169 @@
+//! Tracks which shards a worker may claim from, and keeps its membership alive.
+//!
+//! A revoked shard goes to the next worker when its job has ended, which keeps jobs in order. A job that outlasts one
+//! claim is *slow* and no longer holds its shard. A worker that is stuck in a slow job leaves the group until it asks
+//! for work again, so that a job that hangs holds up no others.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::membership::Membership;
+use super::worker::PAUSE;
+use crate::error::{CallFailed, Retry};
+
+/// Shared by a worker, its jobs and its heartbeat task.
+#[derive(Debug, Default)]
+pub(super) struct Assignment {
+    state: Mutex<State>,
+    /// Wakes the worker after a heartbeat.
+    pub(super) changed: Notify,
+    heartbeat_now: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    assigned: BTreeSet<u32>,
+    /// Without another heartbeat, the shards may be another worker's from then on.
+    expires: Option<Instant>,
+    /// The shard of each running job, and when the job turns slow.
+    jobs: Vec<(u32, Instant)>,
+    /// The application waits for a job.
+    wants_job: bool,
+    error: Option<CallFailed>,
+}
+
+/// Keeps a shard with its worker while a job runs.
+#[derive(Debug)]
+pub(super) struct ShardGuard {
+    assignment: Arc<Assignment>,
+    job: (u32, Instant),
+}
+
+/// Keeps a worker in its group while it waits for a job.
+#[derive(Debug)]
+pub(super) struct WaitGuard(Arc<Assignment>);
+
+impl Assignment {
+    /// The shards to claim from, or the error that took them away.
+    pub(super) fn shards(&self) -> Result<BTreeSet<u32>, CallFailed> {
+        let mut state = self.lock();
+        state
+            .error
+            .take()
+            .map_or_else(|| Ok(state.assigned.clone()), Err)
+    }
+
+    /// `None` when the shard is no longer assigned.
+    pub(super) fn hold(self: &Arc<Self>, shard: u32, claim: Duration) -> Option<ShardGuard> {
+        let mut state = self.lock();
+        state.assigned.contains(&shard).then(|| {
+            let (assignment, job) = (Arc::clone(self), (shard, Instant::now() + claim));
+            state.jobs.push(job);
+            ShardGuard { assignment, job }
+        })
+    }
+
+    pub(super) fn want_job(self: &Arc<Self>) -> WaitGuard {
+        self.lock().wants_job = true;
+        WaitGuard(Arc::clone(self))
+    }
+
+    /// Sends heartbeats, the first after `pause`. Leaves the group when the sender of `closed` is dropped.
+    pub(super) async fn run(
+        self: Arc<Self>,
+        mut member: Membership,
+        mut pause: Duration,
+        closed: oneshot::Receiver<()>,
+    ) {
+        let heartbeats = async {
+            loop {
+                tokio::select! {
+                    () = sleep(pause) => {}
+                    () = self.heartbeat_now.notified() => {}
+                }
+                pause = self.heartbeat(&mut member).await.unwrap_or_else(|failed| {
+                    tracing::warn!(%failed, "the worker's heartbeat failed");
+                    if failed.retry() == Retry::Fatal {
+                        let mut state = self.lock();
+                        state.assigned.clear();
+                        state.error = Some(failed);
+                    }
+                    PAUSE
+                });
+                self.changed.notify_one();
+            }
+        };
+        tokio::select! {
+            () = heartbeats => {}
+            _ = closed => {}
+        }
+        member.leave().await;
+    }
+
+    /// Joins, stays or leaves. Returns the pause before the next heartbeat.
+    pub(super) async fn heartbeat(&self, member: &mut Membership) -> Result<Duration, CallFailed> {
+        let now = Instant::now();
+        if self.lock().give_up_if_stuck(now) {
+            member.leave().await;
+            return Ok(PAUSE);
+        }
+        let held = self.lock().held(now);
+        let answer = member.renew(&held).await?;
+        let mut state = self.lock();
+        state.assigned = answer.shards;
+        state.expires = answer.holds.map(|holds| now + holds);
+        // Another worker waits to hear that a revoked shard is free.
+        let freed = !held.is_subset(&state.held(now));
+        Ok(if freed { Duration::ZERO } else { answer.again })
+    }
+
+    /// The state, without shards whose assignment has expired.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.expires.is_some_and(|at| at <= Instant::now()) {
+            state.assigned.clear();
+        }
+        state
+    }
+}
+
+impl State {
+    fn held(&self, now: Instant) -> BTreeSet<u32> {
+        let busy = self.jobs.iter().filter(|(_, slow_at)| *slow_at > now);
+        busy.map(|(shard, _)| shard)
+            .chain(&self.assigned)
+            .copied()
+            .collect()
+    }
+
+    fn give_up_if_stuck(&mut self, now: Instant) -> bool {
+        let last = self.jobs.iter().map(|(_, slow_at)| *slow_at).max();
+        let stuck = !self.wants_job && last.is_some_and(|slow_at| slow_at <= now);
+        if stuck {
+            self.assigned.clear();
+        }
+        stuck
+    }
+}
+
+impl Drop for ShardGuard {
+    fn drop(&mut self) {
+        let mut state = self.assignment.lock();
+        if let Some(index) = state.jobs.iter().position(|job| *job == self.job) {
+            state.jobs.swap_remove(index);
+        }
+        if !state.assigned.contains(&self.job.0) {
+            self.assignment.heartbeat_now.notify_one();
+        }
+    }
+}
+
+impl Drop for WaitGuard {
+    fn drop(&mut self) {
+        self.0.lock().wants_job = false;
+    }
+}

@@ -1,0 +1,140 @@
+//! A record that a worker is working on. Its claim is renewed until it is settled or dropped.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::assignment::ShardGuard;
+use super::retry::{AfterFailure, settled};
+use super::worker::{PAUSE, WorkerOptions};
+use super::{Claim, GroupRecord};
+use crate::error::{Retry, SettleFailed};
+
+/// One attempt at one record. A job that is dropped unsettled comes again when its claim lapses.
+///
+/// Settling fails with [`SettleFailed::Stale`] when another worker has the record by now. While the broker is
+/// unreachable, settling is tried again for the length of a claim.
+#[derive(Debug)]
+pub struct Job {
+    record: GroupRecord,
+    claim: Claim,
+    worker: Arc<WorkerOptions>,
+    renewal: JoinHandle<()>,
+    _shard: ShardGuard,
+}
+
+impl Job {
+    pub(super) fn new(record: GroupRecord, worker: Arc<WorkerOptions>, shard: ShardGuard) -> Self {
+        let (offset, attempts) = (record.offset, record.attempts);
+        let claim = Claim { offset, attempts };
+        let renewal = tokio::spawn(renew(Arc::clone(&worker), record.shard, claim));
+        Self {
+            record,
+            claim,
+            worker,
+            renewal,
+            _shard: shard,
+        }
+    }
+
+    /// Finishes the record.
+    pub async fn ack(self) -> Result<(), SettleFailed> {
+        let WorkerOptions { group, name, .. } = &*self.worker;
+        self.settle(|| async { settled(group.ack(self.shard, &[self.claim], Some(name)).await?) })
+            .await
+    }
+
+    /// Reports that the attempt failed. The group's retry policy decides what follows.
+    pub async fn fail(self, reason: &str) -> Result<AfterFailure, SettleFailed> {
+        self.fail_with_delay(reason, None).await
+    }
+
+    /// Like [`fail`](Self::fail), but a delay replaces the policy's backoff.
+    pub async fn fail_with_delay(
+        self,
+        reason: &str,
+        delay: Option<Duration>,
+    ) -> Result<AfterFailure, SettleFailed> {
+        let WorkerOptions { group, name, .. } = &*self.worker;
+        self.settle(|| group.fail(self.shard, self.claim, reason, delay, Some(name)))
+            .await
+    }
+
+    /// Gives the record back at once. The attempt does not count.
+    pub async fn release(self) -> Result<(), SettleFailed> {
+        let WorkerOptions { group, name, .. } = &*self.worker;
+        self.settle(|| async {
+            settled(group.release(self.shard, &[self.claim], Some(name)).await?)
+        })
+        .await
+    }
+
+    /// Makes the record a dead letter now, because no retry can help.
+    pub async fn set_aside(self, reason: &str) -> Result<(), SettleFailed> {
+        let WorkerOptions { group, name, .. } = &*self.worker;
+        self.settle(|| async {
+            settled(
+                group
+                    .set_aside(self.shard, &[self.claim], reason, Some(name))
+                    .await?,
+            )
+        })
+        .await
+    }
+
+    async fn settle<T, F>(&self, call: impl Fn() -> F) -> Result<T, SettleFailed>
+    where
+        F: Future<Output = Result<T, SettleFailed>>,
+    {
+        // A renewal that arrived after a failure would claim the record again.
+        self.renewal.abort();
+        let deadline = Instant::now() + self.worker.visibility;
+        loop {
+            match call().await {
+                Err(SettleFailed::Call(failed))
+                    if failed.retry() != Retry::Fatal && Instant::now() < deadline => {}
+                settled => return settled,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Renews a claim three times within its length, so that one lost renewal does no harm.
+async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
+    let WorkerOptions {
+        group,
+        name,
+        visibility,
+        ..
+    } = &*worker;
+    let mut pause = *visibility / 3;
+    loop {
+        sleep(pause).await;
+        pause = match group.extend(shard, &[claim], *visibility, Some(name)).await {
+            Ok((granted, stale)) if stale.is_empty() => granted / 3,
+            Ok(_) => return tracing::warn!(shard, claim.offset, "a running job lost its claim"),
+            Err(failed) => {
+                tracing::debug!(%failed, shard, claim.offset, "a claim was not renewed");
+                PAUSE
+            }
+        };
+    }
+}
+
+impl Deref for Job {
+    type Target = GroupRecord;
+
+    fn deref(&self) -> &GroupRecord {
+        &self.record
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.renewal.abort();
+    }
+}

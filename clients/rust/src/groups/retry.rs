@@ -1,0 +1,147 @@
+//! A group's retry policy, and the calls that fail and release records.
+
+use std::time::Duration;
+
+use felix_model::RetryPolicy;
+use felix_wire::extension::requests::{
+    self as wire, GroupFail, GroupPolicyGet, GroupPolicySet, GroupRelease, Text,
+};
+
+use super::{Claim, Group, Unsettled, claim_list, millis, unsettled};
+use crate::error::{CallFailed, SettleFailed};
+
+/// More of a reason than a broker keeps, and less than a call can carry.
+const REASON_CHARS_MAX: usize = 4_096;
+
+/// What follows a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AfterFailure {
+    /// The record is delivered again after this delay.
+    Retry(Duration),
+    /// That was the last attempt: the record is a dead letter.
+    DeadLetter,
+}
+
+impl Group {
+    /// The group's retry policy on a shard; `None` when the defaults apply.
+    ///
+    /// # Errors
+    /// [`CallFailed`].
+    pub async fn retry_policy(&self, shard: u32) -> Result<Option<RetryPolicy>, CallFailed> {
+        let group = self.name.clone();
+        Ok(self.ask(GroupPolicyGet { shard, group }).await?.policy)
+    }
+
+    /// Sets the retry policy on a shard, or removes it. A new group begins at the oldest record.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the reason is `bad_retry_policy` when [`RetryPolicy::check`] fails.
+    pub async fn set_retry_policy(
+        &self,
+        shard: u32,
+        policy: Option<RetryPolicy>,
+    ) -> Result<(), CallFailed> {
+        let group = self.name.clone();
+        self.ask(GroupPolicySet {
+            shard,
+            group,
+            policy,
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Gives records back at once, without counting their attempts. A broker without retry policies does count them.
+    ///
+    /// # Errors
+    /// As [`ack`](Self::ack).
+    pub async fn release(
+        &self,
+        shard: u32,
+        claims: &[Claim],
+        consumer: Option<&str>,
+    ) -> Result<Vec<Unsettled>, CallFailed> {
+        let release = GroupRelease {
+            shard,
+            group: self.name.clone(),
+            claims: claim_list(claims)?,
+            consumer: consumer.map(Text::from),
+        };
+        match self.ask(release).await {
+            Err(failed) if is_unsupported(&failed) => {
+                self.nack(shard, claims, Duration::ZERO, consumer).await
+            }
+            released => Ok(unsettled(&released?.unsettled)),
+        }
+    }
+
+    /// Reports a failed attempt. The record is retried after `delay`, or else after the policy's backoff. After the
+    /// last attempt it becomes a dead letter with the first 512 bytes of `reason`.
+    ///
+    /// # Errors
+    /// [`SettleFailed`].
+    pub async fn fail(
+        &self,
+        shard: u32,
+        claim: Claim,
+        reason: &str,
+        delay: Option<Duration>,
+        consumer: Option<&str>,
+    ) -> Result<AfterFailure, SettleFailed> {
+        let Claim { offset, attempts } = claim;
+        let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
+        let fail = GroupFail {
+            shard,
+            group: self.name.clone(),
+            claim: wire::Claim { offset, attempts },
+            reason: reason.as_str().into(),
+            consumer: consumer.map(Text::from),
+            delay_ms: delay.map(millis),
+        };
+        match self.ask(fail).await {
+            Ok(failed) => {
+                let delay = failed.retry_ms.map(Duration::from_millis);
+                Ok(delay.map_or(AfterFailure::DeadLetter, AfterFailure::Retry))
+            }
+            // The broker has no retry policies, so the client applies the default one.
+            Err(failed) if is_unsupported(&failed) => {
+                let policy = RetryPolicy::default();
+                if attempts >= policy.attempts {
+                    settled(self.set_aside(shard, &[claim], &reason, consumer).await?)?;
+                    return Ok(AfterFailure::DeadLetter);
+                }
+                let delay = delay.unwrap_or_else(|| policy.delay(attempts));
+                settled(self.nack(shard, &[claim], delay, consumer).await?)?;
+                Ok(AfterFailure::Retry(delay))
+            }
+            // These concern the one record: its claim is gone, or there is no room for another dead letter.
+            Err(failed) if matches!(failed.code(), "stale_claim" | "limit_exceeded") => {
+                let code = failed.code().to_owned();
+                Err(SettleFailed::Stale {
+                    offset,
+                    attempts,
+                    code,
+                })
+            }
+            Err(failed) => Err(failed.into()),
+        }
+    }
+}
+
+/// Whether the broker does not know the call.
+fn is_unsupported(failed: &CallFailed) -> bool {
+    matches!(failed.code(), "unsupported" | "feature_not_enabled")
+}
+
+/// The result of settling one claim.
+pub(super) fn settled(mut unsettled: Vec<Unsettled>) -> Result<(), SettleFailed> {
+    let Some(Unsettled { claim, code }) = unsettled.pop() else {
+        return Ok(());
+    };
+    let Claim { offset, attempts } = claim;
+    Err(SettleFailed::Stale {
+        offset,
+        attempts,
+        code,
+    })
+}
