@@ -1,3 +1,4 @@
+import { state } from "./state.js";
 const BASE = "/console/api";
 let token = null;
 export function useToken(next) {
@@ -16,6 +17,12 @@ export class Refused extends Error {
         return this.body.code;
     }
 }
+export function offline() {
+    return new Refused(0, { code: "offline", message: "The gateway cannot be reached.", retry: "later", request_id: "–" });
+}
+export function isSignedOut(error) {
+    return error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated");
+}
 const ADVICE = {
     signed_out: "Sign in again; this page keeps your place.",
     unauthenticated: "Sign in again; this page keeps your place.",
@@ -30,7 +37,8 @@ const ADVICE = {
     unavailable: "The server cannot answer at the moment. The page tries again by itself.",
     timeout: "No answer came in time. Look at the state before repeating a change.",
     outcome_unknown: "It may have happened. Look at the state before repeating it.",
-    offline: "The gateway cannot be reached. The page tries again by itself.",
+    offline: "Check your connection and that the gateway is running.",
+    editing_off: "Switch editing on at the top.",
     invalid: "Correct what the message names.",
     quota_exceeded: "A quota of the tenant, namespace or principal is used up.",
 };
@@ -74,6 +82,9 @@ async function refusal(response) {
     return new Refused(response.status, { code: "unavailable", message, retry: "later", request_id });
 }
 async function send(method, url, body, signal) {
+    if (method !== "GET" && !state.mayWrite) {
+        throw new Refused(0, { code: "editing_off", message: "The console is read-only. Nothing was changed.", retry: "never", request_id: "–" });
+    }
     const extra = method === "GET" ? {} : { "x-felix-console": "1" };
     if (body !== undefined)
         extra["content-type"] = "application/json";
@@ -89,7 +100,7 @@ async function send(method, url, body, signal) {
     catch (error) {
         if (signal?.aborted === true)
             throw error;
-        throw new Refused(0, { code: "offline", message: "the gateway cannot be reached", retry: "later", request_id: "–" });
+        throw offline();
     }
     if (!response.ok)
         throw await refusal(response);
@@ -109,7 +120,7 @@ export async function remove(path, query) {
 }
 const LINE_MAX = 16 * 1024 * 1024;
 const AGAIN_MS = [500, 1000, 2000, 4000, 8000];
-export async function follow(path, query, signal, tell, state) {
+export async function follow(path, query, signal, tell, report) {
     let last = "";
     let tries = 0;
     while (!signal.aborted) {
@@ -121,7 +132,7 @@ export async function follow(path, query, signal, tell, state) {
             const response = await fetch(address(path, query), init);
             if (!response.ok)
                 throw await refusal(response);
-            state("live", "");
+            report("live", "");
             const ended = await read(response, (told) => {
                 tries = 0;
                 if (told.id !== "")
@@ -130,14 +141,14 @@ export async function follow(path, query, signal, tell, state) {
             });
             if (ended)
                 return;
-            state("lost", "the gateway ended the stream");
+            report("lost", "the gateway ended the stream");
         }
         catch (error) {
             if (signal.aborted)
                 return;
             if (error instanceof Refused && error.body.retry === "never")
                 throw error;
-            state("lost", error instanceof Error ? error.message : "lost");
+            report("lost", error instanceof Error ? error.message : "lost");
         }
         await pause(AGAIN_MS[Math.min(tries, AGAIN_MS.length - 1)] ?? 8000, signal);
         tries += 1;

@@ -41,7 +41,7 @@ export async function copy(text, what) {
     }
 }
 export function commandLine(line) {
-    const text = h("code", { class: "command-text", tabindex: 0, "aria-label": "equivalent felixctl command" }, line());
+    const text = h("code", { class: "command-text", tabindex: 0, role: "group", "aria-label": "equivalent felixctl command" }, line());
     const button = h("button", { class: "ghost small", type: "button", title: "Copy the felixctl command", "aria-label": "Copy the felixctl command", onclick: () => void copy(line(), "command") }, icon(ICONS.copy));
     const box = h("div", { class: "command" }, h("span", { class: "prompt", "aria-hidden": "true" }, "$"), text, button);
     return Object.assign(box, {

@@ -50,6 +50,11 @@ export function relative(ms, now = Date.now()) {
     const text = duration(Math.abs(distance));
     return distance >= 0 ? `in ${text}` : `${text} ago`;
 }
-export function plural(value, noun) {
-    return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export function plural(value, one, many = `${one}s`) {
+    return `${count(value)} ${value === 1 ? one : many}`;
+}
+export function withTimeZone(text) {
+    const [, day, clock = "00:00"] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d{1,3})?)?))?$/.exec(text) ?? [];
+    const at = new Date(`${day}T${clock}`);
+    return day !== undefined && time(at.getTime()).startsWith(`${day} ${clock}`) ? at.toISOString() : text;
 }

@@ -1,5 +1,6 @@
-import { get, Refused, useToken } from "./api.js";
+import { get, isSignedOut, offline, pause, Refused, useToken } from "./api.js";
 import { fill, h, icon, ICONS } from "./dom.js";
+import { dropOtherDrafts, saveDrafts } from "./drafts.js";
 import { help, listen } from "./keys.js";
 import { badge, field, select } from "./parts.js";
 import { problem } from "./overlay.js";
@@ -27,6 +28,7 @@ const main = h("main", { id: "main", tabindex: -1 });
 const menu = h("nav", { class: "menu", "aria-label": "Main" });
 const top = h("div", { class: "topbar" });
 let current = null;
+const RECONNECT_MS = 2000;
 let lastNamespace = "default";
 function namespace() {
     const first = location.pathname.slice(ROOT.length + 1).split("/")[0] ?? "";
@@ -67,8 +69,6 @@ export function shortName(principal) {
 function toggleEditing() {
     state.setEditing(!state.editing);
     drawTop();
-    if (state.me?.writable === true)
-        dispatchEvent(new Event("felix:navigate-again"));
 }
 function toggleTheme() {
     const dark = document.documentElement.dataset["theme"] === "dark" || (document.documentElement.dataset["theme"] === undefined && matchMedia("(prefers-color-scheme: dark)").matches);
@@ -118,20 +118,34 @@ async function draw(route, params, signal) {
     catch (error) {
         if (signal.aborted)
             return;
-        if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated"))
+        if (isSignedOut(error))
             return signIn();
-        fill(root, problem(error, () => void show()));
+        const importFailed = error instanceof TypeError && /dynamically imported module|module script/i.test(error.message);
+        const shown = importFailed ? offline() : error;
+        const again = importFailed ? () => location.reload() : () => void show();
+        fill(root, problem(shown, again));
+        if (shown instanceof Refused && shown.code === "offline" && (await gatewayReturns(signal)))
+            again();
     }
+}
+async function gatewayReturns(signal) {
+    while (!signal.aborted) {
+        await pause(RECONNECT_MS, signal);
+        if (await fetch("/live", { signal, cache: "no-store" }).then(({ ok }) => ok, () => false))
+            return true;
+    }
+    return false;
 }
 async function arrive(signal) {
     try {
         state.me = await get(["me"], {}, signal);
+        dropOtherDrafts();
         return true;
     }
     catch (error) {
         if (signal.aborted)
             return false;
-        if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated"))
+        if (isSignedOut(error))
             signIn();
         else {
             drawMenu("");
@@ -143,12 +157,17 @@ async function arrive(signal) {
 }
 function signIn(onPurpose = false) {
     current?.abort();
+    const reason = onPurpose || state.me === null ? null : `Your session has ended. Sign in again to continue. ${saveDrafts()}`;
     forgetAll();
+    if (onPurpose)
+        dropOtherDrafts();
+    for (const open of document.querySelectorAll("dialog"))
+        open.close();
     fill(menu);
     drawTop();
     const back = encodeURIComponent(location.pathname + location.search);
     const token = h("textarea", { rows: 3, spellcheck: "false", autocomplete: "off", "aria-label": "Felix token", placeholder: "eyJ…" });
-    fill(main, h("div", { class: "sign-in" }, h("img", { src: `${ROOT}/icon.svg`, alt: "", width: 56, height: 56 }), h("h1", {}, "Felix console"), h("p", {}, "You see and change here exactly what your own roles allow."), h("a", { class: "button primary wide", href: `/auth/login?return_to=${back}${onPurpose ? "&prompt=login" : ""}` }, "Sign in"), h("details", {}, h("summary", {}, "Use a token instead"), h("p", { class: "muted" }, "A Felix token, for example of ", h("code", {}, "felixctl token show"), ". It stays in this page's memory until the page is closed, and is never stored."), token, h("div", { class: "row end" }, h("button", { class: "primary", type: "button", onclick: () => {
+    fill(main, h("div", { class: "sign-in" }, h("img", { src: `${ROOT}/icon.svg`, alt: "", width: 56, height: 56 }), h("h1", {}, "Felix console"), reason === null ? null : h("p", { class: "notice", role: "alert" }, reason), h("p", {}, "You see and change here exactly what your own roles allow."), h("a", { class: "button primary wide", href: `/auth/login?return_to=${back}${onPurpose ? "&prompt=login" : ""}` }, "Sign in"), h("details", {}, h("summary", {}, "Use a token instead"), h("p", { class: "muted" }, "A Felix token, for example of ", h("code", {}, "felixctl token show"), ". It stays in this page's memory until the page is closed, and is never stored."), token, h("div", { class: "row end" }, h("button", { class: "primary", type: "button", onclick: () => {
             useToken(token.value.trim());
             token.value = "";
             void show();

@@ -1,4 +1,4 @@
-import { advice, Refused } from "./api.js";
+import { advice, isSignedOut, Refused } from "./api.js";
 import { fill, h } from "./dom.js";
 let toasts = null;
 export function toast(text, tone = "good") {
@@ -57,7 +57,7 @@ export async function guarded(where, signal, run) {
     catch (error) {
         if (signal.aborted)
             return;
-        if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated")) {
+        if (isSignedOut(error)) {
             dispatchEvent(new CustomEvent("felix:signed-out"));
             return;
         }

@@ -1,8 +1,8 @@
-import { pause } from "./api.js";
+import { isSignedOut, pause } from "./api.js";
 import { fill, h } from "./dom.js";
 import { problem } from "./overlay.js";
-import { Refused } from "./api.js";
 import { go } from "./router.js";
+import { state } from "./state.js";
 export async function poll(signal, everyMs, root, run) {
     const notice = h("div", { class: "notice-slot" });
     root.prepend(notice);
@@ -16,7 +16,7 @@ export async function poll(signal, everyMs, root, run) {
             catch (error) {
                 if (signal.aborted)
                     return;
-                if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated")) {
+                if (isSignedOut(error)) {
                     dispatchEvent(new CustomEvent("felix:signed-out"));
                     return;
                 }
@@ -27,7 +27,7 @@ export async function poll(signal, everyMs, root, run) {
     }
 }
 export function table(columns, rows, href) {
-    return h("div", { class: "table-box" }, h("table", {}, h("thead", {}, h("tr", {}, columns.map((column) => h("th", { class: column.kind ?? "", scope: "col" }, column.name)))), h("tbody", {}, rows.map((row) => tableRow(columns, row, href?.(row) ?? null)))));
+    return h("div", { class: "table-box", tabindex: 0 }, h("table", {}, h("thead", {}, h("tr", {}, columns.map((column) => h("th", { class: column.kind ?? "", scope: "col" }, column.name)))), h("tbody", {}, rows.map((row) => tableRow(columns, row, href?.(row) ?? null)))));
 }
 function tableRow(columns, row, href) {
     const open = (event) => {
@@ -71,8 +71,23 @@ export function select(options, value, change, label) {
     return box;
 }
 export function skeleton(lines = 4) {
-    return h("div", { class: "skeleton", "aria-busy": "true", "aria-label": "loading" }, Array.from({ length: lines }, () => h("div", { class: "skeleton-line" })));
+    return h("div", { class: "skeleton", role: "status", "aria-busy": "true", "aria-label": "loading" }, Array.from({ length: lines }, () => h("div", { class: "skeleton-line" })));
 }
 export function facts(rows) {
     return h("dl", { class: "facts" }, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+}
+export function writeControls({ action, allowed, signal }, ...controls) {
+    const note = h("p", { class: "notice" });
+    const box = h("fieldset", { class: "view" }, note, controls);
+    const update = () => {
+        box.disabled = !state.mayWrite || !allowed;
+        note.classList.toggle("hidden", !box.disabled);
+        if (!allowed)
+            note.textContent = `Your roles do not let you ${action} here.`;
+        else
+            note.textContent = state.me?.writable === true ? `Switch editing on at the top to ${action}.` : "The gateway runs this console read-only.";
+    };
+    state.onEditing(update, signal);
+    update();
+    return box;
 }

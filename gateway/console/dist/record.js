@@ -1,6 +1,8 @@
 import { decode, DECODERS, preview, toBytes } from "./decode.js";
 import { fill, h } from "./dom.js";
+import { saveFile } from "./download.js";
 import { bytes, time } from "./format.js";
+import { toast } from "./overlay.js";
 import { badge, select } from "./parts.js";
 import { copy } from "./command.js";
 export function text(value) {
@@ -13,7 +15,7 @@ export function payload(value, how, load) {
     let shown = value;
     const draw = (decoder) => {
         const decoded = decode(shown, decoder);
-        fill(box, h("div", { class: "payload-head" }, select(DECODERS.map((one) => [one, one === "auto" ? `auto (${decode(shown, "auto").as})` : one]), decoder, (next) => draw(next), "Decoder"), h("span", { class: "muted" }, bytes(shown.bytes)), decoded.note === null ? null : badge(decoded.note, "warn"), h("span", { class: "grow" }), h("button", { class: "ghost small", type: "button", onclick: () => void copy(decoded.text, "payload") }, "Copy"), h("button", { class: "ghost small", type: "button", onclick: () => save(shown) }, "Save")), h("pre", { class: `payload-text ${decoded.as}` }, decoded.text), shown.cut
+        fill(box, h("div", { class: "payload-head" }, select(DECODERS.map((one) => [one, one === "auto" ? `auto (${decode(shown, "auto").as})` : one]), decoder, (next) => draw(next), "Decoder"), h("span", { class: "muted" }, bytes(shown.bytes)), decoded.note === null ? null : badge(decoded.note, "warn"), h("span", { class: "grow" }), h("button", { class: "ghost small", type: "button", onclick: () => void copy(decoded.text, "payload") }, "Copy"), h("button", { class: "ghost small", type: "button", disabled: shown.cut && load === undefined, onclick: () => void save(decoder).catch((error) => toast(error.message, "bad")) }, "Save")), h("pre", { class: `payload-text ${decoded.as}`, tabindex: 0 }, decoded.text), shown.cut
             ? h("p", { class: "muted" }, `The first ${bytes(toBytes(shown.base64).length)} of ${bytes(shown.bytes)}. `, load === undefined ? null : h("button", { class: "ghost small", type: "button", onclick: () => void whole(decoder) }, "Load all"))
             : null);
     };
@@ -23,14 +25,13 @@ export function payload(value, how, load) {
             shown = full;
         draw(decoder);
     };
+    const save = async (decoder) => {
+        if (shown.cut)
+            await whole(decoder);
+        saveFile("payload.bin", [toBytes(shown.base64).slice().buffer]);
+    };
     draw(how);
     return box;
-}
-function save(value) {
-    const data = toBytes(value.base64);
-    const url = URL.createObjectURL(new Blob([data.slice().buffer], { type: "application/octet-stream" }));
-    h("a", { href: url, download: "payload.bin" }).click();
-    setTimeout(() => URL.revokeObjectURL(url), 1000);
 }
 export function headersTable(headers) {
     if (headers.length === 0)

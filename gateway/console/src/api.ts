@@ -1,5 +1,6 @@
 /** Calls to `/console/api` with the caller's own session or token. */
 
+import { state } from "./state.js";
 import type { Refusal } from "./types.js";
 
 const BASE = "/console/api";
@@ -24,6 +25,16 @@ export class Refused extends Error {
   }
 }
 
+/** The error for a request that got no answer. */
+export function offline(): Refused {
+  return new Refused(0, { code: "offline", message: "The gateway cannot be reached.", retry: "later", request_id: "–" });
+}
+
+/** Whether an error means that the user has to sign in. */
+export function isSignedOut(error: unknown): error is Refused {
+  return error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated");
+}
+
 /** What somebody can do about a code. A code that is not here speaks for itself. */
 const ADVICE: Readonly<Record<string, string>> = {
   signed_out: "Sign in again; this page keeps your place.",
@@ -39,7 +50,8 @@ const ADVICE: Readonly<Record<string, string>> = {
   unavailable: "The server cannot answer at the moment. The page tries again by itself.",
   timeout: "No answer came in time. Look at the state before repeating a change.",
   outcome_unknown: "It may have happened. Look at the state before repeating it.",
-  offline: "The gateway cannot be reached. The page tries again by itself.",
+  offline: "Check your connection and that the gateway is running.",
+  editing_off: "Switch editing on at the top.",
   invalid: "Correct what the message names.",
   quota_exceeded: "A quota of the tenant, namespace or principal is used up.",
 };
@@ -85,6 +97,10 @@ async function refusal(response: Response): Promise<Refused> {
 }
 
 async function send(method: string, url: string, body: unknown, signal: AbortSignal | undefined): Promise<Response> {
+  // Every write passes here, so a view that forgets to lock a control still cannot change anything.
+  if (method !== "GET" && !state.mayWrite) {
+    throw new Refused(0, { code: "editing_off", message: "The console is read-only. Nothing was changed.", retry: "never", request_id: "–" });
+  }
   const extra: Record<string, string> = method === "GET" ? {} : { "x-felix-console": "1" };
   if (body !== undefined) extra["content-type"] = "application/json";
   const init: RequestInit = { method, headers: headers(extra), credentials: "same-origin", cache: "no-store", redirect: "error" };
@@ -95,7 +111,7 @@ async function send(method: string, url: string, body: unknown, signal: AbortSig
     response = await fetch(url, init);
   } catch (error) {
     if (signal?.aborted === true) throw error;
-    throw new Refused(0, { code: "offline", message: "the gateway cannot be reached", retry: "later", request_id: "–" });
+    throw offline();
   }
   if (!response.ok) throw await refusal(response);
   return response;
@@ -137,7 +153,7 @@ export async function follow(
   query: Query,
   signal: AbortSignal,
   tell: (told: Told) => void,
-  state: (state: "live" | "lost", detail: string) => void,
+  report: (state: "live" | "lost", detail: string) => void,
 ): Promise<void> {
   let last = "";
   let tries = 0;
@@ -148,18 +164,18 @@ export async function follow(
       const init: RequestInit = { headers: headers(extra), credentials: "same-origin", cache: "no-store", signal };
       const response = await fetch(address(path, query), init);
       if (!response.ok) throw await refusal(response);
-      state("live", "");
+      report("live", "");
       const ended = await read(response, (told) => {
         tries = 0;
         if (told.id !== "") last = told.id;
         tell(told);
       });
       if (ended) return;
-      state("lost", "the gateway ended the stream");
+      report("lost", "the gateway ended the stream");
     } catch (error) {
       if (signal.aborted) return;
       if (error instanceof Refused && error.body.retry === "never") throw error;
-      state("lost", error instanceof Error ? error.message : "lost");
+      report("lost", error instanceof Error ? error.message : "lost");
     }
     await pause(AGAIN_MS[Math.min(tries, AGAIN_MS.length - 1)] ?? 8000, signal);
     tries += 1;

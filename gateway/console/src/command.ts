@@ -54,7 +54,7 @@ export async function copy(text: string, what: string): Promise<void> {
 
 /** Shows a command with a button that copies it. `line` is asked when it is needed, so it is never out of date. */
 export function commandLine(line: () => string): HTMLElement & { refresh(): void } {
-  const text = h("code", { class: "command-text", tabindex: 0, "aria-label": "equivalent felixctl command" }, line());
+  const text = h("code", { class: "command-text", tabindex: 0, role: "group", "aria-label": "equivalent felixctl command" }, line());
   const button = h(
     "button",
     { class: "ghost small", type: "button", title: "Copy the felixctl command", "aria-label": "Copy the felixctl command", onclick: () => void copy(line(), "command") },

@@ -60,6 +60,14 @@ export function relative(ms: number, now: number = Date.now()): string {
   return distance >= 0 ? `in ${text}` : `${text} ago`;
 }
 
-export function plural(value: number, noun: string): string {
-  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export function plural(value: number, one: string, many = `${one}s`): string {
+  return `${count(value)} ${value === 1 ? one : many}`;
+}
+
+/** Converts a local date or time, as `time` prints it, to RFC 3339. Other text is returned for the gateway to parse or refuse. */
+export function withTimeZone(text: string): string {
+  const [, day, clock = "00:00"] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d{1,3})?)?))?$/.exec(text) ?? [];
+  const at = new Date(`${day}T${clock}`);
+  // Printing it again catches dates that do not exist, such as 30 February.
+  return day !== undefined && time(at.getTime()).startsWith(`${day} ${clock}`) ? at.toISOString() : text;
 }

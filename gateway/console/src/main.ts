@@ -1,7 +1,8 @@
 /** The frame around the views: menu, namespace, who is here, and which view an address means. */
 
-import { get, Refused, useToken } from "./api.js";
+import { get, isSignedOut, offline, pause, Refused, useToken } from "./api.js";
 import { fill, h, icon, ICONS } from "./dom.js";
+import { dropOtherDrafts, saveDrafts } from "./drafts.js";
 import { help, listen } from "./keys.js";
 import { badge, field, select } from "./parts.js";
 import { problem } from "./overlay.js";
@@ -33,6 +34,7 @@ const main = h("main", { id: "main", tabindex: -1 });
 const menu = h("nav", { class: "menu", "aria-label": "Main" });
 const top = h("div", { class: "topbar" });
 let current: AbortController | null = null;
+const RECONNECT_MS = 2000;
 let lastNamespace = "default";
 
 function namespace(): string {
@@ -100,7 +102,6 @@ export function shortName(principal: string): string {
 function toggleEditing(): void {
   state.setEditing(!state.editing);
   drawTop();
-  if (state.me?.writable === true) dispatchEvent(new Event("felix:navigate-again"));
 }
 
 function toggleTheme(): void {
@@ -149,19 +150,34 @@ async function draw(route: Route, params: Record<string, string>, signal: AbortS
     await view.show({ root, params, query: new URLSearchParams(location.search), signal });
   } catch (error) {
     if (signal.aborted) return;
-    if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated")) return signIn();
-    fill(root, problem(error, () => void show()));
+    if (isSignedOut(error)) return signIn();
+    // Browsers remember a failed import until the page is loaded again. Each words the failure in its own way.
+    const importFailed = error instanceof TypeError && /dynamically imported module|module script/i.test(error.message);
+    const shown = importFailed ? offline() : error;
+    const again = importFailed ? () => location.reload() : () => void show();
+    fill(root, problem(shown, again));
+    if (shown instanceof Refused && shown.code === "offline" && (await gatewayReturns(signal))) again();
   }
+}
+
+/** Waits until the gateway answers. False if the user leaves the view first. */
+async function gatewayReturns(signal: AbortSignal): Promise<boolean> {
+  while (!signal.aborted) {
+    await pause(RECONNECT_MS, signal);
+    if (await fetch("/live", { signal, cache: "no-store" }).then(({ ok }) => ok, () => false)) return true;
+  }
+  return false;
 }
 
 /** Asks who is here. False when nobody is, and the page says so. */
 async function arrive(signal: AbortSignal): Promise<boolean> {
   try {
     state.me = await get<Me>(["me"], {}, signal);
+    dropOtherDrafts();
     return true;
   } catch (error) {
     if (signal.aborted) return false;
-    if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated")) signIn();
+    if (isSignedOut(error)) signIn();
     else {
       drawMenu("");
       drawTop();
@@ -173,7 +189,10 @@ async function arrive(signal: AbortSignal): Promise<boolean> {
 
 function signIn(onPurpose = false): void {
   current?.abort();
+  const reason = onPurpose || state.me === null ? null : `Your session has ended. Sign in again to continue. ${saveDrafts()}`;
   forgetAll();
+  if (onPurpose) dropOtherDrafts();
+  for (const open of document.querySelectorAll("dialog")) open.close();
   fill(menu);
   drawTop();
   const back = encodeURIComponent(location.pathname + location.search);
@@ -185,6 +204,7 @@ function signIn(onPurpose = false): void {
       { class: "sign-in" },
       h("img", { src: `${ROOT}/icon.svg`, alt: "", width: 56, height: 56 }),
       h("h1", {}, "Felix console"),
+      reason === null ? null : h("p", { class: "notice", role: "alert" }, reason),
       h("p", {}, "You see and change here exactly what your own roles allow."),
       h("a", { class: "button primary wide", href: `/auth/login?return_to=${back}${onPurpose ? "&prompt=login" : ""}` }, "Sign in"),
       h(

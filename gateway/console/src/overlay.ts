@@ -1,6 +1,6 @@
 /** What lies over the page: dialogs, short messages, and errors. */
 
-import { advice, Refused } from "./api.js";
+import { advice, isSignedOut, Refused } from "./api.js";
 import { fill, h, type Child } from "./dom.js";
 
 let toasts: HTMLElement | null = null;
@@ -98,7 +98,7 @@ export async function guarded(where: HTMLElement, signal: AbortSignal, run: () =
     await run();
   } catch (error) {
     if (signal.aborted) return;
-    if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated")) {
+    if (isSignedOut(error)) {
       dispatchEvent(new CustomEvent("felix:signed-out"));
       return;
     }

@@ -1,10 +1,10 @@
 /** Parts that several views use. */
 
-import { pause } from "./api.js";
+import { isSignedOut, pause } from "./api.js";
 import { fill, h, type Child } from "./dom.js";
 import { problem } from "./overlay.js";
-import { Refused } from "./api.js";
 import { go } from "./router.js";
+import { state } from "./state.js";
 
 /** Runs something at once and again and again, but not while nobody looks. What goes wrong is shown above the view. */
 export async function poll(signal: AbortSignal, everyMs: number, root: HTMLElement, run: () => Promise<void>): Promise<void> {
@@ -17,7 +17,7 @@ export async function poll(signal: AbortSignal, everyMs: number, root: HTMLEleme
         if (notice.firstChild !== null) fill(notice);
       } catch (error) {
         if (signal.aborted) return;
-        if (error instanceof Refused && (error.code === "signed_out" || error.code === "unauthenticated")) {
+        if (isSignedOut(error)) {
           dispatchEvent(new CustomEvent("felix:signed-out"));
           return;
         }
@@ -39,7 +39,7 @@ export interface Column<T> {
 export function table<T>(columns: readonly Column<T>[], rows: readonly T[], href?: (row: T) => string | null): HTMLElement {
   return h(
     "div",
-    { class: "table-box" },
+    { class: "table-box", tabindex: 0 },
     h(
       "table",
       {},
@@ -110,10 +110,25 @@ export function select(options: readonly (readonly [string, string])[], value: s
 
 /** A part that is loaded; grey lines until it is there. */
 export function skeleton(lines = 4): HTMLElement {
-  return h("div", { class: "skeleton", "aria-busy": "true", "aria-label": "loading" }, Array.from({ length: lines }, () => h("div", { class: "skeleton-line" })));
+  return h("div", { class: "skeleton", role: "status", "aria-busy": "true", "aria-label": "loading" }, Array.from({ length: lines }, () => h("div", { class: "skeleton-line" })));
 }
 
 /** Name and value pairs. */
 export function facts(rows: readonly (readonly [string, Child])[]): HTMLElement {
   return h("dl", { class: "facts" }, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+}
+
+/** Wraps controls that write. They are disabled, with the reason, unless editing is on and the user's roles allow `action`. */
+export function writeControls({ action, allowed, signal }: { action: string; allowed: boolean; signal: AbortSignal }, ...controls: Child[]): HTMLElement {
+  const note = h("p", { class: "notice" });
+  const box = h("fieldset", { class: "view" }, note, controls);
+  const update = () => {
+    box.disabled = !state.mayWrite || !allowed;
+    note.classList.toggle("hidden", !box.disabled);
+    if (!allowed) note.textContent = `Your roles do not let you ${action} here.`;
+    else note.textContent = state.me?.writable === true ? `Switch editing on at the top to ${action}.` : "The gateway runs this console read-only.";
+  };
+  state.onEditing(update, signal);
+  update();
+  return box;
 }

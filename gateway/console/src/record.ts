@@ -2,7 +2,9 @@
 
 import { decode, DECODERS, preview, toBytes, type Decoder } from "./decode.js";
 import { fill, h, type Child } from "./dom.js";
+import { saveFile } from "./download.js";
 import { bytes, time } from "./format.js";
+import { toast } from "./overlay.js";
 import { badge, select } from "./parts.js";
 import type { Bytes, Header, Rec } from "./types.js";
 import { copy } from "./command.js";
@@ -28,9 +30,9 @@ export function payload(value: Bytes | null, how: Decoder, load?: () => Promise<
         decoded.note === null ? null : badge(decoded.note, "warn"),
         h("span", { class: "grow" }),
         h("button", { class: "ghost small", type: "button", onclick: () => void copy(decoded.text, "payload") }, "Copy"),
-        h("button", { class: "ghost small", type: "button", onclick: () => save(shown) }, "Save"),
+        h("button", { class: "ghost small", type: "button", disabled: shown.cut && load === undefined, onclick: () => void save(decoder).catch((error: Error) => toast(error.message, "bad")) }, "Save"),
       ),
-      h("pre", { class: `payload-text ${decoded.as}` }, decoded.text),
+      h("pre", { class: `payload-text ${decoded.as}`, tabindex: 0 }, decoded.text),
       shown.cut
         ? h("p", { class: "muted" }, `The first ${bytes(toBytes(shown.base64).length)} of ${bytes(shown.bytes)}. `, load === undefined ? null : h("button", { class: "ghost small", type: "button", onclick: () => void whole(decoder) }, "Load all"))
         : null,
@@ -41,15 +43,12 @@ export function payload(value: Bytes | null, how: Decoder, load?: () => Promise<
     if (full !== undefined && full !== null) shown = full;
     draw(decoder);
   };
+  const save = async (decoder: Decoder) => {
+    if (shown.cut) await whole(decoder);
+    saveFile("payload.bin", [toBytes(shown.base64).slice().buffer]);
+  };
   draw(how);
   return box;
-}
-
-function save(value: Bytes): void {
-  const data = toBytes(value.base64);
-  const url = URL.createObjectURL(new Blob([data.slice().buffer], { type: "application/octet-stream" }));
-  h("a", { href: url, download: "payload.bin" }).click();
-  setTimeout(() => URL.revokeObjectURL(url), 1000);
 }
 
 export function headersTable(headers: readonly Header[]): Child {

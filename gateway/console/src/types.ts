@@ -159,7 +159,7 @@ export interface Move {
   moved: boolean;
 }
 
-export interface Letter {
+export interface DeadLetter {
   shard: number;
   offset: number;
   attempts: number;

@@ -2,9 +2,8 @@ import { get, post } from "../api.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h } from "../dom.js";
 import { confirm, guarded, toast } from "../overlay.js";
-import { field, stat } from "../parts.js";
+import { field, stat, writeControls } from "../parts.js";
 import { setQuery } from "../router.js";
-import { state } from "../state.js";
 export function counters({ root, space, cache, query, signal }) {
     const key = h("input", { type: "text", value: query.get("key") ?? "", placeholder: "page-views", "data-search": true, spellcheck: "false", "aria-label": "Key" });
     const delta = h("input", { type: "number", value: 1, step: 1, "aria-label": "Add" });
@@ -26,14 +25,11 @@ export function counters({ root, space, cache, query, signal }) {
             toast("added");
         });
     };
-    const edit = h("div", { class: "row" }, field("Add", delta), h("button", { type: "button", class: "primary", onclick: () => void add() }, "Add"));
-    const able = () => edit.classList.toggle("hidden", !state.mayWrite || !cache.may_add);
-    state.onEditing(able, signal);
-    able();
+    const edit = writeControls({ action: "add to a counter", allowed: cache.may_add, signal }, h("div", { class: "row" }, field("Add", delta), h("button", { type: "button", class: "primary", onclick: () => void add() }, "Add")));
     root.append(h("form", { class: "card", onsubmit: (event) => {
             event.preventDefault();
             void look();
-        } }, h("p", { class: "muted" }, "A counter is a sum under a key, beside the entries of the cache. Counters are not listed; name one."), h("div", { class: "row" }, h("div", { class: "grow" }, field("Key", key)), h("button", { type: "submit" }, "Look")), edit), shown, line);
+        } }, h("p", { class: "muted" }, "A counter is a sum under a key, beside the entries of the cache. Counters are not listed; name one."), h("div", { class: "row" }, h("div", { class: "grow" }, field("Key", key)), h("button", { type: "submit" }, "Show")), edit), shown, line);
     if (key.value !== "")
         void look();
 }

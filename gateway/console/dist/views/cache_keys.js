@@ -1,28 +1,36 @@
-import { get, put, Refused, remove } from "../api.js";
+import { get, isSignedOut, put, Refused, remove } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { decode, encodeText, preview } from "../decode.js";
 import { fill, h } from "../dom.js";
+import { trackDrafts } from "../drafts.js";
 import { bytes, duration, relative } from "../format.js";
 import { confirm, empty, guarded, problem, toast } from "../overlay.js";
-import { badge, card, field, skeleton } from "../parts.js";
+import { badge, card, field, skeleton, writeControls } from "../parts.js";
 import { payload } from "../record.js";
 import { setQuery } from "../router.js";
-import { state } from "../state.js";
 export async function keys(part) {
     const { root, space, cache, query, signal } = part;
     let prefix = query.get("prefix") ?? "";
     let after = query.get("after");
     const list = h("div", {}, skeleton(5));
-    const side = h("div", { class: "view" });
+    const side = h("div", { class: "view details" });
     const line = commandLine(() => felixctl(space, "cache", "ls-keys", cache.cache, prefix === "" ? null : prefix, after === null ? null : option("--after", after)));
+    let selected = query.get("key");
+    const markSelected = () => {
+        for (const row of list.querySelectorAll("tr[data-row]"))
+            row.setAttribute("aria-current", String(row.getAttribute("data-row") === selected));
+    };
     const open = (key) => {
+        selected = key;
         setQuery({ key });
-        void entry(part, side, key, load);
+        markSelected();
+        void entry(part, side, key, load).then(() => side.scrollIntoView({ block: "nearest" }));
     };
     const load = () => guarded(list, signal, async () => {
         const page = await get(["ns", space, "caches", cache.cache, "keys"], { prefix, after, limit: 100 }, signal);
         const next = page.next;
         fill(list, page.items.length === 0 ? empty("No keys", prefix === "" ? "Nothing is in this cache, or it has expired." : `No key begins with “${prefix}”.`) : keyTable(page.items, open), h("div", { class: "row end" }, after === null ? null : h("button", { type: "button", class: "small", "data-page": "back", onclick: () => turn(null) }, "From the first key"), next === null ? null : h("button", { type: "button", class: "small", "data-page": "next", onclick: () => turn(next) }, "More keys")));
+        markSelected();
     });
     const turn = (to) => {
         after = to;
@@ -41,11 +49,10 @@ export async function keys(part) {
             if (search.value !== "")
                 open(search.value);
         }, title: "Open exactly this key" }, "Open key")), h("div", { class: "grid" }, list, side), line);
-    const key = query.get("key");
-    if (key === null)
+    if (selected === null)
         fill(side, h("p", { class: "muted" }, "Choose a key to see its value, its version and its history."));
     else
-        void entry(part, side, key, load);
+        void entry(part, side, selected, load);
     await load();
 }
 function keyTable(rows, open) {
@@ -55,7 +62,7 @@ function keyTable(rows, open) {
                 return;
             open(row.key);
         };
-        return h("tr", { class: "open", tabindex: 0, onclick: choose, onkeydown: choose }, h("td", { class: "key" }, row.key), h("td", { class: "preview" }, preview(row.value, "auto")), h("td", { class: "num offset" }, row.version ?? "–"), h("td", { class: "num" }, row.expires_at_ms === null ? "never" : relative(row.expires_at_ms)));
+        return h("tr", { class: "open", tabindex: 0, "data-row": row.key, onclick: choose, onkeydown: choose }, h("td", { class: "key" }, row.key), h("td", { class: "preview" }, preview(row.value, "auto")), h("td", { class: "num offset" }, row.version ?? "–"), h("td", { class: "num" }, row.expires_at_ms === null ? "never" : relative(row.expires_at_ms)));
     }))));
 }
 async function entry(part, side, key, changed) {
@@ -77,8 +84,9 @@ async function history(part, where, key, current) {
 function editor(part, side, found, changed) {
     const { space, cache, signal } = part;
     const text = found.value === null || found.value.cut ? "" : decode(found.value, "text").text;
-    const value = h("textarea", { rows: 5, value: text, spellcheck: "false" });
-    const ttl = h("input", { type: "number", min: 0, placeholder: "for ever", size: 8 });
+    const value = h("textarea", { name: "value", rows: 5, value: text, spellcheck: "false" });
+    const ttl = h("input", { name: "ttl", type: "number", min: 0, placeholder: "no expiry", size: 8 });
+    trackDrafts(value, ttl);
     const said = h("div", {});
     const condition = found.version === null ? option("--if-absent") : option("--if-version", found.version);
     const putLine = () => felixctl(space, "cache", "put", cache.cache, found.key, value.value, condition, ttl.value === "" ? null : option("--ttl", `${ttl.value}s`));
@@ -93,8 +101,10 @@ function editor(part, side, found, changed) {
             await Promise.all([entry(part, side, found.key, changed), changed()]);
         }
         catch (error) {
+            if (isSignedOut(error))
+                dispatchEvent(new CustomEvent("felix:signed-out"));
             const conflict = error instanceof Refused && error.code === "version_mismatch";
-            fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void entry(part, side, found.key, changed) }, "Load what stands there now") : null);
+            fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void entry(part, side, found.key, changed) }, "Load the current value") : null);
         }
     };
     const save = async (event) => {
@@ -113,8 +123,5 @@ function editor(part, side, found, changed) {
         await run(() => remove(["ns", space, "caches", cache.cache, "entry"], { key: found.key, if_version: found.version }), "removed");
     };
     const form = h("form", { class: "view", onsubmit: (event) => void save(event) }, field(found.value?.cut === true ? "New value (the present one is too long to edit here)" : "New value", value), h("div", { class: "row" }, field("Seconds to live", ttl), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)), line, said);
-    const able = () => form.classList.toggle("hidden", !state.mayWrite || !cache.may_write);
-    state.onEditing(able, signal);
-    able();
-    return form;
+    return writeControls({ action: "change a key", allowed: cache.may_write, signal }, form);
 }

@@ -3,16 +3,19 @@ import { commandLine, felixctl, option } from "../command.js";
 import { preview } from "../decode.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
+import { LiveList } from "../live_list.js";
 import { guarded } from "../overlay.js";
 import { link, setQuery } from "../router.js";
-const LINES_MAX = 500;
 export async function watch({ root, space, cache, query, signal }) {
     const prefix = query.get("prefix") ?? "";
     let paused = false;
     let [seen, dropped] = [0, 0];
-    const lines = h("div", { class: "tail", role: "log", tabindex: 0 });
+    const failure = h("div", { class: "notice-slot" });
     const dot = h("span", { class: "live-dot" });
-    const numbers = h("span", { class: "muted" }, "waiting for the first change");
+    const numbers = h("span", { class: "muted" });
+    const list = new LiveList(() => {
+        numbers.textContent = `${count(seen)} changes · ${count(dropped)} not shown`;
+    });
     const pauseButton = h("button", { type: "button", class: "primary", "data-pause": true, onclick: () => {
             paused = !paused;
             pauseButton.textContent = paused ? "Resume" : "Pause";
@@ -26,20 +29,19 @@ export async function watch({ root, space, cache, query, signal }) {
                 if (paused)
                     dropped += 1;
                 else
-                    lines.append(changeLine(space, cache.cache, change));
+                    list.add(() => changeLine(space, cache.cache, change));
             }
-            while (lines.childElementCount > LINES_MAX)
-                lines.firstElementChild?.remove();
-            lines.scrollTop = lines.scrollHeight;
         }
-        numbers.textContent = `${count(seen)} changes · ${count(dropped)} not shown`;
+        if (event === "end" || event === "reset")
+            list.addNotice(JSON.parse(data).message);
+        list.redraw();
     };
     const search = h("input", { type: "search", value: prefix, placeholder: "Only keys that begin with…  ( / )", "data-search": true, "aria-label": "Prefix", onchange: () => {
             setQuery({ prefix: search.value }, "push");
             dispatchEvent(new Event("felix:navigate-again"));
         } });
-    root.append(h("div", { class: "row center" }, dot, pauseButton, numbers, h("span", { class: "grow" }), search), lines, commandLine(() => felixctl(space, "cache", "watch", cache.cache, prefix === "" ? null : option("--prefix", prefix))));
-    await guarded(lines, signal, () => follow(["ns", space, "caches", cache.cache, "watch"], { prefix }, signal, (told) => take(told.event, told.data), (now) => {
+    root.append(h("div", { class: "row center" }, dot, pauseButton, numbers, h("span", { class: "grow" }), search), failure, list.element, commandLine(() => felixctl(space, "cache", "watch", cache.cache, prefix === "" ? null : option("--prefix", prefix))));
+    await guarded(failure, signal, () => follow(["ns", space, "caches", cache.cache, "watch"], { prefix }, signal, (told) => take(told.event, told.data), (now) => {
         dot.className = `live-dot ${now}`;
     }));
 }

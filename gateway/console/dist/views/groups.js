@@ -60,11 +60,11 @@ function groupTable(space, rows) {
     return table([
         { name: "Group", kind: "wide", cell: (group) => h("a", { href: path(space, "groups", group.stream, group.group) }, group.group) },
         { name: "Stream", kind: "wide", cell: (group) => h("a", { href: path(space, "streams", group.stream) }, group.stream) },
-        { name: "Behind", kind: "num", cell: (group) => short(total(group, "lag")) },
+        { name: "Lag", kind: "num", cell: (group) => short(total(group, "lag")) },
         { name: "", kind: "pic", cell: (group) => meter(total(group, "lag") / top, total(group, "lag") === 0 ? "good" : "warn", `lag of ${group.group}`) },
         { name: "Since this page", kind: "pic", cell: (group) => spark(lagSeries(`${space}/${group.stream}/${group.group}`), `lag of ${group.group}`) },
-        { name: "Being worked on", kind: "num", cell: (group) => count(total(group, "in_flight")) },
-        { name: "To be repeated", kind: "num", cell: (group) => count(total(group, "owed")) },
+        { name: "In progress", kind: "num", cell: (group) => count(total(group, "in_flight")) },
+        { name: "Awaiting retry", kind: "num", cell: (group) => count(total(group, "owed")) },
         { name: "Dead letters", kind: "num", cell: (group) => (total(group, "dead_letters") === 0 ? "0" : badge(count(total(group, "dead_letters")), "bad")) },
     ], rows, (group) => path(space, "groups", group.stream, group.group));
 }

@@ -2,6 +2,7 @@ import { post } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { encodeText } from "../decode.js";
 import { fill, h } from "../dom.js";
+import { trackDrafts } from "../drafts.js";
 import { bytes } from "../format.js";
 import { confirm, guarded, toast } from "../overlay.js";
 import { field } from "../parts.js";
@@ -11,6 +12,7 @@ export function publish({ root, space, stream, signal, query }) {
     const key = h("input", { name: "key", type: "text", value: query.get("key") ?? "", placeholder: "none", autocomplete: "off", spellcheck: "false" });
     const headers = h("textarea", { name: "headers", rows: 2, placeholder: "source=web\ntrace=42", spellcheck: "false" });
     const value = h("textarea", { name: "value", rows: 9, placeholder: "{\"id\": 1}", spellcheck: "false" });
+    trackDrafts(key, headers, value);
     const said = h("div", {});
     const button = h("button", { type: "submit", class: "primary" }, "Publish");
     const size = h("span", { class: "muted" });

@@ -1,13 +1,13 @@
 import { follow } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { preview } from "../decode.js";
-import { fill, h } from "../dom.js";
+import { h } from "../dom.js";
 import { count, time } from "../format.js";
+import { LiveList } from "../live_list.js";
 import { dialog, guarded } from "../overlay.js";
 import { select } from "../parts.js";
 import { contains, detail } from "../record.js";
 import { setQuery } from "../router.js";
-const LINES_MAX = 1000;
 const HELD_MAX = 2000;
 const PLACES = new Set(["key", "value", "headers"]);
 export async function tail(part) {
@@ -18,31 +18,20 @@ export async function tail(part) {
     let filter = query.get("q") ?? "";
     let [seen, dropped, hidden] = [0, 0, 0];
     const held = [];
-    const lines = h("div", { class: "tail", role: "log", "aria-live": "off", tabindex: 0 });
+    const failure = h("div", { class: "notice-slot" });
     const dot = h("span", { class: "live-dot" });
     const numbers = h("span", { class: "muted", "data-tail": "numbers" });
     const pauseButton = h("button", { type: "button", class: "primary", "data-pause": true, onclick: () => toggle() }, "Pause");
-    let waiting = h("div", { class: "chart-empty" }, "Waiting for the next record…");
-    lines.append(waiting);
-    const draw = () => {
+    const list = new LiveList(() => {
         numbers.textContent = [`${count(seen)} received`, paused ? `${count(held.length)} held` : "", `${count(dropped)} dropped`, hidden > 0 ? `${count(hidden)} filtered out` : ""].filter((text) => text !== "").join(" · ");
-    };
+    });
     const show = (records) => {
-        const end = lines.scrollTop + lines.clientHeight >= lines.scrollHeight - 40;
         for (const record of records) {
-            if (filter !== "" && !contains(record, filter, PLACES)) {
+            if (filter === "" || contains(record, filter, PLACES))
+                list.add(() => tailLine(record));
+            else
                 hidden += 1;
-                continue;
-            }
-            waiting?.remove();
-            waiting = null;
-            lines.append(tailLine(record));
         }
-        while (lines.childElementCount > LINES_MAX)
-            lines.firstElementChild?.remove();
-        if (end)
-            lines.scrollTop = lines.scrollHeight;
-        draw();
     };
     const toggle = () => {
         paused = !paused;
@@ -50,39 +39,40 @@ export async function tail(part) {
         dot.className = `live-dot ${paused ? "paused" : "live"}`;
         if (!paused)
             show(held.splice(0));
-        draw();
+        list.redraw();
     };
     const take = (event, data) => {
         if (event === "records") {
             const records = JSON.parse(data);
             seen += records.length;
             if (!paused)
-                return show(records);
-            held.push(...records);
+                show(records);
+            else
+                held.push(...records);
             if (held.length > HELD_MAX)
                 dropped += held.splice(0, held.length - HELD_MAX).length;
         }
         else if (event === "dropped") {
             const lost = JSON.parse(data).count;
             dropped += lost;
-            lines.append(h("div", { class: "tail-gap" }, `${count(lost)} records came faster than this page takes them and are not shown; they are in the log`));
+            if (!paused)
+                list.addNotice(`${count(lost)} records were skipped to keep up.`);
         }
-        else if (event === "end") {
-            lines.append(h("div", { class: "tail-gap" }, JSON.parse(data).message));
+        else if (event === "end" || event === "reset") {
+            list.addNotice(JSON.parse(data).message);
         }
-        draw();
+        list.redraw();
     };
-    const find = h("input", { type: "search", value: filter, placeholder: "Only records that hold…  ( / )", "data-search": true, "aria-label": "Filter", oninput: () => {
+    const find = h("input", { type: "search", value: filter, placeholder: "Filter records  ( / )", "data-search": true, "aria-label": "Filter", oninput: () => {
             filter = find.value;
             setQuery({ q: filter });
         } });
     const shards = [["all", "all shards"], ...stream.shards.map((one) => [String(one.shard), `shard ${one.shard}`])];
-    root.append(h("div", { class: "row center" }, dot, pauseButton, h("button", { type: "button", class: "ghost", onclick: () => fill(lines) }, "Clear"), shards.length > 2 ? select(shards, shard, (next) => {
+    root.append(h("div", { class: "row center" }, dot, pauseButton, h("button", { type: "button", class: "ghost", onclick: () => list.clear() }, "Clear"), shards.length > 2 ? select(shards, shard, (next) => {
         setQuery({ shard: next === "all" ? null : next }, "push");
         dispatchEvent(new Event("felix:navigate-again"));
-    }, "Shard") : null, numbers, h("span", { class: "grow" }), find), lines, commandLine(() => felixctl(space, "sub", stream.stream, shard === "all" ? null : option("--shard", shard), from === "latest" ? null : option("--from", from))));
-    draw();
-    await guarded(lines, signal, () => follow(["ns", space, "streams", stream.stream, "tail"], { shard, from }, signal, (told) => take(told.event, told.data), (now, why) => {
+    }, "Shard") : null, numbers, h("span", { class: "grow" }), find), failure, list.element, commandLine(() => felixctl(space, "sub", stream.stream, shard === "all" ? null : option("--shard", shard), from === "latest" ? null : option("--from", from))));
+    await guarded(failure, signal, () => follow(["ns", space, "streams", stream.stream, "tail"], { shard, from }, signal, (told) => take(told.event, told.data), (now, why) => {
         dot.className = `live-dot ${paused ? "paused" : now}`;
         dot.title = now === "live" ? "live" : `interrupted: ${why}; going on by itself`;
     }));

@@ -4,9 +4,8 @@ import { get, post } from "../api.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h } from "../dom.js";
 import { confirm, guarded, toast } from "../overlay.js";
-import { field, stat } from "../parts.js";
+import { field, stat, writeControls } from "../parts.js";
 import { setQuery } from "../router.js";
-import { state } from "../state.js";
 import type { CachePart } from "./cache.js";
 
 export function counters({ root, space, cache, query, signal }: CachePart): void {
@@ -30,15 +29,12 @@ export function counters({ root, space, cache, query, signal }: CachePart): void
       toast("added");
     });
   };
-  const edit = h("div", { class: "row" }, field("Add", delta), h("button", { type: "button", class: "primary", onclick: () => void add() }, "Add"));
-  const able = () => edit.classList.toggle("hidden", !state.mayWrite || !cache.may_add);
-  state.onEditing(able, signal);
-  able();
+  const edit = writeControls({ action: "add to a counter", allowed: cache.may_add, signal }, h("div", { class: "row" }, field("Add", delta), h("button", { type: "button", class: "primary", onclick: () => void add() }, "Add")));
   root.append(
     h("form", { class: "card", onsubmit: (event: Event) => {
       event.preventDefault();
       void look();
-    } }, h("p", { class: "muted" }, "A counter is a sum under a key, beside the entries of the cache. Counters are not listed; name one."), h("div", { class: "row" }, h("div", { class: "grow" }, field("Key", key)), h("button", { type: "submit" }, "Look")), edit),
+    } }, h("p", { class: "muted" }, "A counter is a sum under a key, beside the entries of the cache. Counters are not listed; name one."), h("div", { class: "row" }, h("div", { class: "grow" }, field("Key", key)), h("button", { type: "submit" }, "Show")), edit),
     shown,
     line,
   );

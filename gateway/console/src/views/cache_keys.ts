@@ -1,15 +1,15 @@
 /** Keys of a cache, and the entry of one of them: value, version, history, editing under the version that was seen. */
 
-import { get, put, Refused, remove } from "../api.js";
+import { get, isSignedOut, put, Refused, remove } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { decode, encodeText, preview } from "../decode.js";
 import { fill, h, type Child } from "../dom.js";
+import { trackDrafts } from "../drafts.js";
 import { bytes, duration, relative } from "../format.js";
 import { confirm, empty, guarded, problem, toast } from "../overlay.js";
-import { badge, card, field, skeleton } from "../parts.js";
+import { badge, card, field, skeleton, writeControls } from "../parts.js";
 import { payload } from "../record.js";
 import { setQuery } from "../router.js";
-import { state } from "../state.js";
 import type { Entry, History, Page } from "../types.js";
 import type { CachePart } from "./cache.js";
 
@@ -18,11 +18,18 @@ export async function keys(part: CachePart): Promise<void> {
   let prefix = query.get("prefix") ?? "";
   let after = query.get("after");
   const list = h("div", {}, skeleton(5));
-  const side = h("div", { class: "view" });
+  const side = h("div", { class: "view details" });
   const line = commandLine(() => felixctl(space, "cache", "ls-keys", cache.cache, prefix === "" ? null : prefix, after === null ? null : option("--after", after)));
+  let selected = query.get("key");
+  const markSelected = () => {
+    for (const row of list.querySelectorAll("tr[data-row]")) row.setAttribute("aria-current", String(row.getAttribute("data-row") === selected));
+  };
   const open = (key: string) => {
+    selected = key;
     setQuery({ key });
-    void entry(part, side, key, load);
+    markSelected();
+    // On a narrow screen the details are below the list.
+    void entry(part, side, key, load).then(() => side.scrollIntoView({ block: "nearest" }));
   };
   const load = () =>
     guarded(list, signal, async () => {
@@ -38,6 +45,7 @@ export async function keys(part: CachePart): Promise<void> {
           next === null ? null : h("button", { type: "button", class: "small", "data-page": "next", onclick: () => turn(next) }, "More keys"),
         ),
       );
+      markSelected();
     });
   const turn = (to: string | null) => {
     after = to;
@@ -65,9 +73,8 @@ export async function keys(part: CachePart): Promise<void> {
     h("div", { class: "grid" }, list, side),
     line,
   );
-  const key = query.get("key");
-  if (key === null) fill(side, h("p", { class: "muted" }, "Choose a key to see its value, its version and its history."));
-  else void entry(part, side, key, load);
+  if (selected === null) fill(side, h("p", { class: "muted" }, "Choose a key to see its value, its version and its history."));
+  else void entry(part, side, selected, load);
   await load();
 }
 
@@ -89,7 +96,7 @@ function keyTable(rows: readonly Entry[], open: (key: string) => void): HTMLElem
           };
           return h(
             "tr",
-            { class: "open", tabindex: 0, onclick: choose, onkeydown: choose },
+            { class: "open", tabindex: 0, "data-row": row.key, onclick: choose, onkeydown: choose },
             h("td", { class: "key" }, row.key),
             h("td", { class: "preview" }, preview(row.value, "auto")),
             h("td", { class: "num offset" }, row.version ?? "–"),
@@ -147,8 +154,9 @@ async function history(part: CachePart, where: HTMLElement, key: string, current
 function editor(part: CachePart, side: HTMLElement, found: Entry, changed: () => Promise<void>): HTMLElement {
   const { space, cache, signal } = part;
   const text = found.value === null || found.value.cut ? "" : decode(found.value, "text").text;
-  const value = h("textarea", { rows: 5, value: text, spellcheck: "false" });
-  const ttl = h("input", { type: "number", min: 0, placeholder: "for ever", size: 8 });
+  const value = h("textarea", { name: "value", rows: 5, value: text, spellcheck: "false" });
+  const ttl = h("input", { name: "ttl", type: "number", min: 0, placeholder: "no expiry", size: 8 });
+  trackDrafts(value, ttl);
   const said = h("div", {});
   const condition = found.version === null ? option("--if-absent") : option("--if-version", found.version);
   const putLine = () => felixctl(space, "cache", "put", cache.cache, found.key, value.value, condition, ttl.value === "" ? null : option("--ttl", `${ttl.value}s`));
@@ -161,8 +169,9 @@ function editor(part: CachePart, side: HTMLElement, found: Entry, changed: () =>
       toast(done);
       await Promise.all([entry(part, side, found.key, changed), changed()]);
     } catch (error) {
+      if (isSignedOut(error)) dispatchEvent(new CustomEvent("felix:signed-out"));
       const conflict = error instanceof Refused && error.code === "version_mismatch";
-      fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void entry(part, side, found.key, changed) }, "Load what stands there now") : null);
+      fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void entry(part, side, found.key, changed) }, "Load the current value") : null);
     }
   };
   const save = async (event: Event) => {
@@ -186,8 +195,5 @@ function editor(part: CachePart, side: HTMLElement, found: Entry, changed: () =>
     line,
     said,
   );
-  const able = () => form.classList.toggle("hidden", !state.mayWrite || !cache.may_write);
-  state.onEditing(able, signal);
-  able();
-  return form;
+  return writeControls({ action: "change a key", allowed: cache.may_write, signal }, form);
 }

@@ -4,7 +4,7 @@ import { get, post } from "../api.js";
 import { bars, track } from "../charts.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
-import { count, short } from "../format.js";
+import { count, short, withTimeZone } from "../format.js";
 import { confirm, guarded, toast } from "../overlay.js";
 import { badge, card, field, heading, poll, select, skeleton, stat, table, tabs } from "../parts.js";
 import { path, setQuery, type Context, type View } from "../router.js";
@@ -39,7 +39,7 @@ async function show(context: Context): Promise<void> {
   head.append(h("div", {}, "of stream ", h("a", { href: path(space, "streams", stream) }, stream)));
   root.append(head, tabs(TABS.map(([id, title]) => ({ id, name: title, href: id === "offsets" ? path(space, "groups", stream, name) : path(space, "groups", stream, name, id) })), tab), body);
   const part: GroupPart = { ...context, root: body, space, stream, group: name };
-  if (tab === "letters") await (await import("./group_letters.js")).letters(part);
+  if (tab === "letters") await (await import("./group_dead_letters.js")).deadLetters(part);
   else await offsets(part);
 }
 
@@ -54,9 +54,9 @@ async function offsets(part: GroupPart): Promise<void> {
     const [now, log] = await Promise.all([get<Group>(["ns", space, "groups", stream, name], {}, signal), get<Stream>(["ns", space, "streams", stream], {}, signal).catch(() => null)]);
     fill(
       numbers,
-      stat("Behind", short(total(now, "lag")), "records never handed out"),
-      stat("Being worked on", count(total(now, "in_flight"))),
-      stat("To be repeated", count(total(now, "owed"))),
+      stat("Lag", short(total(now, "lag")), "records not yet delivered"),
+      stat("In progress", count(total(now, "in_flight"))),
+      stat("Awaiting retry", count(total(now, "owed"))),
       stat("Dead letters", h("a", { href: path(space, "groups", stream, name, "letters") }, count(total(now, "dead_letters")))),
     );
     fill(behind, bars(now.shards.map((shard) => ({ name: `shard ${shard.shard}`, value: shard.lag, text: count(shard.lag), tone: shard.lag === 0 ? ("good" as const) : ("warn" as const) })), "lag by shard"));
@@ -70,12 +70,12 @@ function standings(rows: readonly Standing[], log: Stream | null): HTMLElement {
     [
       { name: "Shard", cell: (shard) => String(shard.shard) },
       { name: "Oldest", kind: "num", cell: (shard) => count(start(shard)) },
-      { name: "Finished below", kind: "num", cell: (shard) => (shard.committed === null ? "–" : count(shard.committed)) },
+      { name: "Committed", kind: "num", cell: (shard) => (shard.committed === null ? "–" : count(shard.committed)) },
       { name: "Next", kind: "num", cell: (shard) => count(shard.tail) },
       { name: "Progress", cell: (shard) => track(start(shard), shard.tail, shard.committed, null, `progress on shard ${shard.shard}`) },
-      { name: "Behind", kind: "num", cell: (shard) => count(shard.lag) },
-      { name: "Being worked on", kind: "num", cell: (shard) => count(shard.in_flight) },
-      { name: "To be repeated", kind: "num", cell: (shard) => count(shard.owed) },
+      { name: "Lag", kind: "num", cell: (shard) => count(shard.lag) },
+      { name: "In progress", kind: "num", cell: (shard) => count(shard.in_flight) },
+      { name: "Awaiting retry", kind: "num", cell: (shard) => count(shard.owed) },
       { name: "Dead letters", kind: "num", cell: (shard) => count(shard.dead_letters) },
     ],
     rows,
@@ -89,12 +89,12 @@ function mover(part: GroupPart, first: Group): HTMLElement {
   const at = h("input", { type: "text", value: query.get("at") ?? "", placeholder: "57", size: 22, spellcheck: "false", "aria-label": "Where to" });
   const kind = select([["earliest", "oldest record"], ["latest", "end: skip everything"], ["offset", "offset"], ["time", "time"]], query.get("to") ?? "earliest", () => changed(), "Move to");
   const shard = select([["all", "all shards"], ...first.shards.map((one) => [String(one.shard), `shard ${one.shard}`] as const)], "all", () => changed(), "Shards");
-  const target = () => (kind.value === "offset" || kind.value === "time" ? at.value.trim() : kind.value);
+  const target = () => (kind.value === "offset" || kind.value === "time" ? withTimeZone(at.value.trim()) : kind.value);
   const line = () => felixctl(space, "group", "seek", stream, name, option("--to", target() || "earliest"), shard.value === "all" ? null : option("--shard", shard.value));
   const shown = commandLine(line);
   const changed = () => {
     at.classList.toggle("hidden", kind.value !== "offset" && kind.value !== "time");
-    at.placeholder = kind.value === "time" ? "-10m or 2026-11-30T09:15:00Z" : "57";
+    at.placeholder = kind.value === "time" ? "-10m or 2026-11-30 09:15" : "57";
     setQuery({ to: kind.value === "earliest" ? null : kind.value, at: at.classList.contains("hidden") ? null : at.value });
     shown.refresh();
     fill(plan);

@@ -5,16 +5,19 @@ import { meter } from "../charts.js";
 import { commandLine, copy, felixctl, option, quote } from "../command.js";
 import { DECODERS, preview, type Decoder } from "../decode.js";
 import { fill, h, type Child } from "../dom.js";
-import { bytes, count, plural, time } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { saveRecords } from "../download.js";
+import { bytes, count, plural, time, withTimeZone } from "../format.js";
+import { empty, guarded, toast } from "../overlay.js";
 import { field, select, skeleton } from "../parts.js";
 import { detail } from "../record.js";
 import { setQuery } from "../router.js";
-import type { Bytes, Found, Rec, Records } from "../types.js";
+import type { Found, Rec, Records } from "../types.js";
 import type { Part } from "./stream.js";
 
 /** How far one search goes before it asks whether to go on. */
 const WINDOWS = [1_000, 10_000, 100_000, 1_000_000] as const;
+/** A search stops after this many matches and offers to continue. */
+const MATCHES_MAX = 500;
 
 interface Look {
   shard: number;
@@ -54,11 +57,17 @@ export async function browse(part: Part): Promise<void> {
   const list = h("div", {}, skeleton(8));
   const line = commandLine(() => command(space, stream.stream, look));
   const form = controls(part, look, (changes) => reload(changes));
+  let loading = new AbortController();
+  signal.addEventListener("abort", () => loading.abort(), { once: true });
   const reload = (changes: Partial<Look>) => {
+    // The answer to an older request must not replace a newer one.
+    loading.abort();
+    loading = new AbortController();
+    const current = { ...part, signal: loading.signal };
     Object.assign(look, changes);
     setQuery({ shard: look.shard === 0 ? null : look.shard, from: look.from === "newest" ? null : look.from, count: look.count === 50 ? null : look.count, as: look.as === "auto" ? null : look.as, q: look.q, in: look.in === "key,value,headers" ? null : look.in, window: look.window === 10_000 ? null : look.window });
     line.refresh();
-    return guarded(list, signal, () => (look.q === "" ? page(part, look, { say, list, reload, moved }) : search(part, look, { say, list, reload, moved })));
+    return guarded(list, current.signal, () => (look.q === "" ? page : search)(current, look, { say, list, reload, moved }));
   };
   // Where the page begins is known when it is there; the command then says so, and the fields if they were not left to choose.
   const moved = (fields: boolean) => {
@@ -116,7 +125,7 @@ function controls(part: Part, look: Look, reload: Reload): { node: HTMLElement; 
   };
   const submit = (event: Event) => {
     event.preventDefault();
-    const begin = start.value === "offset" || start.value === "time" ? at.value.trim() : start.value;
+    const begin = start.value === "offset" || start.value === "time" ? withTimeZone(at.value.trim()) : start.value;
     void reload({ from: begin === "" ? "newest" : begin, q: find.value.trim(), in: ["key", "value", "headers"].filter((one) => places.has(one)).join(",") || "value" });
   };
   const sync = () => {
@@ -145,7 +154,7 @@ function controls(part: Part, look: Look, reload: Reload): { node: HTMLElement; 
 }
 
 function placeholder(kind: string): string {
-  return kind === "time" ? "-10m or 2026-11-30T09:15:00Z" : "57";
+  return kind === "time" ? "-10m or 2026-11-30 09:15" : "57";
 }
 
 function request(look: Look): Record<string, string | number> {
@@ -174,6 +183,7 @@ async function page(part: Part, look: Look, place: Place, query = request(look))
     h("b", { "data-from": found.from }, `From offset ${count(found.from)}`),
     h("span", { class: "muted" }, `${plural(found.records.length, "record")}${last === undefined || last === null ? "" : `, to ${count(last)}`} · the shard holds ${count(found.start)} to ${found.end === found.start ? "nothing" : count(found.end - 1)}`),
     h("span", { class: "grow" }),
+    downloadButton(part, found.records),
     h("button", { type: "button", class: "small", "data-page": "back", disabled: found.previous === null, onclick: () => void back() }, "← Older"),
     h("button", { type: "button", class: "small", "data-page": "next", disabled: found.next === null, onclick: next }, "Newer →"),
   );
@@ -194,19 +204,20 @@ export function records(part: Pick<Part, "space" | "stream" | "signal">, rows: r
       if (event instanceof KeyboardEvent && event.key !== "Enter") return;
       event.preventDefault();
       row.classList.toggle("selected", open === null);
-      row.setAttribute("aria-expanded", String(open === null));
+      expander.setAttribute("aria-expanded", String(open === null));
       if (open !== null) {
         open.remove();
         open = null;
         return;
       }
-      open = h("tr", { class: "detail-row" }, h("td", { colspan: 5 }, detail(record, as, () => whole(part, record))));
+      open = h("tr", { class: "detail-row" }, h("td", { colspan: 5 }, detail(record, as, async () => (await whole(part, record)).value)));
       row.after(open);
     };
+    const expander = h("button", { type: "button", class: "bare", tabindex: -1, "aria-expanded": "false" }, record.offset ?? "–");
     const row = h(
       "tr",
-      { class: "open", tabindex: 0, "aria-expanded": "false", "data-offset": record.offset, onclick: toggle, onkeydown: toggle },
-      h("td", { class: "num offset" }, record.offset ?? "–"),
+      { class: "open", tabindex: 0, "data-offset": record.offset, onclick: toggle, onkeydown: toggle },
+      h("td", { class: "num offset" }, expander),
       h("td", { class: "hide-small" }, time(record.timestamp_ms)),
       h("td", { class: "key", title: preview(record.key, as) }, record.key === null ? h("span", { class: "muted" }, "–") : preview(record.key, as)),
       h("td", { class: "preview" }, value(record, as)),
@@ -225,14 +236,19 @@ function value(record: Rec, as: Decoder): Child {
 }
 
 /** A record with all its bytes. */
-async function whole(part: Pick<Part, "space" | "stream" | "signal">, record: Rec): Promise<Bytes | null> {
-  if (record.offset === null) return record.value;
-  const found = await get<Rec>(["ns", part.space, "streams", part.stream.stream, "records", record.offset], { shard: record.shard }, part.signal);
-  return found.value;
+async function whole(part: Pick<Part, "space" | "stream" | "signal">, record: Rec): Promise<Rec> {
+  if (record.offset === null) return record;
+  return get<Rec>(["ns", part.space, "streams", part.stream.stream, "records", record.offset], { shard: record.shard }, part.signal);
+}
+
+function downloadButton(part: Part, rows: readonly Rec[]): HTMLElement {
+  const { stream } = part.stream;
+  const save = () => saveRecords(stream, stream, rows, (record) => whole(part, record)).catch((error: Error) => toast(error.message, "bad"));
+  return h("button", { type: "button", class: "small", disabled: rows.length === 0, onclick: () => void save() }, "Download");
 }
 
 /** Goes through a window of the shard piece by piece, shows what was found so far, and can be stopped. */
-async function search(part: Part, look: Look, { say, list, moved }: Place): Promise<void> {
+async function search(part: Part, look: Look, { say, list, reload, moved }: Place): Promise<void> {
   const { space, stream, signal } = part;
   const shard = stream.shards.find((one) => one.shard === look.shard);
   const stop = new AbortController();
@@ -240,35 +256,31 @@ async function search(part: Part, look: Look, { say, list, moved }: Place): Prom
   const matches: Rec[] = [];
   let from: string | number = look.from === "newest" ? Math.max(shard?.start ?? 0, (shard?.end ?? 0) - look.window) : look.from;
   look.shown = typeof from === "number" ? from : null;
-  moved(false);
+  moved(true);
   let scanned = 0;
-  let finished = false;
-  const draw = () => {
-    fill(
-      say,
-      h("b", {}, plural(matches.length, "match"), matches.length === 1 ? "" : "es"),
-      h("span", { class: "muted" }, `in ${count(scanned)} of ${count(look.window)} records`),
-      h("div", { class: "search-progress" }, meter(finished ? 1 : scanned / look.window, finished ? "good" : undefined, "progress of the search")),
-      finished ? null : h("button", { type: "button", class: "small", onclick: () => stop.abort() }, "Stop"),
-    );
-  };
+  let atEnd = false;
+  const draw = (...progress: Child[]) =>
+    fill(say, h("b", {}, plural(matches.length, "match", "matches")), h("span", { class: "muted" }, `in ${plural(scanned, "record")}`), progress);
+  const stopButton = h("button", { type: "button", class: "small", onclick: () => stop.abort() }, "Stop");
   fill(list, skeleton(3));
-  while (!stop.signal.aborted && scanned < look.window && matches.length < 500) {
-    draw();
-    const found: Found = await get<Found>(["ns", space, "streams", stream.stream, "search"], { shard: look.shard, from, q: look.q, in: look.in, most: Math.min(5_000, look.window - scanned) }, stop.signal).catch((error: unknown) => {
-      if (stop.signal.aborted) return { matches: [], scanned: 0, next: null, end: 0 };
+  while (!atEnd && scanned < look.window && matches.length < MATCHES_MAX) {
+    draw(h("div", { class: "search-progress" }, meter(scanned / look.window, undefined, "progress of the search")), stopButton);
+    const found: Found | null = await get<Found>(["ns", space, "streams", stream.stream, "search"], { shard: look.shard, from, q: look.q, in: look.in, most: Math.min(5_000, look.window - scanned) }, stop.signal).catch((error: unknown) => {
+      if (stop.signal.aborted) return null;
       throw error;
     });
+    if (found === null) break;
     scanned += found.scanned;
-    if (found.matches.length > 0 || matches.length === 0) {
-      matches.push(...found.matches);
-      fill(list, matches.length === 0 ? skeleton(3) : records(part, matches, look.as));
-    }
-    if (found.next === null) break;
-    from = found.next;
+    matches.push(...found.matches);
+    if (found.matches.length > 0) fill(list, records(part, matches, look.as));
+    atEnd = found.next === null;
+    from = found.next ?? from;
   }
-  finished = true;
   if (signal.aborted) return;
-  draw();
+  draw(
+    h("span", { class: "grow" }, atEnd ? "Reached the end of the shard." : matches.length >= MATCHES_MAX ? `Stopped at ${count(matches.length)} matches.` : "Stopped before the end of the shard."),
+    downloadButton(part, matches),
+    atEnd ? null : h("button", { type: "button", class: "small", "data-page": "next", onclick: () => void reload({ from: String(from) }) }, "Continue"),
+  );
   if (matches.length === 0) fill(list, empty("Nothing found", `No ${look.in.split(",").join(", ")} of these ${count(scanned)} records holds “${look.q}”. Search within more records, or begin elsewhere.`));
 }
