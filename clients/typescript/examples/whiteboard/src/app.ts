@@ -2,9 +2,10 @@
 import { FelixClient } from "../../../src/index.js";
 import type { ClientOptions, UnauthorizedError } from "../../../src/index.js";
 import type { Board } from "./board.js";
+import type { Point } from "./geometry.js";
 import { listenToKeys } from "./keys.js";
 import { drawLive } from "./live.js";
-import { all, boardInAddress, find, preferredTheme, share, showConnection, showPeople, showTheme, toast } from "./page.js";
+import { NARROW, all, boardInAddress, find, preferredTheme, share, showConnection, showPeople, showTheme, toast } from "./page.js";
 import type { Theme } from "./paint.js";
 import { People } from "./people.js";
 import { Pointers } from "./pointer.js";
@@ -13,11 +14,15 @@ import { Room, randomId } from "./room.js";
 import { Scene } from "./scene.js";
 import { Surface } from "./surface.js";
 import { Timeline } from "./timeline.js";
-import { Writing } from "./writing.js";
+import { boardId, titleProblem } from "./title.js";
+import { keepUnsent, loadUnsent } from "./unsent.js";
+import { Writing, emptyText } from "./writing.js";
 
 /** Who draws, and how the client gets to the gateway. */
 export interface Visitor {
   readonly name: string;
+  /** Identifies the owner of unsent edits. */
+  readonly subject: string;
   readonly client: Omit<ClientOptions, "scope">;
 }
 
@@ -40,14 +45,14 @@ export class App {
 
   constructor() {
     this.surface = new Surface(find("#stage"), this.#scene);
-    this.writing = new Writing(this.surface, (intent) => void this.#room?.do(intent));
+    this.writing = new Writing(this.surface);
     this.pointers = new Pointers(this.surface, {
       brush: this.brush,
       room: () => this.#room,
       scene: () => this.#scene,
       canEdit: () => this.#room?.loaded === true && !this.timeline.open,
       point: (at, sketch) => this.#people?.point(at, sketch),
-      write: (at) => this.writing.begin(at, this.brush.color, this.brush.size),
+      write: (at) => this.#write(at),
       selected: () => this.#refresh(),
     });
     this.timeline = new Timeline(() => this.#secondClient(), (board) => this.#showMoment(board));
@@ -86,9 +91,11 @@ export class App {
   enter(visitor: Visitor): void {
     this.leave();
     this.#visitor = visitor;
-    const board = boardInAddress();
-    find("#board-name").textContent = board;
-    document.title = `${board} · Whiteboard`;
+    const title = boardInAddress();
+    if (titleProblem(title) !== null) return this.#askForBoard();
+    const board = boardId(title);
+    find("#board-name").textContent = title;
+    document.title = `${title} · Whiteboard`;
     const client = new FelixClient({ ...visitor.client, scope: { field: "board", value: board } });
     this.#client = client;
     client.on("unauthorized", (error) => this.onSignedOut(error));
@@ -107,16 +114,26 @@ export class App {
         this.surface.live();
         this.#refresh();
       },
+      unsent: () => {
+        if (!this.saveUnsent()) toast("The browser has no room for your unsent edits. Keep this page open until they are sent.", 7_000);
+      },
       status: () => this.#refresh(),
       failed: (message) => toast(message, 7_000),
     });
     this.#now.show(this.#room.board);
+    this.#room.resume(loadUnsent(board, visitor.subject));
     this.#people = new People(client, visitor.name, () => {
       showPeople(this.#people?.everybody ?? []);
       this.surface.live();
     }, () => this.surface.live());
     client.connect();
     this.#refresh();
+  }
+
+  /** Stores the unconfirmed edits in the tab. False when they do not fit. */
+  saveUnsent(): boolean {
+    const [room, visitor] = [this.#room, this.#visitor];
+    return room === null || visitor === null || keepUnsent(room.client.scope.value, visitor.subject, room.outbox.pending);
   }
 
   /** Tells the gateway that the person goes, and leaves. */
@@ -206,10 +223,36 @@ export class App {
 
   // ---- inside
 
+  /** Edits the text at a point, or begins a new one there. */
+  #write(at: Point): void {
+    this.writing.finish();
+    const scene = this.#scene;
+    const item = scene.pick(at, 0).find(({ edit }) => edit.kind === "text");
+    if (item?.edit.kind !== "text") {
+      return this.writing.begin(emptyText(at, this.brush.color, this.brush.size), (written) => this.#room?.do(...written));
+    }
+    const { id, x, y, color, size, text } = item.edit;
+    const moved = scene.offsetOf(item);
+    const erase = { kind: "erase", id: randomId(), ids: [id], by: "", n: 0 } as const;
+    this.pointers.select([]);
+    // The old text is hidden while the field lies over it.
+    this.surface.damaged(scene.expect(erase, 1));
+    this.writing.begin({ at: { x: x / 10 + moved.x, y: y / 10 + moved.y }, color, size: size / 10, text }, (written) => {
+      this.surface.damaged(scene.expect(erase, -1));
+      if (written[0]?.text !== text) this.#room?.do(...written, erase);
+    });
+  }
+
+  #askForBoard(): void {
+    find<HTMLInputElement>("#open-name").value = boardInAddress();
+    find("#open-error").textContent = titleProblem(boardInAddress());
+    find<HTMLDialogElement>("#open").showModal();
+  }
+
   #secondClient(): FelixClient {
     const visitor = this.#visitor;
     if (visitor === null) throw new Error("nobody is signed in");
-    return new FelixClient({ ...visitor.client, scope: { field: "board", value: boardInAddress() } });
+    return new FelixClient({ ...visitor.client, scope: { field: "board", value: boardId(boardInAddress()) } });
   }
 
   #showBoard(board: Board): void {
@@ -277,10 +320,8 @@ export class App {
     click("#history", () => { if (this.#room !== null) this.timeline.toggle(); });
     click("#help-button", () => find<HTMLDialogElement>("#help").showModal());
     const open = find<HTMLDialogElement>("#open");
-    click("#board", () => {
-      find<HTMLInputElement>("#open-name").value = boardInAddress();
-      open.showModal();
-    });
+    click("#board", () => this.#askForBoard());
+    NARROW.addEventListener("change", () => showPeople(this.#people?.everybody ?? []));
     click("#open-cancel", () => open.close());
     find("#open-form").addEventListener("submit", (event) => {
       event.preventDefault();

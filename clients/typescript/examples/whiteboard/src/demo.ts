@@ -12,6 +12,7 @@ import { scribble } from "./demo_strokes.js";
 import { boardInAddress } from "./page.js";
 import { People } from "./people.js";
 import { ALIAS } from "./room.js";
+import { boardId } from "./title.js";
 
 const gateway = new FakeGateway({
   field: "board",
@@ -20,7 +21,7 @@ const gateway = new FakeGateway({
   counters: [{ alias: ALIAS.counter }],
 });
 const webSocket: SocketConstructor = gateway.WebSocket;
-const board = boardInAddress();
+const board = boardId(boardInAddress());
 const parameters = new URLSearchParams(location.search);
 
 function put(edit: Edit): void {
@@ -42,5 +43,5 @@ for (const edit of scribble(parameters.get("edits") ?? "sketch")) put(edit);
 for (const [at, name] of (parameters.get("people") ?? "Ada Lovelace,Kofi Mensah").split(",").filter((one) => one !== "").entries()) other(name, at + 1);
 
 const app = new App();
-app.enter({ name: parameters.get("name") ?? "You", client: { url: "ws://nowhere/ws", token: "you", webSocket } });
+app.enter({ name: parameters.get("name") ?? "You", subject: "demo", client: { url: "ws://nowhere/ws", token: "you", webSocket } });
 Object.assign(window, { demo: { app, gateway, put } });

@@ -23,6 +23,8 @@ export interface RoomEvents {
   change(change: Change, edit: Edit): void;
   /** One of this page's edits is on its way (1), or came back or was given up (-1). */
   pending(edit: Edit, sign: 1 | -1): void;
+  /** The outbox gained an edit or became empty. */
+  unsent(): void;
   status(): void;
   failed(message: string): void;
 }
@@ -45,8 +47,8 @@ export class Room {
   /** Whether the board has been read to where the log was when we joined. */
   loaded = false;
   readonly outbox: Outbox;
-  readonly #undo: string[] = [];
-  readonly #redo: string[] = [];
+  readonly #undo: string[][] = [];
+  readonly #redo: string[][] = [];
   readonly #ending = new AbortController();
   #numbers: number[] = [];
   #asking = false;
@@ -59,7 +61,7 @@ export class Room {
     private readonly events: RoomEvents,
   ) {
     this.outbox = new Outbox(client, ALIAS.edits, (edit, error) => {
-      this.events.pending(edit, -1);
+      this.#settled(edit);
       this.events.failed(`That edit was refused: ${error.message}`);
     });
     client.on("state", () => this.events.status(), { signal: this.#ending.signal });
@@ -87,13 +89,12 @@ export class Room {
     return this.#redo.length > 0;
   }
 
-  /** Publishes an edit of this page; it is shown at once. */
-  do(intent: Intent): Edit | null {
-    const edit = this.#send(intent);
-    if (edit === null) return null;
-    this.#undo.push(edit.id);
+  /** Publishes edits as one step of undo, and shows them at once. */
+  do(...intents: Intent[]): void {
+    const ids = intents.flatMap((intent) => this.#send(intent)?.id ?? []);
+    if (ids.length === 0) return;
+    this.#undo.push(ids);
     this.#redo.length = 0;
-    return edit;
   }
 
   /** Edits of an earlier visit that may not have been sent. One that was counts once. */
@@ -105,17 +106,17 @@ export class Room {
   }
 
   undo(): void {
-    const target = this.#undo.pop();
-    if (target === undefined) return;
-    this.#redo.push(target);
-    this.#send({ kind: "undo", id: randomId(), target });
+    const step = this.#undo.pop();
+    if (step === undefined) return;
+    this.#redo.push(step);
+    for (const target of step) this.#send({ kind: "undo", id: randomId(), target });
   }
 
   redo(): void {
-    const target = this.#redo.pop();
-    if (target === undefined) return;
-    this.#undo.push(target);
-    this.#send({ kind: "redo", id: randomId(), target });
+    const step = this.#redo.pop();
+    if (step === undefined) return;
+    this.#undo.push(step);
+    for (const target of step) this.#send({ kind: "redo", id: randomId(), target });
   }
 
   /** Drawings of this page that the log has not confirmed. */
@@ -139,7 +140,13 @@ export class Room {
     const edit = { ...intent, by: this.me, n: this.#number() } as Edit;
     this.outbox.add(edit);
     this.events.pending(edit, 1);
+    this.events.unsent();
     return edit;
+  }
+
+  #settled(edit: Edit): void {
+    this.events.pending(edit, -1);
+    if (this.outbox.pending.length === 0) this.events.unsent();
   }
 
   #number(): number {
@@ -188,7 +195,7 @@ export class Room {
     if (event.offset === null) return;
     const edit = parse(event);
     const change = this.board.apply(edit, event.offset);
-    if (edit !== null && this.outbox.confirm(edit.id)) this.events.pending(edit, -1);
+    if (edit !== null && this.outbox.confirm(edit.id)) this.#settled(edit);
     if (edit !== null) this.events.change(change, edit);
     this.events.status();
     if (this.board.next - this.#snapshotAt >= SNAPSHOT_EDITS && !this.#writing) void this.#snapshot();
@@ -201,7 +208,7 @@ export class Room {
     this.board = board;
     this.events.board(board);
     // Their records are among those that were not read.
-    for (const edit of this.outbox.pending) if (board.has(edit.id) && this.outbox.confirm(edit.id)) this.events.pending(edit, -1);
+    for (const edit of this.outbox.pending) if (board.has(edit.id) && this.outbox.confirm(edit.id)) this.#settled(edit);
     this.events.failed("Older edits were no longer there; the board was read from its snapshot.");
   }
 

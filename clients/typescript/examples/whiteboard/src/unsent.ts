@@ -1,44 +1,44 @@
 /**
- * Edits that were not sent when a sign-in ended. They stay in this tab until the same person is back on the same board;
- * anybody else who signs in here finds nothing of them.
+ * Stores unconfirmed edits in the tab, so that they survive a reload, a visit to another board and the end of a session.
+ * They are deleted when another user signs in. Sending one twice is harmless: the board counts each id once.
  */
 import type { Edit } from "./edits.js";
 import { readEdit, writeEdit } from "./edits.js";
 
-const KEY = "felix.whiteboard.unsent";
+const PREFIX = "felix.whiteboard.unsent ";
 
-interface Kept {
-  readonly board: string;
-  readonly subject: string;
-  readonly edits: readonly unknown[];
+function prefixOf(subject: string): string {
+  return `${PREFIX}${encodeURIComponent(subject)} `;
 }
 
-/** Whether they are kept: a tab's storage is bounded. */
+/** Replaces what is stored for this board. False when the tab's storage is full. */
 export function keepUnsent(board: string, subject: string, edits: readonly Edit[]): boolean {
-  if (edits.length === 0) return true;
-  const kept: Kept = { board, subject, edits: edits.map(writeEdit) };
   try {
-    sessionStorage.setItem(KEY, JSON.stringify(kept));
+    if (edits.length === 0) sessionStorage.removeItem(prefixOf(subject) + board);
+    else sessionStorage.setItem(prefixOf(subject) + board, JSON.stringify(edits.map(writeEdit)));
     return true;
   } catch {
     return false;
   }
 }
 
-/** What this person had drawn on this board. */
-export function takeUnsent(board: string, subject: string): readonly Edit[] {
-  let kept: Partial<Kept>;
+export function loadUnsent(board: string, subject: string): readonly Edit[] {
   try {
-    kept = JSON.parse(sessionStorage.getItem(KEY) ?? "{}") as Partial<Kept>;
+    const stored = JSON.parse(sessionStorage.getItem(prefixOf(subject) + board) ?? "[]") as unknown[];
+    return stored.map(readEdit).filter((edit) => edit !== null);
   } catch {
-    kept = {};
+    return [];
   }
-  if (kept.subject === subject && kept.board !== board) return [];
-  sessionStorage.removeItem(KEY);
-  if (kept.subject !== subject || !Array.isArray(kept.edits)) return [];
-  return kept.edits.map(readEdit).filter((edit) => edit !== null);
 }
 
-export function forgetUnsent(): void {
-  sessionStorage.removeItem(KEY);
+/** Whether closing the tab would lose edits of any board. */
+export function hasUnsent(): boolean {
+  return Object.keys(sessionStorage).some((key) => key.startsWith(PREFIX));
+}
+
+/** Deletes the edits of all users, or of all but one. */
+export function forgetUnsent(except?: string): void {
+  for (const key of Object.keys(sessionStorage)) {
+    if (key.startsWith(PREFIX) && (except === undefined || !key.startsWith(prefixOf(except)))) sessionStorage.removeItem(key);
+  }
 }

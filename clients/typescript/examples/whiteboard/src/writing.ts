@@ -9,22 +9,36 @@ import type { Surface } from "./surface.js";
 /** Height of letters in world pixels for each width of the brush. */
 const LETTERS: Record<number, number> = { 2: 16, 4: 22, 8: 34, 16: 56 };
 
+/** A text in world pixels, as the field starts with it. */
+interface Draft {
+  readonly at: Point;
+  readonly color: number;
+  readonly size: number;
+  readonly text: string;
+}
+
+/** Receives the finished text, or none if the field was left empty. */
+type Done = (written: Extract<Intent, { kind: "text" }>[]) => void;
+
+export function emptyText(at: Point, color: number, brush: number): Draft {
+  const size = LETTERS[brush] ?? 22;
+  return { at: { x: at.x, y: at.y - size * 0.6 }, color, size, text: "" };
+}
+
 export class Writing {
   #field: HTMLTextAreaElement | null = null;
   #at: Point = { x: 0, y: 0 };
   #size = 22;
   #color = 0;
+  #done: Done = () => undefined;
 
-  constructor(
-    private readonly surface: Surface,
-    private readonly done: (intent: Intent) => void,
-  ) {}
+  constructor(private readonly surface: Surface) {}
 
   get open(): boolean {
     return this.#field !== null;
   }
 
-  begin(at: Point, color: number, brush: number): void {
+  begin({ at, color, size, text }: Draft, done: Done): void {
     this.finish();
     const field = document.createElement("textarea");
     field.className = "writing";
@@ -33,12 +47,14 @@ export class Writing {
     field.spellcheck = false;
     field.setAttribute("aria-label", "Text");
     this.#field = field;
-    this.#size = LETTERS[brush] ?? 22;
-    this.#at = { x: at.x, y: at.y - this.#size * 0.6 };
+    field.value = text;
+    this.#done = done;
+    this.#size = size;
+    this.#at = at;
     this.#color = color;
     field.addEventListener("input", () => this.place());
     field.addEventListener("blur", () => this.finish());
-    field.addEventListener("pointerdown", (event) => event.stopPropagation());
+    for (const type of ["pointerdown", "dblclick"]) field.addEventListener(type, (event) => event.stopPropagation());
     field.addEventListener("keydown", (event) => {
       event.stopPropagation();
       if (event.key === "Escape" || (event.key === "Enter" && (event.ctrlKey || event.metaKey))) this.finish();
@@ -72,8 +88,8 @@ export class Writing {
     this.#field = null;
     const text = field.value.replace(/\s+$/u, "").slice(0, TEXT_MAX);
     field.remove();
-    if (text === "") return;
+    if (text === "") return this.#done([]);
     const [x, y] = [Math.round(this.#at.x * 10), Math.round(this.#at.y * 10)];
-    this.done({ kind: "text", id: randomId(), color: this.#color, size: Math.round(this.#size * 10), x, y, text });
+    this.#done([{ kind: "text", id: randomId(), color: this.#color, size: Math.round(this.#size * 10), x, y, text }]);
   }
 }

@@ -2,14 +2,16 @@
 import { FelixClient } from "../../../src/index.js";
 import { listenToKeys } from "./keys.js";
 import { drawLive } from "./live.js";
-import { all, boardInAddress, find, preferredTheme, share, showConnection, showPeople, showTheme, toast } from "./page.js";
+import { NARROW, all, boardInAddress, find, preferredTheme, share, showConnection, showPeople, showTheme, toast } from "./page.js";
 import { People } from "./people.js";
 import { Pointers } from "./pointer.js";
 import { Room, randomId } from "./room.js";
 import { Scene } from "./scene.js";
 import { Surface } from "./surface.js";
 import { Timeline } from "./timeline.js";
-import { Writing } from "./writing.js";
+import { boardId, titleProblem } from "./title.js";
+import { keepUnsent, loadUnsent } from "./unsent.js";
+import { Writing, emptyText } from "./writing.js";
 export class App {
     brush = { tool: "pen", color: 0, size: 4 };
     surface;
@@ -28,14 +30,14 @@ export class App {
     #frame = 0;
     constructor() {
         this.surface = new Surface(find("#stage"), this.#scene);
-        this.writing = new Writing(this.surface, (intent) => void this.#room?.do(intent));
+        this.writing = new Writing(this.surface);
         this.pointers = new Pointers(this.surface, {
             brush: this.brush,
             room: () => this.#room,
             scene: () => this.#scene,
             canEdit: () => this.#room?.loaded === true && !this.timeline.open,
             point: (at, sketch) => this.#people?.point(at, sketch),
-            write: (at) => this.writing.begin(at, this.brush.color, this.brush.size),
+            write: (at) => this.#write(at),
             selected: () => this.#refresh(),
         });
         this.timeline = new Timeline(() => this.#secondClient(), (board) => this.#showMoment(board));
@@ -72,9 +74,12 @@ export class App {
     enter(visitor) {
         this.leave();
         this.#visitor = visitor;
-        const board = boardInAddress();
-        find("#board-name").textContent = board;
-        document.title = `${board} · Whiteboard`;
+        const title = boardInAddress();
+        if (titleProblem(title) !== null)
+            return this.#askForBoard();
+        const board = boardId(title);
+        find("#board-name").textContent = title;
+        document.title = `${title} · Whiteboard`;
         const client = new FelixClient({ ...visitor.client, scope: { field: "board", value: board } });
         this.#client = client;
         client.on("unauthorized", (error) => this.onSignedOut(error));
@@ -95,16 +100,26 @@ export class App {
                 this.surface.live();
                 this.#refresh();
             },
+            unsent: () => {
+                if (!this.saveUnsent())
+                    toast("The browser has no room for your unsent edits. Keep this page open until they are sent.", 7_000);
+            },
             status: () => this.#refresh(),
             failed: (message) => toast(message, 7_000),
         });
         this.#now.show(this.#room.board);
+        this.#room.resume(loadUnsent(board, visitor.subject));
         this.#people = new People(client, visitor.name, () => {
             showPeople(this.#people?.everybody ?? []);
             this.surface.live();
         }, () => this.surface.live());
         client.connect();
         this.#refresh();
+    }
+    /** Stores the unconfirmed edits in the tab. False when they do not fit. */
+    saveUnsent() {
+        const [room, visitor] = [this.#room, this.#visitor];
+        return room === null || visitor === null || keepUnsent(room.client.scope.value, visitor.subject, room.outbox.pending);
     }
     /** Tells the gateway that the person goes, and leaves. */
     signOut() {
@@ -188,11 +203,36 @@ export class App {
             this.enter(visitor);
     }
     // ---- inside
+    /** Edits the text at a point, or begins a new one there. */
+    #write(at) {
+        this.writing.finish();
+        const scene = this.#scene;
+        const item = scene.pick(at, 0).find(({ edit }) => edit.kind === "text");
+        if (item?.edit.kind !== "text") {
+            return this.writing.begin(emptyText(at, this.brush.color, this.brush.size), (written) => this.#room?.do(...written));
+        }
+        const { id, x, y, color, size, text } = item.edit;
+        const moved = scene.offsetOf(item);
+        const erase = { kind: "erase", id: randomId(), ids: [id], by: "", n: 0 };
+        this.pointers.select([]);
+        // The old text is hidden while the field lies over it.
+        this.surface.damaged(scene.expect(erase, 1));
+        this.writing.begin({ at: { x: x / 10 + moved.x, y: y / 10 + moved.y }, color, size: size / 10, text }, (written) => {
+            this.surface.damaged(scene.expect(erase, -1));
+            if (written[0]?.text !== text)
+                this.#room?.do(...written, erase);
+        });
+    }
+    #askForBoard() {
+        find("#open-name").value = boardInAddress();
+        find("#open-error").textContent = titleProblem(boardInAddress());
+        find("#open").showModal();
+    }
     #secondClient() {
         const visitor = this.#visitor;
         if (visitor === null)
             throw new Error("nobody is signed in");
-        return new FelixClient({ ...visitor.client, scope: { field: "board", value: boardInAddress() } });
+        return new FelixClient({ ...visitor.client, scope: { field: "board", value: boardId(boardInAddress()) } });
     }
     #showBoard(board) {
         this.#now.show(board);
@@ -262,10 +302,8 @@ export class App {
             this.timeline.toggle(); });
         click("#help-button", () => find("#help").showModal());
         const open = find("#open");
-        click("#board", () => {
-            find("#open-name").value = boardInAddress();
-            open.showModal();
-        });
+        click("#board", () => this.#askForBoard());
+        NARROW.addEventListener("change", () => showPeople(this.#people?.everybody ?? []));
         click("#open-cancel", () => open.close());
         find("#open-form").addEventListener("submit", (event) => {
             event.preventDefault();

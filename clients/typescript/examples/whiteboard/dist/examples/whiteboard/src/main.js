@@ -2,12 +2,11 @@
 import { FelixError } from "../../../src/index.js";
 import { App } from "./app.js";
 import { Entrance } from "./entrance.js";
-import { boardInAddress, find, toast } from "./page.js";
-import { forgetUnsent, keepUnsent, takeUnsent } from "./unsent.js";
+import { boardInAddress, find } from "./page.js";
+import { forgetUnsent, hasUnsent } from "./unsent.js";
 const entrance = new Entrance();
 const app = new App();
 const dialog = find("#sign-in");
-let guest = null;
 function ask(reason) {
     const error = find("#sign-in-error");
     error.hidden = reason === null;
@@ -22,19 +21,20 @@ function words(error) {
     return "The gateway or the sign-in provider could not be reached.";
 }
 function enter(came) {
-    guest = came;
     if (came === null)
         return ask(null);
     const { account, client } = came;
     dialog.close();
     find("#sign-out").hidden = false;
     find("#sign-out").title = `Sign out ${account.name}`;
-    app.enter({ name: account.name, client });
-    const unsent = takeUnsent(boardInAddress(), account.subject);
-    app.room?.resume(unsent);
-    if (unsent.length > 0)
-        toast(`${unsent.length} edits from before you signed in again are being sent.`);
+    forgetUnsent(account.subject);
+    app.enter({ name: account.name, subject: account.subject, client });
 }
+// The tab's storage survives a reload, but not the closing of the tab.
+addEventListener("beforeunload", (event) => {
+    if (app.room !== null && (app.room.outbox.pending.length > 0 || hasUnsent()))
+        event.preventDefault();
+});
 // A dialog that signs in is not put away by a key.
 dialog.addEventListener("cancel", (event) => event.preventDefault());
 find("#sign-in-button").addEventListener("click", () => {
@@ -43,17 +43,15 @@ find("#sign-in-button").addEventListener("click", () => {
 });
 find("#sign-out").addEventListener("click", () => {
     app.signOut();
-    guest = null;
     forgetUnsent();
     ask(null);
     entrance.signOut().catch(() => ask("The gateway could not be told. You may still be signed in: try again, or clear this site's cookies."));
 });
 app.onSignedOut = ({ reason, message }) => {
     const pending = app.room?.outbox.pending ?? [];
-    const kept = guest !== null && keepUnsent(boardInAddress(), guest.account.subject, pending);
+    const kept = app.saveUnsent();
     app.leave();
     entrance.forget(reason === "forbidden");
-    guest = null;
     const fate = kept ? "are kept in this tab and sent when you sign in again" : "had not been sent and are lost";
     const unsent = pending.length === 0 ? "" : ` ${pending.length} edits ${fate}.`;
     ask(reason === "forbidden" ? `This board is not open to you: ${message}.` : `You were signed out: ${message}.${unsent}`);

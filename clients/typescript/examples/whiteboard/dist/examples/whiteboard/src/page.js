@@ -51,7 +51,7 @@ export function showConnection(state, pending, catchingUp) {
     document.documentElement.dataset["connection"] = state;
 }
 const SVG = "http://www.w3.org/2000/svg";
-function avatar(person) {
+function avatar(person, label) {
     const element = document.createElement("div");
     element.className = person.me ? "person me" : "person";
     element.setAttribute("role", "listitem");
@@ -70,23 +70,27 @@ function avatar(person) {
     const letters = document.createElementNS(SVG, "text");
     letters.setAttribute("x", "15");
     letters.setAttribute("y", "19");
-    letters.textContent = initials(person.name);
+    letters.textContent = label;
     svg.append(letters);
     element.append(svg);
     return element;
 }
-const AVATARS_MAX = 6;
+/** Whether the header has room for two avatars only. */
+export const NARROW = matchMedia("(max-width: 640px)");
 export function showPeople(people) {
-    const shown = people.slice(0, AVATARS_MAX).map(avatar);
+    const room = NARROW.matches ? (people.length > 2 ? 1 : 2) : 6;
+    const shown = people.slice(0, room).map((person) => avatar(person, initials(person.name)));
+    const others = people.slice(room).map(({ name }) => name);
+    if (others.length > 0)
+        shown.push(avatar({ name: others.join(", "), color: "#596273", me: false }, `+${others.length}`));
     find("#people").replaceChildren(...shown);
-    find("#people").title = people.length > AVATARS_MAX ? `${people.length} people` : "";
     document.documentElement.dataset["people"] = String(people.length);
 }
-/** The board in the address; a new name when there is none. */
+/** The title of the board in the address; a new one when there is none. */
 export function boardInAddress() {
     const here = new URL(location.href);
     const given = here.searchParams.get("board") ?? "";
-    if (/^[A-Za-z0-9_-]{1,64}$/.test(given))
+    if (given !== "")
         return given;
     const words = ["amber", "birch", "cedar", "delta", "ember", "fjord", "grove", "harbor", "island", "juniper", "lagoon", "maple", "north", "orchid", "pine", "river"];
     const [a = 0, b = 0, c = 0] = crypto.getRandomValues(new Uint8Array(3));

@@ -43,7 +43,7 @@ export class Room {
         this.client = client;
         this.events = events;
         this.outbox = new Outbox(client, ALIAS.edits, (edit, error) => {
-            this.events.pending(edit, -1);
+            this.#settled(edit);
             this.events.failed(`That edit was refused: ${error.message}`);
         });
         client.on("state", () => this.events.status(), { signal: this.#ending.signal });
@@ -67,14 +67,13 @@ export class Room {
     get canRedo() {
         return this.#redo.length > 0;
     }
-    /** Publishes an edit of this page; it is shown at once. */
-    do(intent) {
-        const edit = this.#send(intent);
-        if (edit === null)
-            return null;
-        this.#undo.push(edit.id);
+    /** Publishes edits as one step of undo, and shows them at once. */
+    do(...intents) {
+        const ids = intents.flatMap((intent) => this.#send(intent)?.id ?? []);
+        if (ids.length === 0)
+            return;
+        this.#undo.push(ids);
         this.#redo.length = 0;
-        return edit;
     }
     /** Edits of an earlier visit that may not have been sent. One that was counts once. */
     resume(edits) {
@@ -84,18 +83,20 @@ export class Room {
         }
     }
     undo() {
-        const target = this.#undo.pop();
-        if (target === undefined)
+        const step = this.#undo.pop();
+        if (step === undefined)
             return;
-        this.#redo.push(target);
-        this.#send({ kind: "undo", id: randomId(), target });
+        this.#redo.push(step);
+        for (const target of step)
+            this.#send({ kind: "undo", id: randomId(), target });
     }
     redo() {
-        const target = this.#redo.pop();
-        if (target === undefined)
+        const step = this.#redo.pop();
+        if (step === undefined)
             return;
-        this.#undo.push(target);
-        this.#send({ kind: "redo", id: randomId(), target });
+        this.#undo.push(step);
+        for (const target of step)
+            this.#send({ kind: "redo", id: randomId(), target });
     }
     /** Drawings of this page that the log has not confirmed. */
     get sketches() {
@@ -116,7 +117,13 @@ export class Room {
         const edit = { ...intent, by: this.me, n: this.#number() };
         this.outbox.add(edit);
         this.events.pending(edit, 1);
+        this.events.unsent();
         return edit;
+    }
+    #settled(edit) {
+        this.events.pending(edit, -1);
+        if (this.outbox.pending.length === 0)
+            this.events.unsent();
     }
     #number() {
         if (this.#numbers.length <= NUMBERS / 4)
@@ -170,7 +177,7 @@ export class Room {
         const edit = parse(event);
         const change = this.board.apply(edit, event.offset);
         if (edit !== null && this.outbox.confirm(edit.id))
-            this.events.pending(edit, -1);
+            this.#settled(edit);
         if (edit !== null)
             this.events.change(change, edit);
         this.events.status();
@@ -187,7 +194,7 @@ export class Room {
         // Their records are among those that were not read.
         for (const edit of this.outbox.pending)
             if (board.has(edit.id) && this.outbox.confirm(edit.id))
-                this.events.pending(edit, -1);
+                this.#settled(edit);
         this.events.failed("Older edits were no longer there; the board was read from its snapshot.");
     }
     async #snapshot() {

@@ -1,34 +1,38 @@
 import { readEdit, writeEdit } from "./edits.js";
-const KEY = "felix.whiteboard.unsent";
-/** Whether they are kept: a tab's storage is bounded. */
+const PREFIX = "felix.whiteboard.unsent ";
+function prefixOf(subject) {
+    return `${PREFIX}${encodeURIComponent(subject)} `;
+}
+/** Replaces what is stored for this board. False when the tab's storage is full. */
 export function keepUnsent(board, subject, edits) {
-    if (edits.length === 0)
-        return true;
-    const kept = { board, subject, edits: edits.map(writeEdit) };
     try {
-        sessionStorage.setItem(KEY, JSON.stringify(kept));
+        if (edits.length === 0)
+            sessionStorage.removeItem(prefixOf(subject) + board);
+        else
+            sessionStorage.setItem(prefixOf(subject) + board, JSON.stringify(edits.map(writeEdit)));
         return true;
     }
     catch {
         return false;
     }
 }
-/** What this person had drawn on this board. */
-export function takeUnsent(board, subject) {
-    let kept;
+export function loadUnsent(board, subject) {
     try {
-        kept = JSON.parse(sessionStorage.getItem(KEY) ?? "{}");
+        const stored = JSON.parse(sessionStorage.getItem(prefixOf(subject) + board) ?? "[]");
+        return stored.map(readEdit).filter((edit) => edit !== null);
     }
     catch {
-        kept = {};
+        return [];
     }
-    if (kept.subject === subject && kept.board !== board)
-        return [];
-    sessionStorage.removeItem(KEY);
-    if (kept.subject !== subject || !Array.isArray(kept.edits))
-        return [];
-    return kept.edits.map(readEdit).filter((edit) => edit !== null);
 }
-export function forgetUnsent() {
-    sessionStorage.removeItem(KEY);
+/** Whether closing the tab would lose edits of any board. */
+export function hasUnsent() {
+    return Object.keys(sessionStorage).some((key) => key.startsWith(PREFIX));
+}
+/** Deletes the edits of all users, or of all but one. */
+export function forgetUnsent(except) {
+    for (const key of Object.keys(sessionStorage)) {
+        if (key.startsWith(PREFIX) && (except === undefined || !key.startsWith(prefixOf(except))))
+            sessionStorage.removeItem(key);
+    }
 }

@@ -4,21 +4,24 @@ import { FONT, PALETTE } from "./paint.js";
 import { randomId } from "./room.js";
 /** Height of letters in world pixels for each width of the brush. */
 const LETTERS = { 2: 16, 4: 22, 8: 34, 16: 56 };
+export function emptyText(at, color, brush) {
+    const size = LETTERS[brush] ?? 22;
+    return { at: { x: at.x, y: at.y - size * 0.6 }, color, size, text: "" };
+}
 export class Writing {
     surface;
-    done;
     #field = null;
     #at = { x: 0, y: 0 };
     #size = 22;
     #color = 0;
-    constructor(surface, done) {
+    #done = () => undefined;
+    constructor(surface) {
         this.surface = surface;
-        this.done = done;
     }
     get open() {
         return this.#field !== null;
     }
-    begin(at, color, brush) {
+    begin({ at, color, size, text }, done) {
         this.finish();
         const field = document.createElement("textarea");
         field.className = "writing";
@@ -27,12 +30,15 @@ export class Writing {
         field.spellcheck = false;
         field.setAttribute("aria-label", "Text");
         this.#field = field;
-        this.#size = LETTERS[brush] ?? 22;
-        this.#at = { x: at.x, y: at.y - this.#size * 0.6 };
+        field.value = text;
+        this.#done = done;
+        this.#size = size;
+        this.#at = at;
         this.#color = color;
         field.addEventListener("input", () => this.place());
         field.addEventListener("blur", () => this.finish());
-        field.addEventListener("pointerdown", (event) => event.stopPropagation());
+        for (const type of ["pointerdown", "dblclick"])
+            field.addEventListener(type, (event) => event.stopPropagation());
         field.addEventListener("keydown", (event) => {
             event.stopPropagation();
             if (event.key === "Escape" || (event.key === "Enter" && (event.ctrlKey || event.metaKey)))
@@ -68,8 +74,8 @@ export class Writing {
         const text = field.value.replace(/\s+$/u, "").slice(0, TEXT_MAX);
         field.remove();
         if (text === "")
-            return;
+            return this.#done([]);
         const [x, y] = [Math.round(this.#at.x * 10), Math.round(this.#at.y * 10)];
-        this.done({ kind: "text", id: randomId(), color: this.#color, size: Math.round(this.#size * 10), x, y, text });
+        this.#done([{ kind: "text", id: randomId(), color: this.#color, size: Math.round(this.#size * 10), x, y, text }]);
     }
 }
