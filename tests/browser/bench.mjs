@@ -2,35 +2,23 @@
 // browsers and cables of their own. Everything is on this machine's loopback and is ended when the tests are over.
 import { spawn } from 'node:child_process';
 import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { chromium, firefox } from 'playwright-core';
+import { firefox } from 'playwright-core';
+import { PATIENCE_MS, launchChromium, reservePorts, until } from '../identity/support.mjs';
 import { Cable } from './cable.mjs';
 import { CLIENT, OpenProvider } from './provider.mjs';
+
+export { until };
 
 const HERE = import.meta.dirname;
 const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(HERE, '../../target/debug');
 const WHITEBOARD = join(HERE, '../../clients/typescript/examples/whiteboard/dist');
-const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium';
 /// Firefox as Debian has it. Without it, or with `FIREFOX=`, tests of it are skipped.
 export const FIREFOX = process.env.FIREFOX ?? '/usr/bin/firefox-esr';
-const PATIENCE_MS = 60_000;
-const PORTS = 16;
 
 const directory = mkdtempSync(join(tmpdir(), 'felix-browser-'));
 const endings = [];
-
-/// Calls until the answer is truthy.
-export async function until(what, attempt) {
-  const deadline = Date.now() + PATIENCE_MS;
-  for (;;) {
-    const found = await attempt();
-    if (found) return found;
-    if (Date.now() > deadline) throw new Error(`${typeof what === 'function' ? await what() : what} did not come about in ${PATIENCE_MS} ms`);
-    await new Promise((passed) => setTimeout(passed, 100));
-  }
-}
 
 function start(name, args, environment) {
   const { PATH, LANG } = process.env;
@@ -45,31 +33,20 @@ function start(name, args, environment) {
   return { child, said, ended, async stop(signal = 'SIGTERM') { child.kill(signal); await ended; } };
 }
 
-/// A port that can be had, and the ones after it: a broker that is killed has to come back where it was.
-async function freePorts() {
-  for (;;) {
-    const base = 20_000 + Math.floor(Math.random() * 30_000);
-    const tries = await Promise.all(Array.from({ length: PORTS }, (_, at) => new Promise((told) => {
-      const server = createServer().once('error', () => told(false));
-      server.listen(base + at, '127.0.0.1', () => server.close(() => told(true)));
-    })));
-    if (tries.every(Boolean)) return base;
-  }
-}
-
 export class Node {
   static async started() {
     const node = new Node();
-    node.base = await freePorts();
-    await node.start();
+    node.dataDirectory = join(directory, 'node');
+    node.base = await reservePorts();
     endings.push(() => node.process.stop());
+    await node.start();
     return node;
   }
 
   async start() {
     const ready = join(directory, 'ready.json');
     rmSync(ready, { force: true });
-    this.process = start('felixctl', ['dev', '--data-dir', join(directory, 'node'), '--port-base', String(this.base), '--ready-file', ready], {});
+    this.process = start('felixctl', ['dev', '--data-dir', this.dataDirectory, '--port-base', String(this.base), '--ready-file', ready], {});
     const { child, said } = this.process;
     await until('the node', () => {
       if (child.exitCode !== null) throw new Error(`the node ended: ${said.err}`);
@@ -137,7 +114,7 @@ export class Gateway {
     const { child, said } = this.process;
     const address = await until('the gateway', () => {
       if (child.exitCode !== null) throw new Error(`the gateway ended: ${said.err}${said.out}`);
-      return /127\.0\.0\.1:(\d+)/.exec(said.err.replace(/\x1b\[[0-9;]*m/g, ''))?.[1];
+      return /gateway is ready.*?127\.0\.0\.1:(\d+)\D/.exec(said.err.replace(/\x1b\[[0-9;]*m/g, ''))?.[1];
     });
     for (const cable of this.cables) cable.target = Number(address);
   }
@@ -149,14 +126,7 @@ export class Gateway {
 
 const browsers = {};
 const launch = {
-  chromium: () => chromium.launch({
-    executablePath: CHROMIUM,
-    args: [
-      // The sandbox needs another user than root.
-      ...(process.getuid() === 0 ? ['--no-sandbox'] : []),
-      '--disable-gpu', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync',
-    ],
-  }),
+  chromium: launchChromium,
   // An unchanged Firefox, over WebDriver BiDi.
   firefox: async () => {
     const launched = await firefox.launch({ channel: 'moz-firefox', executablePath: FIREFOX });
@@ -174,7 +144,7 @@ const launch = {
 export class Person {
   static async at(cable, { browser = 'chromium', ...options } = {}) {
     browsers[browser] ??= await launch[browser]();
-    const context = await browsers[browser].newContext({ viewport: { width: 1280, height: 800 }, ...options });
+    const context = await browsers[browser].newContext({ viewport: { width: 1280, height: 800 }, reducedMotion: 'reduce', ...options });
     return Person.in(context, cable);
   }
 
@@ -220,6 +190,10 @@ export class Person {
     });
   }
 
+  sees(people) {
+    return until(`${people} people on the board`, async () => (await this.state()).people === String(people));
+  }
+
   state() {
     return this.page.evaluate(() => ({ ...document.documentElement.dataset })).catch(() => ({}));
   }
@@ -231,7 +205,7 @@ export class Person {
       const [x, y] = [130 + (at % 40) * 22, 120 + row * 40 + Math.floor(at / 40) * 40];
       await mouse.move(x, y);
       await mouse.down();
-      await mouse.move(x + 14, y + 18, { steps: 3 });
+      await mouse.move(x + 14, y + 18);
       await mouse.up();
     }
   }
@@ -247,7 +221,8 @@ export async function agree(people, edits) {
   await until(() => `one board for all (${JSON.stringify(states)})`, async () => {
     states = await Promise.all(people.map((person) => person.state()));
     const [first] = states;
-    return Number(first.offset) >= edits && states.every((state) => state.pending === '0' && state.loaded === 'true' &&
+    // Offsets run ahead of edits when one is sent twice after a lost connection.
+    return Number(first.edits) >= edits && states.every((state) => state.pending === '0' && state.loaded === 'true' &&
       state.offset === first.offset && state.stateHash === first.stateHash && state.stateHash !== '');
   });
   return states[0];

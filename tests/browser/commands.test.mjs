@@ -2,14 +2,14 @@
 // and values that a shell or a command line could misread, and must do what the page says.
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { as, begin, end, felixctl, ready, shell } from './console.mjs';
+import { as, begin, deadLetters, end, failJobs, felixctl, ready, setEditing, shell, visit } from './console.mjs';
 
 const NASTY = `-5 $(touch /tmp/felix-was-here) \`id\` "double" 'single' \\ !x`;
 let page;
 
 before(async () => {
   await begin();
-  await felixctl(['stream', 'create', 'wild', '--shards', '2', '--max-attempts', '1']).catch(() => felixctl(['stream', 'create', 'wild', '--shards', '2']));
+  await felixctl(['stream', 'create', 'wild', '--shards', '2']);
   await felixctl(['pub', 'wild', '--key=-k', '--', NASTY]);
   await felixctl(['pub', 'wild'], Array.from({ length: 30 }, (_, at) => `line ${at}`).join('\n'));
   await felixctl(['stream', 'create', 'plain']);
@@ -27,23 +27,20 @@ after(end);
 
 /// The commands that a view shows, once it is there.
 async function shown(path, wait = '.command-text') {
-  await page.goto(new URL(`/console/${path}`, ready().console_url).href);
+  await visit(page, path);
   await page.waitForSelector(`.view ${wait}`);
   await page.waitForFunction(() => document.querySelector('.view .skeleton') === null);
   return page.$$eval('.view .command-text', (all) => all.filter((one) => one.offsetParent !== null).map((one) => one.textContent));
 }
 
-/// Pastes a line; one that follows is ended after two seconds, which is how it is meant.
-async function pasted(line) {
-  const { status, stdout, stderr } = await shell(line, / (sub|watch|consume) /.test(line) ? 2 : 20);
-  assert.ok(status === 0 || status === 124, `${line}\nended with ${status}: ${stderr}${stdout}`);
+/// Pastes a line. A subscription is stopped once it has printed `wanted`.
+async function pasted(line, wanted) {
+  const { status, stdout, stderr } = await shell(line, (printed) => line.startsWith('felixctl sub ') && wanted.test(printed));
+  assert.ok(status === 0, `${line}\nended with ${status}: ${stderr}${stdout}`);
   return stdout;
 }
 
-const edits = async () => {
-  if ((await page.getAttribute('button.switch', 'aria-checked')) !== 'true') await page.click('button.switch');
-  await page.waitForSelector('body.editing');
-};
+const edits = () => setEditing(page, true);
 
 test('what each view shows works in a shell as it is printed', async () => {
   const views = {
@@ -58,7 +55,7 @@ test('what each view shows works in a shell as it is printed', async () => {
     const lines = (await shown(view)).filter((line) => !/ seek /.test(line));
     assert.ok(lines.length > 0, `${view} shows none`);
     const said = [];
-    for (const line of lines) said.push(await pasted(line));
+    for (const line of lines) said.push(await pasted(line, wanted));
     assert.match(said.join('\n'), wanted, `${view}: ${lines.join(' | ')}`);
   }
 });
@@ -124,16 +121,14 @@ test('moving a group and working its dead letters by their commands is what the 
   const seek = (await page.$$eval('.view .command-text', (all) => all.map((one) => one.textContent))).find((line) => / seek /.test(line));
   await pasted(seek);
   assert.equal(JSON.parse(await felixctl(['group', 'describe', 'plain', 'billing', '--json'])).items[0].committed, 57);
-  // A worker that fails every time, until the group gives up on two records.
-  await shell('felixctl group consume plain billing --exec false --delay 1ms --visibility 5s --count 2', 30);
-  const letters = async () => JSON.parse(await felixctl(['group', 'dead-letters', 'ls', 'plain', 'billing', '--json'])).items.map(({ offset }) => offset);
-  for (let tries = 0; (await letters()).length < 2 && tries < 60; tries += 1) await shell('felixctl group consume plain billing --exec false --delay 1ms', 2);
+  await failJobs('plain', 'billing', 2);
+  const letters = async () => (await deadLetters('plain', 'billing')).map(({ offset }) => offset);
   const [one, two] = await letters();
   assert.ok(two !== undefined, 'two dead letters');
   for (const [offset, button] of [[one, 'Redrive'], [two, 'Discard']]) {
     await shown('default/groups/plain/billing/letters', `[data-offset="${offset}"]`);
     await edits();
-    await page.check(`input[aria-label="Choose ${offset}"]`);
+    await page.check(`input[aria-label="Select ${offset}"]`);
     await page.click(`button:has-text("${button}")`);
     const line = await page.textContent('dialog .command-text');
     await page.keyboard.press('Escape');

@@ -1,13 +1,11 @@
 // What the tests of the console stand on: `felixctl dev`, people who sign in at its provider, and a shell.
-import { execFile, spawn } from 'node:child_process';
+import { spawn } from 'node:child_process';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { chromium } from 'playwright-core';
+import { PATIENCE_MS, launchChromium, until } from '../identity/support.mjs';
 
 const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../target/debug');
-const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium';
-const PATIENCE_MS = 60_000;
 // Where screenshots for the documentation go; none are made without it.
 export const IMAGES = process.env.FELIX_IMAGES;
 // The page's files from here instead of those compiled into the program: `gateway/console`, for work on the page.
@@ -37,18 +35,36 @@ export function felixctl(args, input = '') {
   });
 }
 
-/// What a line does in a shell: its status, and what it says. One that follows something is ended after `seconds`.
-export function shell(line, seconds = 20) {
-  return new Promise((done) => {
-    execFile('timeout', [String(seconds), 'sh', '-c', line], { env }, (error, stdout, stderr) => done({ status: error?.code ?? 0, stdout, stderr }));
-  });
+/// Runs a line in a shell. A command that never ends by itself is stopped, with status 0, once `isDone(stdout)` holds.
+export async function shell(line, isDone = () => false) {
+  const child = spawn('sh', ['-c', line], { env, detached: true, stdio: ['ignore', 'pipe', 'pipe'] });
+  const result = { status: undefined, stdout: '', stderr: '' };
+  for (const name of ['stdout', 'stderr']) child[name].setEncoding('utf8').on('data', (text) => (result[name] += text));
+  const closed = new Promise((done) => child.on('close', (status, signal) => done((result.status = status ?? signal))));
+  try {
+    await until(line, () => result.status !== undefined || isDone(result.stdout));
+    return { ...result, status: result.status ?? 0 };
+  } finally {
+    if (child.exitCode === null && child.signalCode === null) process.kill(-child.pid, 'SIGKILL');
+    await closed;
+  }
 }
 
-/// Publishes a few lines four times a second; the answer ends it.
-export function feeding(stream) {
+export async function deadLetters(stream, group) {
+  return JSON.parse(await felixctl(['group', 'dead-letters', 'ls', stream, group, '--json'])).items;
+}
+
+/// Runs a worker that fails every job, until the group has `count` dead letters.
+export function failJobs(stream, group, count) {
+  const worker = `felixctl group consume ${stream} ${group} --exec 'echo card declined >&2; exit 3' --delay 1ms`;
+  return shell(worker, async () => (await deadLetters(stream, group)).length >= count);
+}
+
+/// Publishes about so many records a second. Call the result to stop.
+export function feeding(stream, perSecond = 120) {
   const feed = spawn(join(PROGRAMS, 'felixctl'), ['pub', stream], { env, stdio: ['pipe', 'ignore', 'ignore'] });
   feed.stdin.on('error', () => {});
-  const timer = setInterval(() => feed.stdin.write('{"order": 1}\n'.repeat(20 + Math.round(Math.random() * 20))), 250);
+  const timer = setInterval(() => feed.stdin.write('{"order": 1}\n'.repeat(perSecond / 20)), 50);
   return () => {
     clearInterval(timer);
     feed.stdin.end();
@@ -67,7 +83,7 @@ export async function begin() {
     await new Promise((passed) => setTimeout(passed, 50));
   }
   known = JSON.parse(readFileSync(file, 'utf8'));
-  browser = await chromium.launch({ executablePath: CHROMIUM, args: ['--no-sandbox'] });
+  browser = await launchChromium();
 }
 
 export async function end() {
@@ -110,6 +126,19 @@ export async function as(person, path, options) {
   await page.click(`button:has-text("${person}")`);
   await page.waitForSelector('.view');
   return page;
+}
+
+/// Goes to a view as a link does, without loading the page again, and waits for its content.
+export async function visit(page, path) {
+  await page.evaluate((to) => {
+    history.pushState(null, '', to);
+    dispatchEvent(new Event('popstate'));
+  }, `/console/${path}`);
+  await page.waitForSelector('main:has(.command):not(:has(.skeleton))');
+}
+
+export async function setEditing(page, on) {
+  await page.getByRole('switch').setChecked(on);
 }
 
 export async function picture(page, name) {

@@ -2,7 +2,7 @@
 // payload must not be able to do.
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { IMAGES, as, begin, complaints, end, feeding, felixctl, fresh, picture, ready } from './console.mjs';
+import { IMAGES, as, begin, complaints, end, feeding, felixctl, picture, ready, visit } from './console.mjs';
 
 const HOSTILE = '<img src=x onerror="window.hacked=1"><script>window.hacked=1</script><svg onload="window.hacked=1">';
 
@@ -109,8 +109,6 @@ test('offsets of a group are set after a dry run that shows where it is, where i
   assert.equal(await where(), 10);
   await page.click('button.switch');
   await page.waitForSelector('body.editing');
-  await page.click('button:has-text("Dry run")');
-  await page.waitForSelector('.moves');
   await picture(page, 'group');
   await page.click('button:has-text("Apply this")');
   const agree = page.locator('dialog button:has-text("Move it")');
@@ -202,7 +200,7 @@ test('an entry that somebody changed meanwhile is not overwritten, and its histo
   await page.click('dialog button:has-text("Set")');
   await page.waitForSelector('.problem:has-text("version_mismatch")');
   assert.match(await felixctl(['cache', 'get', 'config', 'theme']), /meanwhile/);
-  await page.click('button:has-text("Load what stands there now")');
+  await page.click('button:has-text("Load the current value")');
   await page.waitForSelector('.payload-text:has-text("meanwhile")');
   await page.context().close();
 });
@@ -219,21 +217,19 @@ test('a person without rights is shown none of it, and who signs out leaves noth
   await page.context().close();
 });
 
-test('the page fits a telephone and the dark, and no view breaks its own rules', async () => {
+test('the page fits a telephone and the dark, and no view breaks its own rules', async (t) => {
   const phone = await as('Ada', '/console/default/overview', { viewport: { width: 380, height: 780 }, colorScheme: 'dark' });
   for (const path of ['overview', 'streams', 'streams/small', 'streams/small/tail', 'streams/small/settings', 'caches', 'caches/config?key=theme', 'groups', 'groups/small/billing', 'groups/small/billing/letters', 'kafka']) {
-    await phone.goto(new URL(`/console/default/${path}`, ready().console_url).href);
-    await phone.waitForSelector('.view > *:not(.notice-slot)');
+    await visit(phone, `default/${path}`);
     const wider = await phone.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     assert.ok(wider <= 0, `${path} is ${wider} px too wide`);
   }
   await phone.context().close();
   const dark = await as('Ada', '/console/default/overview', { colorScheme: 'dark' });
-  const stop = feeding('orders');
-  await dark.waitForSelector('.chart polyline');
+  t.after(feeding('orders'));
+  await dark.waitForSelector('.chart polyline', { state: 'attached' });
   if (IMAGES !== undefined) await dark.waitForTimeout(20_000);
   await picture(dark, 'overview');
-  stop();
   await dark.context().close();
   assert.deepEqual(complaints, []);
 });

@@ -24,8 +24,8 @@ test('whoever signs in at the gateway holds no token, and draws with those whose
   await ann.draws(5, 0);
   await gwen.draws(5, 1);
   edits += 10;
-  const { people } = await agree([ann, gwen], edits);
-  assert.equal(people, '2');
+  await agree([ann, gwen], edits);
+  await ann.sees(2);
   assert.match(await gwen.page.getAttribute('#sign-out', 'title'), /Gwen/);
   const joins = gwen.sent.filter((text) => text.includes('"join"'));
   assert.ok(joins.length > 0 && joins.every((text) => !text.includes('token')));
@@ -67,7 +67,7 @@ test('signing out ends the other tab too, and the next person is asked who it is
   await until('the other tab is out', () => tab.page.isVisible('#sign-in'));
   await until('ann is alone', async () => (await ann.state()).people === '1');
   assert.doesNotMatch(await gwen.page.textContent('body'), /Gwen/);
-  assert.equal((await gwen.context.cookies()).some(({ name }) => name === '__Host-felix_session'), false);
+  await until('the cookie to go', async () => (await gwen.context.cookies()).every(({ name }) => name !== '__Host-felix_session'));
   await tab.page.close();
   gwen.sent.length = 0;
   await gwen.signsIn('hugo');

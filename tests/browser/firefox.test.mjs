@@ -27,9 +27,9 @@ test('two people, one in Firefox and one in Chromium, draw on one board and see 
   await fox.draws(10, 0);
   await bob.draws(10, 2);
   edits += 20;
-  const { stateHash, people } = await agree([fox, bob], edits);
+  const { stateHash } = await agree([fox, bob], edits);
   assert.match(stateHash, /^[0-9a-f]{16}$/);
-  assert.equal(people, '2');
+  await fox.sees(2);
 });
 
 test('Firefox comes back after a cut, and both have what the other drew meanwhile', options, async () => {

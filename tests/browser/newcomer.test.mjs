@@ -7,6 +7,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
+import { createServer as createVite } from 'vite';
+import { reservePorts } from '../identity/support.mjs';
 import { Node, Person, endAll, until } from './bench.mjs';
 
 const PACKAGE = join(import.meta.dirname, '../../clients/typescript');
@@ -16,10 +18,10 @@ const without = (path, what) => ({ skip: existsSync(path) ? false : `${what} is 
 
 const project = mkdtempSync(join(tmpdir(), 'felix-newcomer-'));
 const run = (program, args) => promisify(execFile)(program, args, { cwd: project });
-let node, server;
+let node, server, origin;
 
 before(async () => {
-  await run('npm', ['pack', PACKAGE, '--silent', '--pack-destination', project]);
+  await run('npm', ['pack', PACKAGE, '--silent']);
   await run('npm', ['init', '-y']);
   await run('npm', ['install', './felix-web-0.1.0.tgz', '--offline', '--no-audit', '--no-fund']);
   const readme = readFileSync(join(project, 'node_modules/@felix/web/README.md'), 'utf8');
@@ -55,9 +57,9 @@ test("the README's page signs in by cookie, shows what was said, and says someth
   server = spawn(process.execPath, ['serve.mjs', node.ready.gateway_url, '0'], { cwd: project, stdio: ['ignore', 'pipe', 'inherit'] });
   let said = '';
   server.stdout.on('data', (bytes) => (said += bytes));
-  const origin = await until("the newcomer's server", () => /http:\/\/127\.0\.0\.1:\d+/.exec(said)?.[0]);
+  origin = await until("the newcomer's server", () => /http:\/\/127\.0\.0\.1:\d+/.exec(said)?.[0]);
   const { page, faults } = await Person.at({ origin });
-  await page.goto(origin);
+  await page.goto(origin, { waitUntil: 'commit' });
   await page.click('button:has-text("Linus")');
   await page.waitForURL(`${origin}/`);
   await page.waitForSelector('#state:has-text("connected")');
@@ -65,6 +67,37 @@ test("the README's page signs in by cookie, shows what was said, and says someth
   await page.keyboard.press('Enter');
   await page.waitForSelector('#said li:has-text("from a page")');
   assert.deepEqual(faults, []);
+});
+
+test("behind Vite with the README's settings, sign-in returns to the page, which reads the node's stream orders", async (t) => {
+  await node.does('pub', 'orders', 'first order');
+  process.env.FELIX_GATEWAY = node.ready.gateway_url;
+  const vite = await createVite({ root: project, logLevel: 'error', server: { host: '127.0.0.1', port: await reservePorts() } });
+  t.after(() => vite.close());
+  const [url] = (await vite.listen()).resolvedUrls.local;
+  const { page } = await Person.at({});
+  await page.goto(url, { waitUntil: 'commit' });
+  await page.click('button:has-text("Linus")');
+  await page.waitForSelector('#state:has-text("connected")');
+  assert.equal(page.url(), url);
+  const first = await page.evaluate(async () => {
+    const { connect } = await import('/node_modules/@felix/web/dist/index.js');
+    const client = await connect({ url: '/ws', scope: { field: 'board', value: 'talk' } });
+    return (await client.subscribe('orders', { from: 'earliest' }).next()).value.text();
+  });
+  assert.equal(first, 'first order');
+});
+
+test('a page whose origin the gateway refuses is told why', async () => {
+  const { page } = await Person.at({});
+  await page.goto(`${origin}/package.json`);
+  const reason = await page.evaluate(async (url) => {
+    const { FelixClient } = await import('/node_modules/@felix/web/dist/index.js');
+    const client = new FelixClient({ url, scope: { field: 'board', value: 'talk' } });
+    client.connect();
+    return new Promise((done) => client.on('state', ({ to, reason }) => to === 'waiting' && done(reason))).finally(() => client.close());
+  }, `${node.ready.gateway_url}/ws`);
+  assert.match(reason, /origin may not connect.*`origins`/);
 });
 
 test('its types hold under a strict compiler that looks into them, with the DOM and without', without(TSC, 'TypeScript'), async () => {

@@ -4,7 +4,8 @@ import assert from 'node:assert/strict';
 import { readFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import { extname, join } from 'node:path';
-import { after, before, test } from 'node:test';
+import { after, afterEach, before, test } from 'node:test';
+import { accessibilityProblems } from './axe.mjs';
 import { Person, endAll, until } from './bench.mjs';
 
 const DIST = join(import.meta.dirname, '../../clients/typescript/examples/whiteboard/dist');
@@ -12,7 +13,7 @@ const KINDS = { '.html': 'text/html; charset=utf-8', '.js': 'text/javascript', '
 const POLICY = "default-src 'self'; img-src 'self' data: blob:; frame-ancestors 'none'; base-uri 'none'; object-src 'none'; " +
   "form-action 'self'; require-trusted-types-for 'script'";
 
-let server, origin;
+let server, origin, person;
 
 before(async () => {
   server = createServer(async ({ url }, answer) => {
@@ -31,9 +32,11 @@ after(async () => {
   server.close();
 });
 
-async function demo(edits, options) {
-  const person = await Person.at({ origin }, options);
-  await person.page.goto(`${origin}/demo.html?board=try&people=&edits=${edits}`);
+afterEach(() => person.context.close());
+
+async function demo(edits, { query = 'board=try&people=', ...options } = {}) {
+  person = await Person.at({ origin }, options);
+  await person.page.goto(`${origin}/demo.html?${query}&edits=${edits}`);
   await person.isThere();
   return person;
 }
@@ -58,7 +61,7 @@ async function shows(person, edits, visible) {
 }
 
 test('shapes, text, marker, moving, erasing, undo and redo by keys and mouse', async () => {
-  const person = await demo('none');
+  await demo('none');
   const { page } = person;
   assert.ok(await page.isVisible('#empty'));
   await page.keyboard.press('r');
@@ -101,7 +104,7 @@ test('shapes, text, marker, moving, erasing, undo and redo by keys and mouse', a
 });
 
 test('one finger draws, two zoom and draw nothing', async () => {
-  const person = await demo('none', { viewport: { width: 390, height: 844 }, hasTouch: true, isMobile: true });
+  await demo('none', { viewport: { width: 390, height: 844 }, hasTouch: true, isMobile: true });
   const remote = await person.context.newCDPSession(person.page);
   const touch = (type, ...places) => remote.send('Input.dispatchTouchEvent', { type, touchPoints: places.map(([x, y], id) => ({ x, y, id })) });
   await touch('touchStart', [100, 300]);
@@ -117,7 +120,7 @@ test('one finger draws, two zoom and draw nothing', async () => {
 });
 
 test('a board of 10,000 strokes is read, drawn on, and written down as a snapshot', async () => {
-  const person = await demo(10_000);
+  await demo(10_000);
   await shows(person, 10_000, 10_000);
   await drag(person.page, [300, 300], [500, 350]);
   await shows(person, 10_001, 10_001);
@@ -135,4 +138,64 @@ test('everything that can be pressed has a name, and the keys are told', async (
   await page.keyboard.press('Escape');
   await page.click('#theme');
   assert.equal(await page.getAttribute('html', 'data-theme'), 'dark');
+});
+
+test('a double click edits a text, and one undo brings the old text back', async () => {
+  const { page } = await demo('none');
+  const write = async (text) => {
+    await page.mouse.dblclick(text === 'first' ? 300 : 310, 300);
+    const before = await page.inputValue('textarea.writing:focus');
+    await page.fill('textarea.writing', text);
+    await page.keyboard.press('Escape');
+    return before;
+  };
+  await page.keyboard.press('v');
+  await write('first');
+  await shows(person, 1, 1);
+  assert.equal(await write('second'), 'first');
+  await shows(person, 3, 1);
+  await page.keyboard.press('Control+z');
+  await shows(person, 5, 1);
+  assert.equal(await write(''), 'first');
+  await shows(person, 6, 0);
+});
+
+test('a title is free text, and an address that cannot be a title is an error', async () => {
+  const { page } = await demo('none', { query: 'people=&board=Sprint planning 🚀' });
+  assert.equal(await page.textContent('#board-name'), 'Sprint planning 🚀');
+  await person.draws(1);
+  await shows(person, 1, 1);
+  for (const [title, edits] of [['Sprint planning 🎉', 0], ['Sprint planning 🚀', 1]]) {
+    await page.click('#board');
+    await page.fill('#open-name', title);
+    await page.keyboard.press('Enter');
+    await shows(person, edits, edits);
+  }
+  await page.goto(`${origin}/demo.html?people=&board=Sprint%F0%9F`);
+  await page.getByText('The link may be damaged.').waitFor();
+});
+
+test('people without room for an avatar are counted', async () => {
+  const { page } = await demo('none', { query: 'board=try&people=A,B,C,D,E,F,G' });
+  await person.sees(8);
+  assert.deepEqual(await page.locator('.person').allTextContents(), ['Y', 'A', 'B', 'C', 'D', 'E', '+2']);
+});
+
+test('axe finds nothing serious on the board, wide or narrow', async () => {
+  const { page } = await demo('none');
+  const problems = await accessibilityProblems(page);
+  await page.setViewportSize({ width: 390, height: 844 });
+  problems.push(...(await accessibilityProblems(page)));
+  await page.click('#board');
+  problems.push(...(await accessibilityProblems(page)));
+  assert.deepEqual(problems, []);
+});
+
+test('a board whose log lost its tail is read again, without the snapshot that holds the lost edits', async () => {
+  const { page } = await demo(210);
+  const hasSnapshot = () => page.evaluate(() => window.demo.gateway.room('try').caches.get('snapshot').entries.size > 1);
+  await until('a snapshot', hasSnapshot);
+  await page.evaluate(() => window.demo.gateway.room('try').streams.get('edits').truncate(150));
+  await shows(person, 150, 150);
+  await until('the snapshot to go', async () => !(await hasSnapshot()));
 });

@@ -93,7 +93,7 @@ async function lived() {
   for (const [stream, group, at] of [['orders', 'billing', '2100'], ['orders', 'shipping', 'latest'], ['clicks', 'sessionizer', '400'], ['invoices', 'mailer', 'latest'], ['telemetry', 'alerts', '900']]) {
     await felixctl(['group', 'create', stream, group, '--at', at]);
   }
-  await shell("felixctl group poll orders billing --max 4 && for at in 1 2 3 4 5 6; do felixctl group nack orders billing 2100 2101 2102; felixctl group poll orders billing --max 3; done", 20);
+  await shell("felixctl group poll orders billing --max 4 && for at in 1 2 3 4 5 6; do felixctl group nack orders billing 2100 2101 2102; felixctl group poll orders billing --max 3; done");
   for (const value of ['"light"', '"dark"', '"auto"', '"dark"']) await felixctl(['cache', 'put', 'config', 'theme', value]);
   await felixctl(['cache', 'put', 'config', 'limits', '{"rate": 100, "burst": 400}']);
   await felixctl(['cache', 'put', 'config', 'banner', '{"text": "We move on Sunday", "until": "2026-12-06"}', '--ttl', '2h']);

@@ -54,7 +54,13 @@ export class OpenProvider {
   }
 
   allow(origins) {
-    this.server.on('request', new Provider(this.issuer, configuration(origins)).callback());
+    const provider = new Provider(this.issuer, configuration(origins));
+    // Its pages import a font from the internet, and a browser shows nothing until that request ends.
+    provider.use(async (context, next) => {
+      await next();
+      if (typeof context.body === 'string') context.body = context.body.replaceAll(/@import url\(https:.*?\);/g, '');
+    });
+    this.server.on('request', provider.callback());
   }
 
   close() {

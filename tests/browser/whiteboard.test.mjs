@@ -5,12 +5,19 @@ import { after, before, test } from 'node:test';
 import { Person, agree, company, endAll, until } from './bench.mjs';
 import { SHORT_S } from './provider.mjs';
 
-let firm, ann, bob, edits = 0;
+let firm, ann, bob, erin, fred, tokensExpireAt, edits = 0;
 
 before(async () => {
   firm = await company(6, ['plans', 'other']);
   ann = await Person.at(firm.cables[0]);
   bob = await Person.at(firm.cables[1]);
+  // These two sign in now, so that their tokens expire while other tests run.
+  [erin, fred] = [await Person.at(firm.cables[3]), await Person.at(firm.cables[4])];
+  for (const [person, name] of [[erin, 'short-erin'], [fred, 'short-once']]) {
+    await person.opens('other');
+    await person.signsIn(name);
+  }
+  tokensExpireAt = Date.now() + (SHORT_S + 1) * 1000;
 });
 
 after(endAll);
@@ -25,26 +32,42 @@ test('two people sign in, draw on one board, and see the same', async () => {
   await ann.draws(10, 0);
   await bob.draws(10, 2);
   edits += 20;
-  const { stateHash, people } = await agree([ann, bob], edits);
+  const { stateHash } = await agree([ann, bob], edits);
   assert.match(stateHash, /^[0-9a-f]{16}$/);
-  assert.equal(people, '2');
+  await ann.sees(2);
   await ann.shot('whiteboard.png');
 });
 
-test('30 s without a network and 100 edits of the other one: everything arrives once, and what was drawn offline goes out', async () => {
+test('offline until presence expires, with 100 edits of the other one: everything arrives once, and what was drawn offline goes out', async () => {
   await ann.context.setOffline(true);
   ann.cable.pull();
   await until('ann is offline', async () => ['suspended', 'waiting'].includes((await ann.state()).connection));
-  const began = Date.now();
   await bob.draws(100, 3);
   await ann.draws(5, 1);
   edits += 105;
   await until('what ann drew waits', async () => (await ann.state()).pending === '5');
-  await until('30 s', async () => Date.now() - began > 30_000);
+  await bob.sees(1);
   ann.cable.plug();
   await ann.context.setOffline(false);
   const { visible } = await agree([ann, bob], edits);
   assert.equal(visible, String(edits), 'each edit is there once');
+});
+
+test('strokes drawn offline survive a reload, and leaving the page asks first', async () => {
+  ann.cable.pull();
+  await ann.draws(2, 5);
+  edits += 2;
+  const dialogs = [];
+  ann.page.once('dialog', (dialog) => {
+    dialogs.push(dialog.type());
+    void dialog.accept();
+  });
+  // The page is gone before the network returns, so only the tab's storage can bring the strokes back.
+  await ann.page.goto('about:blank');
+  ann.cable.plug();
+  await ann.opens('plans');
+  assert.equal((await agree([ann, bob], edits)).visible, String(edits));
+  assert.deepEqual(dialogs, ['beforeunload']);
 });
 
 test('a tab that slept catches up when it is looked at', async () => {
@@ -84,17 +107,16 @@ test('a broker that is killed and started again loses nothing, and nobody signs 
 test('whoever joins later reads the snapshot and not the whole log', async () => {
   await ann.draws(60, 12);
   edits += 60;
-  await agree([ann, bob], edits);
-  const head = await until('a snapshot', async () => {
-    const carol = await Person.at(firm.cables[2]);
-    await carol.opens('plans');
-    await carol.signsIn('carol');
-    await agree([ann, bob, carol], edits);
-    const from = carol.sent.map((text) => /"stream":"edits","from":(\d+)/.exec(text)?.[1]).find(Boolean);
-    await carol.context.close();
-    return Number(from) > 0 ? Number(from) : undefined;
-  });
-  assert.ok(head <= edits + 1, `${head}`);
+  const { offset } = await agree([ann, bob], edits);
+  await until('a snapshot', () => firm.node.does('cache', 'get', 'board-plans-snapshot', 'head').catch(() => false));
+  const carol = await Person.at(firm.cables[2]);
+  await carol.opens('plans');
+  await carol.signsIn('carol');
+  await agree([ann, bob, carol], edits);
+  const from = Number(carol.sent.map((text) => /"stream":"edits","from":(\d+)/.exec(text)?.[1]).find(Boolean));
+  assert.ok(from > 0 && from <= Number(offset), `${from}`);
+  await carol.page.goto('about:blank');
+  await carol.context.close();
 });
 
 test('the slider shows the board as it was, on a connection of its own, and the way back', async () => {
@@ -110,20 +132,13 @@ test('the slider shows the board as it was, on a connection of its own, and the 
 });
 
 test('a token that runs out is renewed without anybody noticing; without the means to it is asked for again', async () => {
-  const erin = await Person.at(firm.cables[3]);
-  await erin.opens('plans');
-  await erin.signsIn('short-erin');
-  const fred = await Person.at(firm.cables[4]);
-  await fred.opens('plans');
-  await fred.signsIn('short-once');
-  await new Promise((passed) => setTimeout(passed, (SHORT_S + 5) * 1000));
+  await until('the first tokens to expire', () => Date.now() > tokensExpireAt);
   for (const { cable } of [erin, fred]) {
     cable.pull();
     cable.plug();
   }
   await erin.draws(3, 14);
-  edits += 3;
-  await agree([ann, bob, erin], edits);
+  await agree([erin], 3);
   await until('fred is asked to sign in', async () => fred.page.isVisible('#sign-in'));
   assert.match(await fred.page.textContent('#sign-in-error'), /signed out/);
   assert.equal(await fred.page.evaluate(() => sessionStorage.getItem('felix.sign-in.session')), null);

@@ -5,14 +5,13 @@ import { spawn } from 'node:child_process';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { chromium } from 'playwright-core';
+import { PATIENCE_MS, launchChromium, until } from './support.mjs';
+
+export { until };
 
 // Directory of our programs, and of the Go provider's program.
 export const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../target/debug');
 export const ZITADEL = process.env.FELIX_ZITADEL ?? join(tmpdir(), 'felix-zitadel');
-const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium';
-// Longer than anything here should take; a test that hangs says so.
-const PATIENCE_MS = 60_000;
 
 const directory = mkdtempSync(join(tmpdir(), 'felix-identity-'));
 export const endings = [];
@@ -22,17 +21,6 @@ export const written = [];
 export async function endAll() {
   for (const end of endings.reverse()) await end();
   rmSync(directory, { recursive: true, force: true });
-}
-
-/// Calls until the answer is not undefined.
-export async function until(what, attempt) {
-  const deadline = Date.now() + PATIENCE_MS;
-  for (;;) {
-    const found = await attempt();
-    if (found !== undefined) return found;
-    if (Date.now() > deadline) throw new Error(`${what} did not come about in ${PATIENCE_MS} ms`);
-    await new Promise((passed) => setTimeout(passed, 50));
-  }
 }
 
 export function keep(name, child) {
@@ -121,6 +109,7 @@ export class Person {
       env: surroundings(this.home, environment),
       stdio: ['pipe', 'pipe', 'pipe'],
     });
+    endings.push(() => child.kill());
     // A command may end before it was written to; its exit status says how.
     child.stdin.on('error', () => {});
     const kept = keep(`${this.name}: felixctl ${args.join(' ')}`, child);
@@ -169,11 +158,9 @@ export class Person {
   async signsIn(args, visit) {
     const { child, kept, ended } = this.begin(['login', '--no-browser', ...args]);
     child.stdin.end();
-    const url = await until('the address to open', () => {
-      if (child.exitCode !== null) return null;
-      return kept.err.match(/^ +(http\S+)$/m)?.[1];
-    });
-    if (url !== null) await visit(url, kept.err);
+    const url = () => kept.err.match(/^ +(http\S+)\n/m)?.[1];
+    await until('the address to open', () => url() || child.exitCode !== null);
+    if (url()) await visit(url(), kept.err);
     return ended;
   }
 }
@@ -182,15 +169,7 @@ let browser;
 
 /// A page of a browser that knows nobody, and every request it made with its headers.
 export async function page(options = {}) {
-  browser ??= await chromium.launch({
-    executablePath: CHROMIUM,
-    args: [
-      // The sandbox needs another user than root.
-      ...(process.getuid() === 0 ? ['--no-sandbox'] : []),
-      '--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking',
-      '--disable-component-update', '--disable-sync',
-    ],
-  });
+  browser ??= await launchChromium();
   if (endings.at(-1) !== close) endings.push(close);
   const context = await browser.newContext(options);
   const opened = await context.newPage();
@@ -212,7 +191,11 @@ export async function atCertified(opened, url, name) {
   await opened.fill('input[name=password]', 'anything');
   await opened.click('button[type=submit]');
   await opened.click('button:has-text("Continue")');
+  await returned(opened);
 }
+
+/// Waits for the last page of a sign-in, so that its navigation cannot interrupt the next one.
+const returned = (opened) => opened.waitForURL(/\/(live|callback\/done)$/);
 
 /// Signs in at the other provider's own page, which asks for no consent.
 export async function atZitadel(opened, url, name) {
@@ -220,4 +203,5 @@ export async function atZitadel(opened, url, name) {
   await opened.fill('#username', name);
   await opened.fill('#password', 'verysecure');
   await opened.click('button[type=submit]');
+  await returned(opened);
 }

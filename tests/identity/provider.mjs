@@ -15,10 +15,12 @@ import { Provider } from 'oidc-provider';
 export const AUDIENCE = 'https://felix.test/api';
 
 const GROUPS = { ann: ['writers'], carol: ['writers', 'admins'] };
+// Claims of another type than the standard's: Auth0 sends the time as text, and other providers the flag.
+const QUIRKS = { updated_at: '2026-03-30T15:13:40.474Z', email_verified: 'true' };
 
 const account = (id) => ({
   accountId: id,
-  claims: () => ({ sub: id, email: `${id}@example.com`, name: id, groups: GROUPS[id] ?? [] }),
+  claims: () => ({ sub: id, email: `${id}@example.com`, name: id, groups: GROUPS[id] ?? [], ...(id === 'quirks' && QUIRKS) }),
 });
 
 // Where people come back to from signing in, behind a proxy or on this machine; from signing out they come to its neighbour.
@@ -53,7 +55,7 @@ const configuration = {
     },
   ],
   findAccount: (_context, id) => account(id),
-  claims: { openid: ['sub'], email: ['email'], profile: ['name'], groups: ['groups'] },
+  claims: { openid: ['sub'], email: ['email'], profile: ['name', ...Object.keys(QUIRKS)], groups: ['groups'] },
   // Groups belong into the ID token itself: Felix verifies tokens and asks no userinfo endpoint.
   conformIdTokenClaims: false,
   extraTokenClaims: (_context, token) => ({ groups: GROUPS[token.accountId] ?? [] }),

@@ -10,6 +10,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { Person, atCertified, certified, endAll, endings, keep, node, page, until } from './bench.mjs';
 import { gateway, signedIn, socket } from './gateway.mjs';
+import { reservePorts } from './support.mjs';
 
 const missing = ['nginx', 'openssl'].filter((program) => spawnSync(program, ['version']).error);
 const skip = missing.length > 0 && `SKIPPED: this machine has no ${missing.join(' and no ')}`;
@@ -20,7 +21,7 @@ let felix, behind, site, ca;
 before(async () => {
   if (skip) return;
   const person = new Person('proxy');
-  const port = await free();
+  const port = await reservePorts();
   site = `https://127.0.0.1:${port}`;
   const oidc = await certified({ GATEWAY_REDIRECT: `${site}/auth/callback` });
   felix = await node('proxy-node');
@@ -40,15 +41,6 @@ before(async () => {
 });
 
 after(endAll);
-
-/// A port that nobody has at the moment. nginx does not say which one it got.
-async function free() {
-  const server = net.createServer().listen(0, '127.0.0.1');
-  await new Promise((listening) => server.on('listening', listening));
-  const { port } = server.address();
-  await new Promise((closed) => server.close(closed));
-  return port;
-}
 
 /// An authority of the test's own and a certificate for this machine; gives the authority's.
 function certificate(home) {

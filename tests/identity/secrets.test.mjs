@@ -59,7 +59,6 @@ async function wholeRun() {
     '--scope', 'openid email groups', '--audience', AUDIENCE];
   const { exit, err } = await ann.signsIn(args, (url) => atCertified(opened, url, 'ann'));
   assert.equal(exit, 0, err);
-  await opened.waitForURL(/\/callback\/done$/).catch(() => {});
   // The address of a page, and what each page was told of the one before, are where codes leak.
   seen.set('Referer headers', requests.map(({ headers }) => headers.referer ?? '').join('\n'));
   seen.set('the address the browser ends at', opened.url());

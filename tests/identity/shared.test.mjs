@@ -83,7 +83,7 @@ test('two people act over one connection of the gateway, each with exactly his o
   carol.say({ type: 'publish', stream: 'edits', payload: 'aGVsbG8=', ack: true, id: 1 });
   assert.equal((await carol.heard('ack')).id, 1);
   assert.equal((await ann.heard('event')).payload, 'aGVsbG8=');
-  assert.equal(await connections(), before + 1);
+  await until('one more connection', async () => (await connections()) === before + 1);
   // One who leaves takes nothing from the others.
   ann.end();
   carol.say({ type: 'publish', stream: 'edits', payload: 'aGVsbG8=', ack: true, id: 2 });

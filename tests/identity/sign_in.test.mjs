@@ -115,7 +115,8 @@ test('a person signs in on a machine without a browser with a code', async () =>
   const { exit, err } = await ann.signsIn(['--device', ...toCertified(['--audience', AUDIENCE])], async (url, said) => {
     const code = said.match(/code ([A-Z0-9-]+)/)[1];
     await opened.goto(url);
-    assert.ok((await opened.content()).includes(code), 'the page shows the code to compare');
+    // The first page submits itself; the second shows the code to compare.
+    await opened.getByText(code).waitFor();
     await opened.click('button[autofocus]');
     await opened.fill('input[name=login]', 'ann');
     await opened.fill('input[name=password]', 'anything');
@@ -236,7 +237,7 @@ test('a session renews itself after its token has expired, for many commands at 
   await close();
   const held = () => JSON.parse(readFileSync(ann.credentials, 'utf8')).tokens['felix-broker'];
   const first = held();
-  const expired = () => until('the end of the token', () => (Date.now() / 1000 > held().expires_at + 1 ? true : undefined));
+  const expired = () => until('the end of the token', () => (Date.now() / 1000 > held().expires_at ? true : undefined));
   await expired();
   await Promise.all(Array.from({ length: 6 }, (_, number) => ann.does(['pub', 'orders', `hello ${number}`])));
   const second = held();
