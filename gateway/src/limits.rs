@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-/// A browser's first message must be there after this long, and so must the head of any request.
+/// A browser's first message must be there after this long, and so must the head of a connection's first request.
 pub(crate) const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a connection may be idle between requests. A load balancer answers 502 when the server closes first, and common
+/// ones keep connections for 60 to 600 seconds.
+pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(620);
 
 /// How long a first message may take to be judged, with everybody asked who has a say: then the browser is told to come
 /// back later.

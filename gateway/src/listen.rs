@@ -14,7 +14,8 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -24,6 +25,7 @@ use crate::address::counted;
 use crate::app::App;
 use crate::limits::{
     ACCEPT_PAUSE, CONNECTIONS_MAX, CONNECTIONS_PER_SESSION, FIRST_MESSAGE_TIMEOUT, HEAD_BYTES_MAX,
+    KEEP_ALIVE_TIMEOUT,
 };
 
 /// Takes connections until the gateway drains. Each is a task of `connections`.
@@ -80,7 +82,7 @@ fn per_address(app: &App) -> usize {
 
 /// One connection's requests. A WebSocket leaves it with the upgrade and is a session from then on, in the same seat.
 async fn serve(
-    stream: TcpStream,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: SocketAddr,
     seat: Arc<Seat>,
     router: Router,
@@ -88,20 +90,25 @@ async fn serve(
 ) {
     let stream = Counted::new(stream, Arc::clone(&seat));
     let inner = TowerToHyperService::new(router);
+    let requested = CancellationToken::new();
+    let first_request =
+        tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, requested.clone().cancelled_owned());
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
         request.extensions_mut().insert(Arc::clone(&seat));
+        requested.cancel();
         inner.call(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(FIRST_MESSAGE_TIMEOUT)
+        .header_read_timeout(KEEP_ALIVE_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let mut connection = pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
+        Err(_) = first_request => return,
         () = draining.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
@@ -109,5 +116,33 @@ async fn serve(
     };
     if let Err(error) = ended {
         tracing::debug!(%peer, %error, "a connection ended early");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncWriteExt as _, duplex};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_that_sent_a_request_outlasts_a_load_balancers_idle_time() {
+        assert_eq!(closed_after("GET / HT").await.as_secs(), 10);
+        let idle = closed_after("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        assert!(idle.as_secs() > 600, "{idle:?}");
+    }
+
+    async fn closed_after(sent: &str) -> Duration {
+        let (server, mut client) = duplex(1024);
+        client.write_all(sent.as_bytes()).await.unwrap();
+        let peer = SocketAddr::from(([127, 0, 0, 1], 1));
+        let slot = Arc::<Slots<IpAddr>>::default().take(peer.ip(), 1, 1);
+        let seat = Arc::new(Seat::new(slot.unwrap()));
+        let start = Instant::now();
+        serve(server, peer, seat, Router::new(), CancellationToken::new()).await;
+        start.elapsed()
     }
 }

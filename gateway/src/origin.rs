@@ -20,7 +20,7 @@ pub struct BadOrigin(String);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OriginRefused {
     /// It comes from a page of another site.
-    #[error("pages of this origin may not connect here")]
+    #[error("pages of this origin may not connect here; add the origin to the gateway's `origins`")]
     Foreign,
     /// It does not say where it comes from, and must.
     #[error("the request does not say which origin it comes from")]

@@ -12,7 +12,7 @@ import type { PresenceOptions } from "./presence.js";
 import type { Hello } from "./protocol.js";
 import type { Page, ReadOptions, StateValue } from "./reads.js";
 import { Subscription } from "./subscription.js";
-import type { Lagged, StreamResynced, SubscribeOptions, Trimmed } from "./subscription.js";
+import type { Lagged, Reset, StreamResynced, SubscribeOptions, Trimmed } from "./subscription.js";
 import type { TokenSource } from "./token.js";
 /** The one room, board or match that a connection is for: `field` is the gateway's name for it. */
 export interface Scope {
@@ -40,6 +40,7 @@ export interface ClientEvents {
     hello: Hello;
     lagged: Lagged;
     trimmed: Trimmed;
+    reset: Reset;
     resynced: StreamResynced;
     unauthorized: UnauthorizedError;
     goingAway: {

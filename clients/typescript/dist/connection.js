@@ -157,10 +157,18 @@ export class Connection {
         }
         this.#socket = socket;
         socket.binaryType = "arraybuffer";
-        socket.onopen = () => this.input({ type: "opened", attempt });
+        let opened = false;
+        socket.onopen = () => {
+            opened = true;
+            this.input({ type: "opened", attempt });
+        };
         socket.onmessage = (event) => this.#received(attempt, event.data);
         socket.onclose = (event) => {
-            this.input({ type: "lost", attempt, code: event.code ?? 1006, reason: event.reason ?? "" });
+            const lost = (reason) => this.input({ type: "lost", attempt, code: event.code ?? 1006, reason });
+            if (opened || this.host.whyRefused === undefined)
+                lost(event.reason ?? "");
+            else
+                void this.host.whyRefused(this.url).then(lost);
         };
         // An error is always followed by a close, which says what there is to say.
         socket.onerror = () => undefined;

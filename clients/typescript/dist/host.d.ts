@@ -29,6 +29,8 @@ export interface Host {
     listen(callback: (event: PageEvent) => void): () => void;
     /** Sends `body` even though the page is going; false when it cannot. */
     beacon(url: string, body: string): boolean;
+    /** Asks the gateway why it refuses sockets at `url`, which browsers hide. Resolves with an empty text if it gives no reason. */
+    whyRefused?(url: string): Promise<string>;
 }
 /** The browser's (or Node's) clock, timers, page events and sockets; `socket` replaces the built-in WebSocket. */
 export declare function browserHost(socket?: SocketConstructor): Host;

@@ -32,6 +32,7 @@ export interface Subscribed {
     readonly startOffset: number | null;
     readonly liveOffset: number | null;
     readonly sub: number | null;
+    readonly log?: string | null;
 }
 export interface StreamEvent {
     readonly type: "event";
@@ -55,6 +56,11 @@ export interface Refusal {
     readonly oldest: number | null;
     readonly tail: number | null;
     readonly retryAfterMs: number | null;
+    /** With the code `log_reset`. */
+    readonly reset?: {
+        readonly cause: string;
+        readonly at: number;
+    };
 }
 export interface Change {
     readonly type: "cache_change";
@@ -106,6 +112,10 @@ export type Inbound = Hello | Subscribed | StreamEvent | Refusal | Change | Answ
     readonly type: "cache_entries";
     readonly cache: string;
     readonly entries: readonly Entry[];
+} | {
+    readonly type: "log_changed";
+    readonly stream: string;
+    readonly log: string;
 } | {
     readonly type: "refreshed";
     readonly expiresInMs: number | null;

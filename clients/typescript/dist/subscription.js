@@ -1,18 +1,25 @@
 /** One subscription: survives reconnects, delivers each offset once, and keeps a bounded queue for a reader that is slow. */
 import { json, text } from "./bytes.js";
 import { asyncDispose } from "./dispose.js";
-import { ClosedError, abortReason, guarded, onAbort } from "./errors.js";
+import { ClosedError, UsageError, abortReason, guarded, onAbort } from "./errors.js";
 import { begin, judge, subscribed, trimmed, wanted } from "./position.js";
 class ReceivedEvent {
     stream;
     offset;
     timeMs;
     bytes;
-    constructor(stream, offset, timeMs, bytes) {
+    log;
+    constructor(stream, offset, timeMs, bytes, log) {
         this.stream = stream;
         this.offset = offset;
         this.timeMs = timeMs;
         this.bytes = bytes;
+        this.log = log;
+    }
+    get position() {
+        if (this.offset === null)
+            return undefined;
+        return this.log === null ? `${this.offset + 1}` : `${this.offset + 1}@${this.log}`;
     }
     text() {
         return text(this.bytes);
@@ -20,6 +27,16 @@ class ReceivedEvent {
     json() {
         return json(this.bytes);
     }
+}
+/** The events that are still in the log after a reset. */
+export function surviving(events, { cause, at }) {
+    return events.filter(({ offset }) => cause === "truncated" && offset !== null && offset < at);
+}
+function parsePosition(position) {
+    const [, offset, log = null] = /^(\d+)(?:@(\d+\.\d+))?$/.exec(position) ?? [];
+    if (Number.isSafeInteger(Number(offset)))
+        return { from: Number(offset), log };
+    throw new UsageError("`position` must be the `position` of an event, such as \"1000@7.2\"");
 }
 /** Events and bytes that wait for a slow reader. */
 const QUEUE_MAX = 4_096;
@@ -29,6 +46,7 @@ export class Subscription {
     options;
     upstream;
     #position;
+    #log;
     #queue = [];
     #queueBytes = 0;
     #waiters = [];
@@ -45,7 +63,9 @@ export class Subscription {
         this.stream = stream;
         this.options = options;
         this.upstream = upstream;
-        this.#position = begin(options.from ?? "live");
+        const stored = options.position === undefined || options.position === null ? null : parsePosition(options.position);
+        this.#position = begin(stored?.from ?? options.from ?? "live");
+        this.#log = stored?.log ?? null;
         const { signal } = options;
         this.#unlisten = onAbort(signal, (reason) => this.fail(reason));
         if (signal?.aborted === true)
@@ -54,6 +74,10 @@ export class Subscription {
     /** First offset not yet delivered; `null` while unknown or without a log. */
     get nextOffset() {
         return this.#position.next;
+    }
+    /** The log that `nextOffset` belongs to; `null` while unknown. */
+    get log() {
+        return this.#log;
     }
     /** The end of the log when the gateway last said `subscribed`; `null` without a log. */
     get liveOffset() {
@@ -109,18 +133,39 @@ export class Subscription {
         this.#asked = 0;
         this.#behind = false;
     }
-    began(startOffset, liveOffset) {
+    began(startOffset, liveOffset, log = null) {
         this.#asked = Math.max(0, this.#asked - 1);
         if (this.#asked > 0 || this.#end !== null)
             return;
         this.#failures = 0;
         this.#live = liveOffset;
+        this.#log = log;
         const { position, resynced } = subscribed(this.#position, startOffset, liveOffset);
         this.#position = position;
         for (const ready of this.#ready.splice(0))
             ready();
         if (resynced !== null)
             this.upstream.resynced({ ...resynced, stream: this.stream });
+    }
+    /** The log has a new generation, and nothing was lost. */
+    logChanged(log) {
+        if (this.#asked === 0)
+            this.#log = log;
+    }
+    /** The gateway answered that the position is no longer in the log. */
+    reset(reset) {
+        this.#asked = Math.max(0, this.#asked - 1);
+        if (this.#asked > 0 || this.#end !== null)
+            return;
+        const from = this.#position.next;
+        this.#position = trimmed(this.#position, reset.at);
+        this.#log = null;
+        this.#queue = surviving(this.#queue, reset);
+        this.#queueBytes = this.#queue.reduce((sum, event) => sum + event.bytes.length, 0);
+        this.upstream.reset?.({ ...reset, stream: this.stream, from });
+        // The listener may have closed the subscription.
+        if (this.#end === null)
+            this.upstream.subscribe(this);
     }
     receive(offset, skippedBefore, timeMs, bytes) {
         if (this.#end !== null || this.#asked > 0)
@@ -143,7 +188,7 @@ export class Subscription {
         const lost = judged.lost + this.#makeRoom(bytes.length);
         if (lost > 0)
             this.upstream.lagged({ stream: this.stream, from, missed: lost });
-        this.#deliver(new ReceivedEvent(this.stream, offset, timeMs, bytes));
+        this.#deliver(new ReceivedEvent(this.stream, offset, timeMs, bytes, this.#log));
     }
     /** The gateway's refusal to subscribe, or the end of what was subscribed. */
     refused(code, oldest, error) {

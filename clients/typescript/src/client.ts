@@ -23,7 +23,7 @@ import { Reads } from "./reads.js";
 import type { Page, ReadOptions, StateValue } from "./reads.js";
 import { Requests, refusalError } from "./requests.js";
 import { Subscription } from "./subscription.js";
-import type { Lagged, StreamResynced, SubscribeOptions, Trimmed } from "./subscription.js";
+import type { Lagged, Reset, StreamResynced, SubscribeOptions, Trimmed } from "./subscription.js";
 import { Tokens } from "./token.js";
 import type { TokenSource } from "./token.js";
 
@@ -55,6 +55,7 @@ export interface ClientEvents {
   hello: Hello;
   lagged: Lagged;
   trimmed: Trimmed;
+  reset: Reset;
   resynced: StreamResynced;
   unauthorized: UnauthorizedError;
   goingAway: { readonly reconnectAfterMs: number };
@@ -208,6 +209,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
       subscribeLater: (one, failures) => this.#subscribeLater(one, failures),
       lagged: (event) => this.emit("lagged", event),
       trimmed: (event) => this.emit("trimmed", event),
+      reset: (event) => this.emit("reset", event),
       resynced: (event) => this.emit("resynced", event),
       closed: (one) => this.#closed(one),
     });
@@ -341,7 +343,8 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   #subscribe(subscriptions: readonly Subscription[]): void {
     if (this.state !== "connected" || subscriptions.length === 0) return;
     for (const one of subscriptions) this.#later.get(one)?.();
-    const asked = subscriptions.map((one) => ({ stream: one.stream, from: one.ask() }));
+    const positions = this.#connection.has("positions");
+    const asked = subscriptions.map((one) => ({ stream: one.stream, from: one.ask(), ...(positions && one.log !== null ? { log: one.log } : {}) }));
     if (asked.length > 1 && this.#connection.has("resume")) {
       return this.#connection.send(JSON.stringify({ type: "subscribe", streams: asked }));
     }
@@ -378,7 +381,9 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
         return this.#subscriptions.get(message.stream)?.receive(message.offset, message.skippedBefore, null, message.payload);
       case "subscribed":
         if (message.sub !== null) this.#subs.set(message.sub, message.stream);
-        return this.#subscriptions.get(message.stream)?.began(message.startOffset, message.liveOffset);
+        return this.#subscriptions.get(message.stream)?.began(message.startOffset, message.liveOffset, message.log);
+      case "log_changed":
+        return this.#subscriptions.get(message.stream)?.logChanged(message.log);
       case "cache_entries":
       case "cache_change":
         return this.#caches.get(message.cache)?.message(message);
@@ -399,6 +404,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     if (this.#requests.refuse(refusal)) return;
     const error = refusalError(refusal);
     const subscription = refusal.id === null && refusal.stream !== null ? this.#subscriptions.get(refusal.stream) : undefined;
+    if (subscription !== undefined && refusal.reset !== undefined) return subscription.reset(refusal.reset);
     if (subscription !== undefined) return subscription.refused(refusal.code, refusal.oldest, error);
     if (refusal.code === "watch_failed" && refusal.cache !== null) return this.#watchLater(refusal.cache);
     this.emit("writeFailed", { error, cache: refusal.cache, stream: refusal.stream });

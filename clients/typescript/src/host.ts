@@ -33,10 +33,14 @@ export interface Host {
   listen(callback: (event: PageEvent) => void): () => void;
   /** Sends `body` even though the page is going; false when it cannot. */
   beacon(url: string, body: string): boolean;
+  /** Asks the gateway why it refuses sockets at `url`, which browsers hide. Resolves with an empty text if it gives no reason. */
+  whyRefused?(url: string): Promise<string>;
 }
 
 /** The longest delay that timers of browsers keep. */
 const TIMER_MAX_MS = 0x7fff_ffff;
+/** How long asking for the reason of a refusal may delay the next attempt. */
+const CHECK_MS = 10_000;
 
 function listenToPage(callback: (event: PageEvent) => void): () => void {
   const ending = new AbortController();
@@ -57,6 +61,16 @@ function listenToPage(callback: (event: PageEvent) => void): () => void {
   return () => ending.abort();
 }
 
+async function whyRefused(url: string): Promise<string> {
+  try {
+    // Unlike GET, POST carries the page's origin, as the upgrade did.
+    const answer = await fetch(`${url.replace(/^ws/, "http")}/check`, { method: "POST", signal: AbortSignal.timeout(CHECK_MS) });
+    return answer.status === 403 || answer.status === 429 ? (await answer.text()).trim().slice(0, 300) : "";
+  } catch {
+    return "";
+  }
+}
+
 /** The browser's (or Node's) clock, timers, page events and sockets; `socket` replaces the built-in WebSocket. */
 export function browserHost(socket?: SocketConstructor): Host {
   return {
@@ -72,6 +86,8 @@ export function browserHost(socket?: SocketConstructor): Host {
       if (Socket === undefined) throw new TypeError("there is no WebSocket here; pass `webSocket` (in Node: the package `ws`)");
       return new Socket(url);
     },
+    // A socket that the caller supplies may not use the network at all.
+    ...(socket === undefined ? { whyRefused } : {}),
     online: () => typeof navigator === "undefined" || navigator.onLine !== false,
     listen: listenToPage,
     beacon: (url, body) => typeof navigator !== "undefined" && typeof navigator.sendBeacon === "function" && navigator.sendBeacon(url, body),

@@ -17,7 +17,7 @@ export { Counter } from "./counter.js";
 export { Presence } from "./presence.js";
 export type { Member, PresenceEvents, PresenceOptions } from "./presence.js";
 export { Subscription } from "./subscription.js";
-export type { Event, Lagged, StreamResynced, SubscribeOptions, Trimmed } from "./subscription.js";
+export type { Event, Lagged, Reset, StreamResynced, SubscribeOptions, Trimmed } from "./subscription.js";
 export type { Page, ReadOptions, ReadRecord, StateValue } from "./reads.js";
 export {
   ClosedError, FelixError, OutcomeUnknownError, ProtocolError, RateLimitedError, RefusedError, TrimmedError, UnauthorizedError, UsageError,

@@ -7,7 +7,7 @@ export const PROTOCOL = 1;
 
 /** Features asked for when the application names none. A gateway grants the ones it has. */
 export const FEATURES: readonly string[] = [
-  "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal",
+  "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal", "positions",
 ];
 
 /** Close codes of the gateway. */
@@ -36,6 +36,7 @@ export interface Subscribed {
   readonly startOffset: number | null;
   readonly liveOffset: number | null;
   readonly sub: number | null;
+  readonly log?: string | null;
 }
 
 export interface StreamEvent {
@@ -62,6 +63,8 @@ export interface Refusal {
   readonly oldest: number | null;
   readonly tail: number | null;
   readonly retryAfterMs: number | null;
+  /** With the code `log_reset`. */
+  readonly reset?: { readonly cause: string; readonly at: number };
 }
 
 export interface Change {
@@ -86,6 +89,7 @@ export type Answer =
 export type Inbound =
   | Hello | Subscribed | StreamEvent | Refusal | Change | Answer
   | { readonly type: "cache_entries"; readonly cache: string; readonly entries: readonly Entry[] }
+  | { readonly type: "log_changed"; readonly stream: string; readonly log: string }
   | { readonly type: "refreshed"; readonly expiresInMs: number | null }
   | { readonly type: "going_away"; readonly reconnectAfterMs: number }
   | { readonly type: "unknown" };
@@ -153,6 +157,12 @@ class Reader {
     return value as string[];
   }
 
+  readerOrNull(field: string): Reader | null {
+    const value = this.fields[field] ?? null;
+    if (value === null) return null;
+    return isFields(value) ? new Reader(value, this.type) : fail(field, this.type);
+  }
+
   readers(field: string): Reader[] {
     const value = this.fields[field];
     if (!Array.isArray(value) || !value.every(isFields)) fail(field, this.type);
@@ -192,8 +202,10 @@ function messageOf(type: string, from: Reader): Inbound {
     case "subscribed":
       return {
         type, stream: from.string("stream"), startOffset: from.countOrNull("start_offset"),
-        liveOffset: from.countOrNull("live_offset"), sub: from.countOrNull("sub"),
+        liveOffset: from.countOrNull("live_offset"), sub: from.countOrNull("sub"), log: from.stringOrNull("log"),
       };
+    case "log_changed":
+      return { type, stream: from.string("stream"), log: from.string("log") };
     case "hello":
       return hello(from);
     case "error":
@@ -256,9 +268,11 @@ function hello(from: Reader): Hello {
 }
 
 function refusal(from: Reader): Refusal {
+  const reset = from.readerOrNull("reset");
   return {
     type: "error", code: from.string("code"), message: from.string("message"), id: from.countOrNull("id"),
     stream: from.stringOrNull("stream"), cache: from.stringOrNull("cache"), oldest: from.countOrNull("oldest"),
     tail: from.countOrNull("tail"), retryAfterMs: from.countOrNull("retry_after_ms"),
+    ...(reset === null ? {} : { reset: { cause: reset.string("cause"), at: reset.count("at") } }),
   };
 }

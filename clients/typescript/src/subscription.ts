@@ -1,7 +1,7 @@
 /** One subscription: survives reconnects, delivers each offset once, and keeps a bounded queue for a reader that is slow. */
 import { json, text } from "./bytes.js";
 import { asyncDispose } from "./dispose.js";
-import { ClosedError, abortReason, guarded, onAbort } from "./errors.js";
+import { ClosedError, UsageError, abortReason, guarded, onAbort } from "./errors.js";
 import { begin, judge, subscribed, trimmed, wanted } from "./position.js";
 import type { Position, Resynced } from "./position.js";
 import type { From } from "./protocol.js";
@@ -12,6 +12,8 @@ export interface Event {
   readonly offset: number | null;
   readonly timeMs: number | null;
   readonly bytes: Uint8Array;
+  /** Where to resume after this record: store it, and pass it to `subscribe`. Undefined on an in-memory stream. */
+  readonly position?: string | undefined;
   /** The payload as UTF-8; throws on other bytes. */
   text(): string;
   /** The payload as JSON that nobody checked yet; throws on other bytes. */
@@ -24,7 +26,13 @@ class ReceivedEvent implements Event {
     readonly offset: number | null,
     readonly timeMs: number | null,
     readonly bytes: Uint8Array,
+    private readonly log: string | null,
   ) {}
+
+  get position(): string | undefined {
+    if (this.offset === null) return undefined;
+    return this.log === null ? `${this.offset + 1}` : `${this.offset + 1}@${this.log}`;
+  }
 
   text(): string {
     return text(this.bytes);
@@ -49,6 +57,26 @@ export interface Trimmed {
   readonly oldest: number;
 }
 
+/** Records that were delivered are no longer in the log. Reading continues at `at`, so offsets repeat with other records. */
+export interface Reset {
+  readonly stream: string;
+  /** `truncated`: the records from `at` on are gone. `recreated`: all are. */
+  readonly cause: string;
+  readonly from: number | null;
+  readonly at: number;
+}
+
+/** The events that are still in the log after a reset. */
+export function surviving(events: readonly Event[], { cause, at }: Pick<Reset, "cause" | "at">): Event[] {
+  return events.filter(({ offset }) => cause === "truncated" && offset !== null && offset < at);
+}
+
+function parsePosition(position: string): { from: number; log: string | null } {
+  const [, offset, log = null] = /^(\d+)(?:@(\d+\.\d+))?$/.exec(position) ?? [];
+  if (Number.isSafeInteger(Number(offset))) return { from: Number(offset), log };
+  throw new UsageError("`position` must be the `position` of an event, such as \"1000@7.2\"");
+}
+
 export type StreamResynced = Resynced & { readonly stream: string };
 
 /** What a subscription needs of its client. */
@@ -59,6 +87,7 @@ export interface Upstream {
   subscribeLater(subscription: Subscription, failures: number): void;
   lagged(event: Lagged): void;
   trimmed(event: Trimmed): void;
+  reset?(event: Reset): void;
   resynced(event: StreamResynced): void;
   closed(subscription: Subscription): void;
 }
@@ -75,6 +104,8 @@ interface Waiter {
 export interface SubscribeOptions {
   /** Where to begin: what is new (default), an offset (first wanted), or the oldest record there is. */
   readonly from?: From | "earliest";
+  /** Resumes at the stored `position` of an event, instead of `from`. Unlike an offset, it lets the broker detect a reset. */
+  readonly position?: string | null | undefined;
   readonly signal?: AbortSignal;
   /** Called for each record at once, in order; the subscription is then not to be iterated. */
   readonly onEvent?: (event: Event) => void;
@@ -82,6 +113,7 @@ export interface SubscribeOptions {
 
 export class Subscription implements AsyncIterableIterator<Event, undefined> {
   #position: Position;
+  #log: string | null;
   #queue: Event[] = [];
   #queueBytes = 0;
   #waiters: Waiter[] = [];
@@ -100,7 +132,9 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
     private readonly options: SubscribeOptions,
     private readonly upstream: Upstream,
   ) {
-    this.#position = begin(options.from ?? "live");
+    const stored = options.position === undefined || options.position === null ? null : parsePosition(options.position);
+    this.#position = begin(stored?.from ?? options.from ?? "live");
+    this.#log = stored?.log ?? null;
     const { signal } = options;
     this.#unlisten = onAbort(signal, (reason) => this.fail(reason));
     if (signal?.aborted === true) this.fail(abortReason(signal));
@@ -109,6 +143,11 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
   /** First offset not yet delivered; `null` while unknown or without a log. */
   get nextOffset(): number | null {
     return this.#position.next;
+  }
+
+  /** The log that `nextOffset` belongs to; `null` while unknown. */
+  get log(): string | null {
+    return this.#log;
   }
 
   /** The end of the log when the gateway last said `subscribed`; `null` without a log. */
@@ -169,15 +208,35 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
     this.#behind = false;
   }
 
-  began(startOffset: number | null, liveOffset: number | null): void {
+  began(startOffset: number | null, liveOffset: number | null, log: string | null = null): void {
     this.#asked = Math.max(0, this.#asked - 1);
     if (this.#asked > 0 || this.#end !== null) return;
     this.#failures = 0;
     this.#live = liveOffset;
+    this.#log = log;
     const { position, resynced } = subscribed(this.#position, startOffset, liveOffset);
     this.#position = position;
     for (const ready of this.#ready.splice(0)) ready();
     if (resynced !== null) this.upstream.resynced({ ...resynced, stream: this.stream });
+  }
+
+  /** The log has a new generation, and nothing was lost. */
+  logChanged(log: string): void {
+    if (this.#asked === 0) this.#log = log;
+  }
+
+  /** The gateway answered that the position is no longer in the log. */
+  reset(reset: Pick<Reset, "cause" | "at">): void {
+    this.#asked = Math.max(0, this.#asked - 1);
+    if (this.#asked > 0 || this.#end !== null) return;
+    const from = this.#position.next;
+    this.#position = trimmed(this.#position, reset.at);
+    this.#log = null;
+    this.#queue = surviving(this.#queue, reset);
+    this.#queueBytes = this.#queue.reduce((sum, event) => sum + event.bytes.length, 0);
+    this.upstream.reset?.({ ...reset, stream: this.stream, from });
+    // The listener may have closed the subscription.
+    if (this.#end === null) this.upstream.subscribe(this);
   }
 
   receive(offset: number | null, skippedBefore: number, timeMs: number | null, bytes: Uint8Array): void {
@@ -197,7 +256,7 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
     this.#position = judged.position;
     const lost = judged.lost + this.#makeRoom(bytes.length);
     if (lost > 0) this.upstream.lagged({ stream: this.stream, from, missed: lost });
-    this.#deliver(new ReceivedEvent(this.stream, offset, timeMs, bytes));
+    this.#deliver(new ReceivedEvent(this.stream, offset, timeMs, bytes, this.#log));
   }
 
   /** The gateway's refusal to subscribe, or the end of what was subscribed. */

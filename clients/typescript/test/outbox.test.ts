@@ -53,23 +53,24 @@ test("edits whose fate is unknown go out again in the order in which they were d
 });
 
 test("what was not sent waits for the same person on the same board, and for nobody else", async () => {
-  const kept = new Map<string, string>();
-  const storage = {
-    getItem: (name: string) => kept.get(name) ?? null,
-    setItem: (name: string, value: string) => void kept.set(name, value),
-    removeItem: (name: string) => void kept.delete(name),
+  const storage: Record<string, unknown> = {
+    getItem: (name: string) => storage[name] ?? null,
+    setItem: (name: string, value: string) => Reflect.set(storage, name, value),
+    removeItem: (name: string) => Reflect.deleteProperty(storage, name),
   };
   Object.assign(globalThis, { sessionStorage: storage });
-  const { keepUnsent, takeUnsent } = await import("../examples/whiteboard/src/unsent.js");
+  const { forgetUnsent, keepUnsent, loadUnsent } = await import("../examples/whiteboard/src/unsent.js");
   assert.ok(keepUnsent("plans", "ann", [line("a"), undo("b", "a")]));
-  assert.deepEqual(takeUnsent("other", "ann"), []);
-  assert.deepEqual(takeUnsent("plans", "ann").map(({ id }) => id), ["a", "b"]);
-  assert.deepEqual(takeUnsent("plans", "ann"), [], "once");
+  assert.deepEqual(loadUnsent("other", "ann"), []);
+  assert.deepEqual(loadUnsent("plans", "ann").map(({ id }) => id), ["a", "b"]);
+  keepUnsent("plans", "ann", []);
+  assert.deepEqual(loadUnsent("plans", "ann"), [], "all were confirmed");
   keepUnsent("plans", "ann", [line("a")]);
-  assert.deepEqual(takeUnsent("plans", "bob"), []);
-  assert.deepEqual(takeUnsent("plans", "ann"), [], "somebody else was here");
-  kept.set("felix.whiteboard.unsent", "no JSON");
-  assert.deepEqual(takeUnsent("plans", "ann"), []);
+  assert.deepEqual(loadUnsent("plans", "bob"), []);
+  forgetUnsent("bob");
+  assert.deepEqual(loadUnsent("plans", "ann"), [], "somebody else was here");
+  storage["felix.whiteboard.unsent ann plans"] = "no JSON";
+  assert.deepEqual(loadUnsent("plans", "ann"), []);
   storage.setItem = () => { throw new DOMException("full", "QuotaExceededError"); };
   assert.equal(keepUnsent("plans", "ann", [line("a")]), false);
 });

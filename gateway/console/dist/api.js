@@ -122,6 +122,7 @@ const LINE_MAX = 16 * 1024 * 1024;
 const AGAIN_MS = [500, 1000, 2000, 4000, 8000];
 export async function follow(path, query, signal, tell, report) {
     let last = "";
+    const logs = new Map();
     let tries = 0;
     while (!signal.aborted) {
         try {
@@ -129,7 +130,7 @@ export async function follow(path, query, signal, tell, report) {
             if (last !== "")
                 extra["last-event-id"] = last;
             const init = { headers: headers(extra), credentials: "same-origin", cache: "no-store", signal };
-            const response = await fetch(address(path, query), init);
+            const response = await fetch(address(path, { ...query, logs: [...logs].map((pair) => pair.join(":")).join() }), init);
             if (!response.ok)
                 throw await refusal(response);
             report("live", "");
@@ -137,6 +138,8 @@ export async function follow(path, query, signal, tell, report) {
                 tries = 0;
                 if (told.id !== "")
                     last = told.id;
+                if (told.event === "log")
+                    logs.set(...JSON.parse(told.data));
                 tell(told);
             });
             if (ended)

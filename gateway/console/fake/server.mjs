@@ -156,6 +156,11 @@ function groupAnswer(method, [stream, group, what, verb], query, body) {
   const s = STREAMS.find((one) => one.stream === stream);
   if (what === undefined) return groupItem(g);
   if (what === "plan") return { moves: groupItem(g).shards.filter((one) => query.get("shard") === null || one.shard === Number(query.get("shard"))).map((one) => ({ shard: one.shard, current: one.committed, start: 0, end: one.tail, target: place(s, one.shard, query.get("to")), moved: false })) };
+  if (what === "policy") {
+    if (method !== "GET") g.policy = method === "PUT" ? body : undefined;
+    const policy = g.policy ?? { attempts: 5, backoff_ms: 5000, backoff_max_ms: 600_000, multiplier: 4, jitter_percent: 20 };
+    return { policy, source: g.policy ? "group" : "default", delays_ms: [policy.backoff_ms] };
+  }
   if (what === "seek") {
     return { moves: body.offsets.map(({ shard, offset }) => {
       const current = s.ends[shard] - g.lags[shard];

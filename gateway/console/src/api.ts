@@ -156,18 +156,20 @@ export async function follow(
   report: (state: "live" | "lost", detail: string) => void,
 ): Promise<void> {
   let last = "";
+  const logs = new Map<number, string>();
   let tries = 0;
   while (!signal.aborted) {
     try {
       const extra: Record<string, string> = { accept: "text/event-stream" };
       if (last !== "") extra["last-event-id"] = last;
       const init: RequestInit = { headers: headers(extra), credentials: "same-origin", cache: "no-store", signal };
-      const response = await fetch(address(path, query), init);
+      const response = await fetch(address(path, { ...query, logs: [...logs].map((pair) => pair.join(":")).join() }), init);
       if (!response.ok) throw await refusal(response);
       report("live", "");
       const ended = await read(response, (told) => {
         tries = 0;
         if (told.id !== "") last = told.id;
+        if (told.event === "log") logs.set(...(JSON.parse(told.data) as [number, string]));
         tell(told);
       });
       if (ended) return;

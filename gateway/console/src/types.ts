@@ -150,6 +150,13 @@ export interface Group {
   shards: Standing[];
 }
 
+export interface GroupPolicy {
+  policy: Record<"attempts" | "backoff_ms" | "backoff_max_ms" | "multiplier" | "jitter_percent", number>;
+  source: "default" | "group" | "mixed";
+  /** The first waits between attempts, without jitter. */
+  delays_ms: number[];
+}
+
 export interface Move {
   shard: number;
   current: number | null;

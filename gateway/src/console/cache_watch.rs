@@ -84,8 +84,13 @@ pub(super) async fn watch(
     let work = tokio::spawn(async move {
         let mut teller = Teller::new(tell);
         let end = loop {
-            match watched.next().await {
-                Ok(Some(change)) => teller.item(Change::from(change), None),
+            match watched.next_signal().await {
+                Ok(Some(WatchSignal::Change(change))) => teller.item(Change::from(change), None),
+                Ok(Some(WatchSignal::Reset { shard, cause })) => {
+                    let notice = format!("Shard {shard} was {cause}. Its current values follow.");
+                    teller.must(Told::Reset(notice)).await;
+                }
+                Ok(Some(_)) => {}
                 Ok(None) => break Refusal::not_found("the cache was deleted"),
                 Err(failed) => break failed.into(),
             }

@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::extract::{Path, Query};
 use felix_client::{Client, Start};
+use felix_meta::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
 use super::groups::{self, Standing};
-use super::limits::GROUP_SHARDS;
 use super::records::Log;
 use super::refusal::Refusal;
 use super::streams::{self, Shard};
@@ -80,8 +80,8 @@ pub(super) async fn seek(
     Path((namespace, stream, group)): Names,
     Json(agreed): Json<Agreed>,
 ) -> Result<Json<Moves>, Refusal> {
-    if agreed.offsets.is_empty() || agreed.offsets.len() > GROUP_SHARDS as usize {
-        return Err(Refusal::invalid(format!("name 1 to {GROUP_SHARDS} shards")));
+    if agreed.offsets.is_empty() || agreed.offsets.len() > SHARDS_MAX as usize {
+        return Err(Refusal::invalid(format!("name 1 to {SHARDS_MAX} shards")));
     }
     let client = caller.client(&namespace).await?;
     let found = Found::look(&client, &namespace, &stream, &group).await?;

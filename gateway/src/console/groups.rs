@@ -9,7 +9,7 @@ use futures_util::stream::{self, StreamExt as _};
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
-use super::limits::{GROUP_SHARDS, GROUP_STREAMS};
+use super::limits::GROUP_STREAMS;
 use super::refusal::Refusal;
 use super::shown::Listing;
 use super::streams::{Part, names};
@@ -93,8 +93,8 @@ pub(super) async fn list(
 
 async fn of_stream(client: &Client, stream: &str) -> Result<Vec<Group>, Refusal> {
     let width = client.stream_shards(stream).await?;
-    let mut groups: BTreeMap<String, Vec<Standing>> = BTreeMap::new();
-    for shard in 0..width.shards.min(GROUP_SHARDS) {
+    let mut groups: BTreeMap<String, BTreeMap<u32, GroupStanding>> = BTreeMap::new();
+    for shard in 0..width.shards {
         let found = match client.groups(stream, shard).await {
             // In-memory streams have no groups.
             Err(CallFailed::Refused(refused)) if refused.code == "invalid_request" => {
@@ -103,18 +103,14 @@ async fn of_stream(client: &Client, stream: &str) -> Result<Vec<Group>, Refusal>
             found => found?,
         };
         for (group, standing) in found {
-            groups
-                .entry(group)
-                .or_default()
-                .push(Standing::of(shard, &standing));
+            groups.entry(group).or_default().insert(shard, standing);
         }
     }
-    let group = |(group, shards)| Group {
-        stream: stream.to_owned(),
-        group,
-        shards,
-    };
-    Ok(groups.into_iter().map(group).collect())
+    let mut all = Vec::new();
+    for (group, known) in groups {
+        all.push(complete(client, stream, &group, known).await?);
+    }
+    Ok(all)
 }
 
 /// One group on every shard of its stream.
@@ -128,11 +124,24 @@ pub(super) async fn one(
 
 /// How a group is doing on every shard.
 pub(super) async fn look(client: &Client, stream: &str, group: &str) -> Result<Group, Refusal> {
+    complete(client, stream, group, BTreeMap::new()).await
+}
+
+/// Adds the shards that `known` lacks. A shard that the group has never read counts towards its lag too.
+async fn complete(
+    client: &Client,
+    stream: &str,
+    group: &str,
+    mut known: BTreeMap<u32, GroupStanding>,
+) -> Result<Group, Refusal> {
     let handle = client.group(stream, group)?;
-    let shards = handle.shards().await?.min(GROUP_SHARDS);
+    let shards = handle.shards().await?;
     let mut standings = Vec::new();
     for shard in 0..shards {
-        let found = handle.describe(shard).await?;
+        let found = match known.remove(&shard) {
+            Some(found) => found,
+            None => handle.describe(shard).await?,
+        };
         standings.push(Standing::of(shard, &found));
     }
     Ok(Group {

@@ -57,10 +57,8 @@ pub(super) const TAIL_WAITING: usize = 512;
 pub(super) const TAIL_BATCH: usize = 128;
 /// How often a live view says that it is alive while nothing happens.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
-/// Streams whose groups one listing looks at, and shards of each.
+/// Streams whose groups one listing looks at.
 pub(super) const GROUP_STREAMS: usize = 50;
-/// Shards of a stream whose groups are looked at.
-pub(super) const GROUP_SHARDS: u32 = 64;
 /// Dead letters of a page.
 pub(super) const LETTERS: usize = 100;
 /// Versions of a key that its history shows, the newest.

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::str::FromStr;
 
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
+use felix_client::LogId;
 use futures_util::stream;
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -23,6 +25,10 @@ pub(super) enum Told<T> {
     Item(T, Option<(u32, u64)>),
     /// Where a shard is, before anything came.
     At(u32, u64),
+    /// The log that the offsets of a shard belong to from here on.
+    Log(u32, LogId),
+    /// A log was truncated or recreated; the text is for the user.
+    Reset(String),
     /// This much is missing.
     Lost(u64),
     /// Nothing follows.
@@ -82,7 +88,7 @@ struct Count {
 }
 
 #[derive(Serialize)]
-struct End<'a> {
+struct Notice<'a> {
     code: &'a str,
     message: &'a str,
 }
@@ -149,6 +155,11 @@ impl<T: Serialize> View<T> {
                 self.places.insert(shard, next);
                 self.event("position", &self.places)
             }
+            Told::Log(shard, log) => self.event("log", &(shard, log.to_string())),
+            Told::Reset(message) => {
+                let (code, message) = ("log_reset", message.as_str());
+                self.event("reset", &Notice { code, message })
+            }
             Told::Lost(count) => self.event("dropped", &Count { count }),
             Told::End(refusal) => {
                 self.ended = true;
@@ -157,7 +168,7 @@ impl<T: Serialize> View<T> {
                 if !refusal.is_never() {
                     return None;
                 }
-                self.event("end", &End { code, message })
+                self.event("end", &Notice { code, message })
             }
         };
         Some(event)
@@ -173,7 +184,11 @@ impl<T: Serialize> View<T> {
                     items.push(item);
                     self.places.extend(at);
                 }
-                other @ (Told::At(..) | Told::Lost(_) | Told::End(_)) => {
+                other @ (Told::At(..)
+                | Told::Log(..)
+                | Told::Reset(_)
+                | Told::Lost(_)
+                | Told::End(_)) => {
                     self.waiting.push_front(other);
                     break;
                 }
@@ -210,7 +225,7 @@ fn write_places(places: &BTreeMap<u32, u64>) -> String {
 }
 
 /// Reads what [`write_places`] wrote and a browser sent back.
-pub(super) fn read_places(text: &str) -> BTreeMap<u32, u64> {
+pub(super) fn read_places<T: FromStr>(text: &str) -> BTreeMap<u32, T> {
     let one = |part: &str| {
         let (shard, next) = part.split_once(':')?;
         Some((shard.parse().ok()?, next.parse().ok()?))

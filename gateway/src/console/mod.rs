@@ -8,12 +8,12 @@ mod cache_watch;
 mod caches;
 mod caller;
 mod claims;
+mod dead_letters;
 mod entries;
 mod files;
 mod group_offsets;
 mod groups;
 mod kafka;
-mod letters;
 mod limits;
 mod live;
 mod me;
@@ -23,6 +23,7 @@ mod places;
 mod publish;
 mod records;
 mod refusal;
+mod retry_policy;
 mod search;
 mod shown;
 mod streams;
@@ -105,8 +106,15 @@ fn of_groups() -> Router<App> {
         .route("/ns/{ns}/groups", get(groups::list))
         .route(group, get(groups::one))
         .route(&below("/plan"), get(group_offsets::plan))
+        .route(
+            &below("/policy"),
+            get(retry_policy::get)
+                .put(retry_policy::set)
+                .delete(retry_policy::reset),
+        )
         .route(&below("/seek"), post(group_offsets::seek))
-        .route(&below("/letters"), get(letters::list))
-        .route(&below("/letters/redrive"), post(letters::redrive))
-        .route(&below("/letters/discard"), post(letters::discard))
+        .route(&below("/letters"), get(dead_letters::list))
+        .route(&below("/letters/{offset}"), get(dead_letters::one))
+        .route(&below("/letters/redrive"), post(dead_letters::redrive))
+        .route(&below("/letters/discard"), post(dead_letters::discard))
 }

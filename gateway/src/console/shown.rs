@@ -78,7 +78,8 @@ pub(super) enum Extent {
 }
 
 impl Extent {
-    const fn bounds(self) -> (usize, usize, usize) {
+    /// Limits on the bytes of a value, the bytes of a key, and the number of headers.
+    pub(super) const fn bounds(self) -> (usize, usize, usize) {
         match self {
             Self::Preview => (PREVIEW_BYTES, KEY_BYTES, HEADERS),
             Self::Whole => (usize::MAX, usize::MAX, usize::MAX),

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use axum::extract::{Path, Query};
 use axum::http::HeaderMap;
 use axum::response::Response;
-use felix_client::{Client, ReadFailed, Signal, Start};
+use felix_client::{Client, LogId, LogPosition, ReadFailed, Signal, Start};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -27,6 +27,9 @@ const LAST: &str = "last-event-id";
 pub(super) struct Wanted {
     shard: Option<String>,
     from: Option<String>,
+    /// The logs that the offsets of `Last-Event-ID` belong to: `0:7.2,1:7.1`.
+    #[serde(default)]
+    logs: String,
 }
 
 /// One shard that is followed.
@@ -60,7 +63,7 @@ pub(super) async fn tail(
     let work = tokio::spawn(async move {
         let mut follows = JoinSet::new();
         for (shard, start) in starts {
-            if let Start::Offset(offset) = start {
+            if let Start::Offset(offset) | Start::Position(LogPosition { offset, .. }) = start {
                 let _ = tell.send(Told::At(shard, offset)).await;
             }
             let stream = stream.clone();
@@ -92,13 +95,17 @@ fn starts(
     };
     let from = wanted.from.as_deref().unwrap_or("latest");
     let place = place::parse(from, SystemTime::now())?;
+    let logs = live::read_places::<LogId>(&wanted.logs);
     let starts: Vec<(u32, Start)> = stream
         .shards
         .iter()
         .filter(|shard| only.is_none_or(|only| shard.shard == only))
         .map(|shard| {
             let start = match (places.get(&shard.shard), place) {
-                (Some(next), _) if stream.durable => Start::Offset(*next),
+                (Some(&offset), _) if stream.durable => match logs.get(&shard.shard) {
+                    Some(&log) => Start::Position(LogPosition { log, offset }),
+                    None => Start::Offset(offset),
+                },
                 (_, Place::Latest) if stream.durable => Start::Offset(shard.end),
                 (_, Place::Latest) => Start::Latest,
                 (_, Place::Earliest) => Start::Earliest,
@@ -121,8 +128,15 @@ fn starts(
 impl Follow {
     async fn run(mut self, tell: mpsc::Sender<Told<Row>>) {
         let mut teller = Teller::new(tell);
-        if let Err(failed) = self.follow(&mut teller).await {
-            teller.must(Told::End(failed.into())).await;
+        while let Err(failed) = self.follow(&mut teller).await {
+            let ReadFailed::Reset { cause, at, .. } = failed else {
+                return teller.must(Told::End(failed.into())).await;
+            };
+            let shard = self.shard;
+            let notice = format!("Shard {shard} was {cause}. Continuing at offset {at}.");
+            teller.must(Told::Reset(notice)).await;
+            teller.must(Told::At(shard, at)).await;
+            self.start = Start::Offset(at);
         }
     }
 
@@ -136,7 +150,13 @@ impl Follow {
             }
             begun => begun?,
         };
+        let mut announced = None;
         loop {
+            if let Some(log) = records.log()
+                && announced.replace(log) != Some(log)
+            {
+                teller.must(Told::Log(self.shard, log)).await;
+            }
             match records.next_signal().await? {
                 Some(Signal::Batch(batch)) => {
                     teller.lost(batch.lost_before());
@@ -157,7 +177,7 @@ impl Follow {
     }
 
     async fn begin(&self) -> Result<felix_client::Subscription, ReadFailed> {
-        let subscribe = self.client.subscribe(&self.stream);
+        let subscribe = self.client.subscribe(&self.stream).stop_on_reset();
         subscribe.shard(self.shard).records().from(self.start).await
     }
 }
@@ -168,7 +188,7 @@ mod tests {
 
     #[test]
     fn places_are_read_back_as_they_were_written_and_nonsense_is_left_out() {
-        let places = live::read_places("0:58,3:0,x:1,7,9:-1");
+        let places = live::read_places::<u64>("0:58,3:0,x:1,7,9:-1");
         assert_eq!(places.into_iter().collect::<Vec<_>>(), [(0, 58), (3, 0)]);
     }
 }

@@ -32,6 +32,14 @@ pub(crate) enum Answer {
         sub: Option<u32>,
         start_offset: Option<u64>,
         live_offset: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        log: Option<String>,
+    },
+    LogChanged {
+        stream: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        slot: Option<String>,
+        log: String,
     },
     Ack {
         id: u64,
@@ -183,6 +191,7 @@ mod tests {
             sub: None,
             start_offset: Some(3),
             live_offset: None,
+            log: None,
         };
         let expected =
             r#"{"type":"subscribed","stream":"edits","start_offset":3,"live_offset":null}"#;

@@ -1,5 +1,7 @@
 //! What a message comes to: something to do, or a refusal.
 
+use felix_client::LogId;
+
 use super::fault::{Code, Fault, quoted};
 use super::message::{Begin, Hidden};
 use crate::metrics::Limited;
@@ -30,6 +32,8 @@ pub(crate) struct Subscribe {
     /// As it was named; 0 otherwise.
     pub(crate) shard: Option<u32>,
     pub(crate) from: Begin,
+    /// The log that `from` belongs to.
+    pub(crate) log: Option<LogId>,
     /// Its number in binary events. That of the stream when no slot is named, so that all browsers share it.
     pub(crate) sub: u32,
 }

@@ -25,6 +25,7 @@ pub(crate) enum Code {
     ReadFailed,
     Trimmed,
     PastEnd,
+    LogReset,
     RateLimited,
 }
 
@@ -50,9 +51,19 @@ pub(crate) struct Fault {
     /// With `past_end`: the offset the next record will get.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tail: Option<u64>,
+    /// With `log_reset`: the cause, and the offset to resume at.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reset: Option<Box<Reset>>,
     /// With `rate_limited`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_ms: Option<u64>,
+}
+
+/// Why a position is no longer in the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Reset {
+    pub(crate) cause: &'static str,
+    pub(crate) at: u64,
 }
 
 impl Fault {
@@ -69,6 +80,7 @@ impl Fault {
             cache: None,
             oldest: None,
             tail: None,
+            reset: None,
             retry_after_ms: None,
         }
     }

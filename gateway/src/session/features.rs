@@ -34,10 +34,12 @@ pub(crate) enum Feature {
     Time = 1 << 13,
     /// Publishes that a page may repeat.
     IdempotentPublish = 1 << 14,
+    /// Positions name their log, so that truncation and recreation are detected; ours.
+    Positions = 1 << 15,
 }
 
 /// Every feature under its name.
-pub(crate) const NAMES: [(&str, Feature); 15] = [
+pub(crate) const NAMES: [(&str, Feature); 16] = [
     ("rate_limited", Feature::RateLimited),
     ("binary", Feature::Binary),
     ("resume", Feature::Resume),
@@ -53,6 +55,7 @@ pub(crate) const NAMES: [(&str, Feature); 15] = [
     ("principal", Feature::Principal),
     ("time", Feature::Time),
     ("idempotent_publish", Feature::IdempotentPublish),
+    ("positions", Feature::Positions),
 ];
 
 /// The features a session has.

@@ -108,6 +108,9 @@ pub(crate) enum Message {
 pub(crate) struct Wanted {
     pub(crate) stream: String,
     pub(crate) from: Begin,
+    /// With `positions`: the log that `from` belongs to.
+    #[serde(default)]
+    pub(crate) log: Option<String>,
     #[serde(default)]
     pub(crate) slot: Option<String>,
     #[serde(default)]

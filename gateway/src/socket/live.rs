@@ -161,6 +161,7 @@ impl Live {
             stream: subscribe.stream,
             name: self.calls.stream_name(subscribe.stream),
             shard: subscribe.shard.unwrap_or(0),
+            log: subscribe.log,
         };
         let client = self.calls.client().clone();
         let feeds = Arc::clone(&self.app.feeds);

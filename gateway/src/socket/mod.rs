@@ -26,6 +26,7 @@ use crate::limits::{
 };
 use crate::listen::Seat;
 use crate::metrics::Limited;
+use crate::origin::OriginRefused;
 
 /// Sockets that have not joined, by address. A session is counted by what its first message says; until then this holds an
 /// address to as many as it may have sessions, also where all connections are a proxy's.
@@ -34,6 +35,7 @@ type Unjoined = Arc<Slots<IpAddr>>;
 pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/ws", get(upgrade))
+        .route("/ws/check", post(check))
         .route("/members/leave", post(leave::leave))
         .layer(DefaultBodyLimit::max(BEACON_BYTES_MAX))
         .layer(Extension(Unjoined::default()))
@@ -70,6 +72,56 @@ impl Goodbye {
     }
 }
 
+/// Why a request does not become a WebSocket.
+enum UpgradeRefused {
+    Origin(OriginRefused),
+    TooMany,
+}
+
+impl IntoResponse for UpgradeRefused {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Origin(refused) => {
+                (StatusCode::FORBIDDEN, format!("{refused}\n")).into_response()
+            }
+            Self::TooMany => {
+                let later = [(header::RETRY_AFTER, SESSIONS_WAIT.as_secs().to_string())];
+                let why = "too many sockets of this address have not joined yet\n";
+                (StatusCode::TOO_MANY_REQUESTS, later, why).into_response()
+            }
+        }
+    }
+}
+
+fn admit(
+    app: &App,
+    peer: SocketAddr,
+    unjoined: &Unjoined,
+    headers: &HeaderMap,
+) -> Result<(join::Caller, Option<Slot<IpAddr>>), UpgradeRefused> {
+    let seen = Seen::read(headers, peer.ip(), app.door.trusted_proxies);
+    let page = app.door.origins.check(headers, &seen);
+    let caller = join::Caller {
+        ip: seen.ip,
+        page: page.map_err(UpgradeRefused::Origin)?,
+        session: crate::sign_in::session_of(headers),
+    };
+    let ip_max = app.scope.limits.sessions_per_ip;
+    let waiting = join::place(ip_max, |most| unjoined.take(seen.ip, usize::MAX, most));
+    Ok((caller, waiting.ok_or(UpgradeRefused::TooMany)?))
+}
+
+/// Tells a page why its upgrade is refused, which browsers hide. Any origin may read the answer: it does not depend on the user.
+async fn check(
+    State(app): State<App>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    Extension(unjoined): Extension<Unjoined>,
+    headers: HeaderMap,
+) -> Response {
+    let verdict = admit(&app, peer, &unjoined, &headers).map(|_| StatusCode::NO_CONTENT);
+    ([(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")], verdict).into_response()
+}
+
 async fn upgrade(
     State(app): State<App>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -78,23 +130,14 @@ async fn upgrade(
     headers: HeaderMap,
     upgrade: WebSocketUpgrade,
 ) -> Response {
-    let seen = Seen::read(&headers, peer.ip(), app.door.trusted_proxies);
-    let page = match app.door.origins.check(&headers, &seen) {
-        Ok(page) => page,
-        Err(refused) => return (StatusCode::FORBIDDEN, format!("{refused}\n")).into_response(),
-    };
-    let ip_max = app.scope.limits.sessions_per_ip;
-    let waiting = join::place(ip_max, |most| unjoined.take(seen.ip, usize::MAX, most));
-    let Some(waiting) = waiting else {
-        app.metrics.limited(Limited::IpSessions);
-        let later = [(header::RETRY_AFTER, SESSIONS_WAIT.as_secs().to_string())];
-        let why = "too many sockets of this address have not joined yet\n";
-        return (StatusCode::TOO_MANY_REQUESTS, later, why).into_response();
-    };
-    let caller = join::Caller {
-        ip: seen.ip,
-        page,
-        session: crate::sign_in::session_of(&headers),
+    let (caller, waiting) = match admit(&app, peer, &unjoined, &headers) {
+        Ok(admitted) => admitted,
+        Err(refused) => {
+            if matches!(refused, UpgradeRefused::TooMany) {
+                app.metrics.limited(Limited::IpSessions);
+            }
+            return refused.into_response();
+        }
     };
     let most = app.scope.message_bytes_max();
     let tracker = app.sessions.clone();

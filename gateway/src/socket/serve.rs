@@ -179,6 +179,7 @@ impl Talk {
     }
 
     async fn step(&mut self, subscribe: Subscribe, step: Step, socket: &mut WebSocket) -> Going {
+        let positions = self.live.session.features.has(Feature::Positions);
         let fault = match step {
             Step::Events(events) => {
                 let alias = self.live.stream_alias(subscribe.stream).to_owned();
@@ -200,7 +201,7 @@ impl Talk {
                     None => self.send_events(socket).await,
                 };
             }
-            Step::Stands { start, live } => {
+            Step::Stands { start, live, log } => {
                 let binary = self.live.session.shape() != Shape::Text;
                 let subscribed = Answer::Subscribed {
                     stream: self.live.stream_alias(subscribe.stream).to_owned(),
@@ -209,8 +210,19 @@ impl Talk {
                     sub: binary.then_some(subscribe.sub),
                     start_offset: start,
                     live_offset: live,
+                    log: log.filter(|_| positions).map(|log| log.to_string()),
                 };
                 let text = subscribed.to_text();
+                return self.send(socket, Frame::Text(text.into())).await;
+            }
+            Step::LogChanged(_) if !positions => return Ok(()),
+            Step::LogChanged(log) => {
+                let changed = Answer::LogChanged {
+                    stream: self.live.stream_alias(subscribe.stream).to_owned(),
+                    slot: subscribe.slot,
+                    log: log.to_string(),
+                };
+                let text = changed.to_text();
                 return self.send(socket, Frame::Text(text.into())).await;
             }
             Step::Refused(failed) => {

@@ -14,7 +14,7 @@ use felix_client::{
 use crate::app::App;
 use crate::scope::Scope;
 use crate::session::answer::Answer;
-use crate::session::fault::{Code, Fault};
+use crate::session::fault::{Code, Fault, Reset};
 use crate::session::message;
 use crate::session::once::Once;
 use crate::session::writes::Write;
@@ -389,6 +389,12 @@ pub(crate) fn read_fault(failed: &ReadFailed, code: Code, past_end: bool) -> Fau
     if let ReadFailed::TooOld { oldest, .. } = failed {
         let mut fault = fault(Code::Trimmed, failed);
         fault.oldest = Some(*oldest);
+        return fault;
+    }
+    if let ReadFailed::Reset { cause, at, .. } = failed {
+        let mut fault = fault(Code::LogReset, failed);
+        let (cause, at) = (cause.name(), *at);
+        fault.reset = Some(Box::new(Reset { cause, at }));
         return fault;
     }
     if past_end && let ReadFailed::InFuture { next, .. } = failed {

@@ -9,13 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use felix_client::{Batch, Client, ReadFailed, Signal, Subscription};
+use felix_client::{
+    Batch, Client, LogId, LogPosition, ReadFailed, Signal, Subscribe, Subscription,
+};
 use futures_util::task::AtomicWaker;
 use tokio::sync::Notify;
 
-use super::crew::{Crew, Left};
 use super::item::Item;
 use super::ring::{End, Ring, Taken, poll_take};
+use super::subscribers::{Left, Subscribers};
 use crate::limits::EVENTS_PER_FLUSH;
 
 /// What a feed is of.
@@ -26,6 +28,26 @@ pub(crate) struct Key {
     pub(crate) stream: usize,
     pub(crate) name: String,
     pub(crate) shard: u32,
+    /// Offsets compare only within one log, so readers of different logs never share a feed.
+    pub(crate) log: Option<LogId>,
+}
+
+impl Key {
+    /// Subscribes at an offset of this log, or at the end.
+    pub(super) fn subscribe(&self, client: &Client, from: Option<u64>) -> Subscribe {
+        let subscribe = client.subscribe(&self.name).shard(self.shard);
+        let subscribe = subscribe.timestamps().stop_on_reset();
+        match (from, self.log) {
+            (Some(offset), Some(log)) => subscribe.from_position(LogPosition { log, offset }),
+            (Some(offset), None) => subscribe.from_offset(offset),
+            (None, _) => subscribe,
+        }
+    }
+}
+
+/// The log that a subscription reads; `None` for an in-memory stream.
+pub(super) fn log_of(source: &Subscription) -> Option<LogId> {
+    source.log_position().map(|position| position.log)
 }
 
 /// Every feed of a gateway.
@@ -45,7 +67,7 @@ struct Feed {
 #[derive(Debug)]
 struct State {
     ring: Ring<Item>,
-    crew: Crew<Client>,
+    subscribers: Subscribers<Client>,
 }
 
 /// A browser's place in a feed. Dropping it leaves.
@@ -97,7 +119,7 @@ impl Feeds {
         let feed = Arc::new(Feed {
             state: Mutex::new(State {
                 ring: Ring::starting_at(own.position()),
-                crew: Crew::default(),
+                subscribers: Subscribers::default(),
             }),
             left: Notify::new(),
             key: key.clone(),
@@ -116,7 +138,7 @@ impl Feeds {
         if state.ring.is_over() {
             return None;
         }
-        let id = state.crew.enter(client.clone());
+        let id = state.subscribers.enter(client.clone());
         let waker = Arc::new(AtomicWaker::new());
         state.ring.enter(id, Arc::clone(&waker));
         Some(Reader {
@@ -183,16 +205,13 @@ impl Drop for Reader {
         let mut all = self.feeds.lock();
         let mut state = self.feed.lock();
         state.ring.leave(self.id);
-        let Left {
-            was_runner,
-            is_last,
-        } = state.crew.leave(self.id);
+        let Left { was_owner, is_last } = state.subscribers.leave(self.id);
         drop(state);
         if is_last {
             forget(&mut all, &self.feed);
         }
         drop(all);
-        if was_runner || is_last {
+        if was_owner || is_last {
             self.feed.left.notify_one();
         }
     }
@@ -222,8 +241,8 @@ async fn run(feed: Arc<Feed>, feeds: Arc<Feeds>, first: Subscription) {
             Stopped::Failed(failed) => {
                 // He keeps his place; his own session learns of it by itself.
                 let mut state = feed.lock();
-                let runner = state.crew.runner();
-                state.crew.pass_over(runner);
+                let owner = state.subscribers.owner();
+                state.subscribers.pass_over(owner);
                 Some(failed)
             }
             Stopped::Over(end) => break end,
@@ -243,9 +262,9 @@ async fn run(feed: Arc<Feed>, feeds: Arc<Feeds>, first: Subscription) {
 /// is lost, as it is to any reader who was away.
 async fn hand_over(feed: &Feed, refused: Option<ReadFailed>) -> Result<Option<Subscription>, End> {
     let mut why = refused.map(|failed| failed.to_string());
-    let before = feed.lock().crew.runner();
+    let before = feed.lock().subscribers.owner();
     loop {
-        let next = feed.lock().crew.next_runner();
+        let next = feed.lock().subscribers.next_owner();
         let Some((id, client)) = next else {
             let nobody = || "nobody may read this stream any more".to_owned();
             return Err(End::Over {
@@ -255,25 +274,17 @@ async fn hand_over(feed: &Feed, refused: Option<ReadFailed>) -> Result<Option<Su
         if id == before {
             return Ok(None);
         }
-        match attach(feed, &client).await {
+        let next = feed.lock().ring.next_offset();
+        match feed.key.subscribe(&client, next).await {
+            Err(ReadFailed::Reset { .. }) => return Err(End::LogChanged),
             Ok(attached) => return Ok(Some(attached)),
             Err(ReadFailed::TooOld { oldest, .. }) => return Err(End::Trimmed { oldest }),
             Err(failed) => {
                 tracing::debug!(stream = feed.key.name, %failed, "a shared subscription goes on with another token");
-                feed.lock().crew.pass_over(id);
+                feed.lock().subscribers.pass_over(id);
                 why = Some(failed.to_string());
             }
         }
-    }
-}
-
-async fn attach(feed: &Feed, client: &Client) -> Result<Subscription, ReadFailed> {
-    let key = &feed.key;
-    let subscribe = client.subscribe(&key.name).shard(key.shard).timestamps();
-    let next = feed.lock().ring.next_offset();
-    match next {
-        Some(offset) => subscribe.from_offset(offset).await,
-        None => subscribe.await,
     }
 }
 
@@ -284,6 +295,9 @@ async fn carry(feed: &Feed, source: &mut Subscription) -> Stopped {
             () = feed.left.notified() => return Stopped::Left,
             signal = source.next_signal() => signal,
         };
+        if log_of(source) != feed.key.log || matches!(signal, Err(ReadFailed::Reset { .. })) {
+            return Stopped::Over(End::LogChanged);
+        }
         match signal {
             Ok(Some(Signal::Batch(batch))) => {
                 let next = batch.next_offset();

@@ -4,16 +4,16 @@
 //! opening ──► own reading ──► feed
 //!    ▲        up to the          │
 //!    │        feed's place       │
-//!    └───────────────────────────┘ too slow for the feed
+//!    └───────────────────────────┘ too slow for the feed, or the log changed
 //! ```
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use felix_client::{Client, ReadFailed, Signal, Subscription};
+use felix_client::{Client, LogId, ReadFailed, Signal, Subscription};
 
-use super::feed::{Feeds, Key, Read, Reader, items};
+use super::feed::{Feeds, Key, Read, Reader, items, log_of};
 use super::item::Item;
 use super::ring::End;
 use crate::metrics::Metrics;
@@ -54,7 +54,10 @@ pub(crate) enum Step {
     Stands {
         start: Option<u64>,
         live: Option<u64>,
+        log: Option<LogId>,
     },
+    /// The log has a new generation, and still holds everything that the browser was sent.
+    LogChanged(LogId),
     Events(Vec<Arc<Item>>),
     /// It did not begin.
     Refused(ReadFailed),
@@ -129,6 +132,8 @@ impl Reading {
             Err(failed) => return Some(self.failed(&failed)),
         };
         let (start, live) = (source.position(), source.live_offset());
+        let log = log_of(&source);
+        let log_before = std::mem::replace(&mut self.key.log, log);
         self.next = self.next.or(start);
         self.stage = Stage::Own {
             source: Box::new(source),
@@ -141,9 +146,9 @@ impl Reading {
             self.step_over();
         }
         if std::mem::replace(&mut self.told, true) {
-            return None;
+            return log.filter(|_| log != log_before).map(Step::LogChanged);
         }
-        Some(Step::Stands { start, live })
+        Some(Step::Stands { start, live, log })
     }
 
     fn poll_own(&mut self, cx: &mut Context<'_>) -> Poll<Option<Step>> {
@@ -152,6 +157,10 @@ impl Reading {
             return Poll::Ready(None);
         };
         let signal = ready!(source.poll_signal(cx));
+        if log_of(source) != self.key.log {
+            self.reopen();
+            return Poll::Ready(None);
+        }
         Poll::Ready(match signal {
             Ok(Some(Signal::Batch(batch))) => {
                 self.next = batch.next_offset().or(self.next);
@@ -234,10 +243,7 @@ impl Reading {
             Read::Behind => {
                 metrics.browsers_slow.increment(1);
                 match self.next {
-                    Some(next) => {
-                        let attaching = attach(&self.client, &self.key, Some(next));
-                        self.stage = Stage::Opening(attaching);
-                    }
+                    Some(_) => self.reopen(),
                     None => {
                         if let Stage::Along(reader) = &mut self.stage {
                             reader.skip_to_tail();
@@ -251,9 +257,18 @@ impl Reading {
                 Some(match end {
                     End::Trimmed { oldest } => Step::Trimmed { oldest },
                     End::Over { why } => Step::Ended { why },
+                    End::LogChanged => {
+                        self.reopen();
+                        return None;
+                    }
                 })
             }
         }
+    }
+
+    /// Subscribes again at the browser's position, with its own token.
+    fn reopen(&mut self) {
+        self.stage = Stage::Opening(attach(&self.client, &self.key, self.next));
     }
 
     fn failed(&mut self, failed: &ReadFailed) -> Step {
@@ -268,11 +283,5 @@ impl Reading {
 }
 
 fn attach(client: &Client, key: &Key, from: Option<u64>) -> Attaching {
-    let subscribe = client.subscribe(&key.name).shard(key.shard).timestamps();
-    Box::pin(async move {
-        match from {
-            Some(offset) => subscribe.from_offset(offset).await,
-            None => subscribe.await,
-        }
-    })
+    Box::pin(key.subscribe(client, from).into_future())
 }

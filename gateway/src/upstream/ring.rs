@@ -31,6 +31,8 @@ pub(super) struct Ring<T> {
 pub(crate) enum End {
     /// Records were deleted before they could be read; the oldest is this.
     Trimmed { oldest: u64 },
+    /// The log has a new generation or incarnation. Each reader has the broker check its own position.
+    LogChanged,
     /// The subscription is over.
     Over { why: String },
 }

@@ -93,7 +93,7 @@ async fn follow(
 fn over(alias: &str, end: End) -> (Utf8Bytes, Stage) {
     match end {
         End::Over { why } => failure(alias, &why),
-        End::Trimmed { .. } => failure(alias, &LOST),
+        End::Trimmed { .. } | End::LogChanged => failure(alias, &LOST),
     }
 }
 

@@ -16,8 +16,8 @@ use felix_client::{Cache, Change, ReadFailed, WatchSignal, Watched as Source};
 use futures_util::task::AtomicWaker;
 use tokio::sync::Notify;
 
-use super::crew::{Crew, Left};
 use super::ring::{End, Ring, Taken, Weighed, poll_take};
+use super::subscribers::{Left, Subscribers};
 use crate::limits::{EVENTS_PER_FLUSH, WATCHED_BYTES_MAX};
 use crate::session::answer::{Answer, Base64, CacheEntry};
 
@@ -48,7 +48,7 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     ring: Ring<Told>,
-    crew: Crew<Cache>,
+    subscribers: Subscribers<Cache>,
     /// What the cache holds; `None` until that is known.
     values: Option<Values>,
 }
@@ -64,7 +64,7 @@ impl Weighed for Told {
 }
 
 /// What one key holds, or that it holds nothing any more.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     key: String,
     value: Option<Bytes>,
@@ -133,7 +133,7 @@ impl Watches {
             alias: alias.to_owned(),
             state: Mutex::new(State {
                 ring: Ring::starting_at(None),
-                crew: Crew::default(),
+                subscribers: Subscribers::default(),
                 values: None,
             }),
             left: Notify::new(),
@@ -160,7 +160,7 @@ impl Watches {
         waker: Arc<AtomicWaker>,
     ) -> Watcher {
         let mut state = shared.lock();
-        let id = state.crew.enter(cache.clone());
+        let id = state.subscribers.enter(cache.clone());
         state.ring.enter(id, Arc::clone(&waker));
         drop(state);
         Watcher {
@@ -204,16 +204,13 @@ impl Drop for Watcher {
         let mut all = self.watches.lock();
         let mut state = self.shared.lock();
         state.ring.leave(self.id);
-        let Left {
-            was_runner,
-            is_last,
-        } = state.crew.leave(self.id);
+        let Left { was_owner, is_last } = state.subscribers.leave(self.id);
         drop(state);
         if is_last {
             forget(&mut all, &self.shared);
         }
         drop(all);
-        if was_runner || is_last {
+        if was_owner || is_last {
             self.shared.left.notify_one();
         }
     }
@@ -335,10 +332,9 @@ impl Values {
     fn changes_to(&self, fresh: &Self) -> Vec<Entry> {
         let gone = |old: &&Entry| !fresh.held.contains_key(&old.key);
         let deleted = self.held.values().filter(gone).map(Entry::deleted);
-        let written = fresh.held.values().filter(|new| {
-            let old = self.held.get(&new.key);
-            old.is_none_or(|old| (old.shard, old.offset) != (new.shard, new.offset))
-        });
+        // Versions alone do not show a change: a truncated or recreated log gives them to other values.
+        let differs = |new: &&Entry| self.held.get(&new.key) != Some(*new);
+        let written = fresh.held.values().filter(differs);
         deleted.chain(written.cloned()).collect()
     }
 
@@ -376,7 +372,7 @@ enum Stopped {
 async fn run(shared: Arc<Shared>, watches: Arc<Watches>) {
     let mut why = None;
     let why = loop {
-        let next = shared.lock().crew.next_runner();
+        let next = shared.lock().subscribers.next_owner();
         let Some((id, cache)) = next else {
             let nobody = || "nobody may watch this cache any more".to_owned();
             break why.unwrap_or_else(nobody);
@@ -387,7 +383,7 @@ async fn run(shared: Arc<Shared>, watches: Arc<Watches>) {
                 let name = &shared.key.name;
                 tracing::debug!(cache = name, %failed, "a shared watch goes on with another token");
                 why = Some(failed.to_string());
-                shared.lock().crew.pass_over(id);
+                shared.lock().subscribers.pass_over(id);
             }
             Stopped::Over(why) => break why,
         }
@@ -429,7 +425,7 @@ async fn carry(shared: &Shared, id: u64, cache: &Cache) -> Stopped {
 
 /// Waits until this one is not there any more.
 async fn gone(shared: &Shared, id: u64) {
-    while shared.lock().crew.has(id) {
+    while shared.lock().subscribers.has(id) {
         shared.left.notified().await;
     }
 }
@@ -485,7 +481,7 @@ mod tests {
             alias: "presence".into(),
             state: Mutex::new(State {
                 ring: Ring::starting_at(None),
-                crew: Crew::default(),
+                subscribers: Subscribers::default(),
                 values: None,
             }),
             left: Notify::new(),
@@ -557,6 +553,12 @@ mod tests {
             keys(shared.lock().look(&mut place)),
             ["gone=null", r#"fresh="Zg==""#, r#"newer="bQ==""#]
         );
+    }
+
+    #[test]
+    fn a_new_value_under_a_reused_version_is_a_change() {
+        let [old, new] = ["old", "new"].map(|value| [entry("k", 0, Some(value))]);
+        assert_eq!(values(&old).changes_to(&values(&new)), new);
     }
 
     #[test]

@@ -26,6 +26,7 @@ export interface StoreClock {
     after(ms: number, callback: () => void): () => void;
 }
 export declare class FakeStream {
+    #private;
     readonly spec: StreamSpec;
     private readonly clock;
     /** The records that are kept; the first has the offset `oldest`. */
@@ -33,12 +34,24 @@ export declare class FakeStream {
     oldest: number;
     next: number;
     readonly readers: Set<(record: LogRecord) => void>;
+    /** Called when the log is truncated or recreated. */
+    readonly interrupted: Set<() => void>;
     constructor(spec: StreamSpec, clock: StoreClock);
     get durable(): boolean;
     /** Appends and delivers; the offset, or `null` without a log. */
     append(payload: Uint8Array): number | null;
     /** Forgets what is below `oldest`. */
     trim(oldest: number): void;
+    get log(): string;
+    /** Loses the records from `end` on, as a power cut may. At the end of the log this is a failover that loses nothing. */
+    truncate(end: number): void;
+    /** Deletes the stream and creates it again. */
+    recreate(): void;
+    /** Why a position is no longer in the log, or `null` if it is. */
+    check(log: string, offset: number): {
+        cause: string;
+        at: number;
+    } | null;
     from(offset: number): readonly LogRecord[];
 }
 export interface Stored {

@@ -1,3 +1,4 @@
+import { surviving } from "../subscription.js";
 /**
  * Starts with the first listener, stops with the last; listeners hear of many changes in one turn once. A client that is
  * closed takes what was shown along, for the next person on the page begins with nothing; when he connects it starts anew.
@@ -85,7 +86,14 @@ export function streamStore(client, stream, from, keep) {
         }
         // Nothing is iterated; the promise only says how it ends.
         subscription.next().then(undefined, (error) => set(({ events }) => ({ events, error })));
-        return () => subscription.close();
+        const off = client.on("reset", (reset) => {
+            if (reset.stream === stream)
+                set(({ events, error }) => ({ events: surviving(events, reset), error }));
+        });
+        return () => {
+            off();
+            subscription.close();
+        };
     }));
 }
 export function cacheStore(client, alias) {

@@ -2,6 +2,7 @@
 import type { FelixClient } from "../client.js";
 import type { Member, Presence } from "../presence.js";
 import type { Payload } from "../bytes.js";
+import { surviving } from "../subscription.js";
 import type { Event, SubscribeOptions, Subscription } from "../subscription.js";
 
 /** A value that changes, in the shape of `useSyncExternalStore`. */
@@ -97,7 +98,13 @@ export function streamStore(client: FelixClient, stream: string, from: NonNullab
     }
     // Nothing is iterated; the promise only says how it ends.
     subscription.next().then(undefined, (error: unknown) => set(({ events }) => ({ events, error })));
-    return () => subscription.close();
+    const off = client.on("reset", (reset) => {
+      if (reset.stream === stream) set(({ events, error }) => ({ events: surviving(events, reset), error }));
+    });
+    return () => {
+      off();
+      subscription.close();
+    };
   }));
 }
 

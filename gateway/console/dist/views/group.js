@@ -11,6 +11,7 @@ import { total } from "./groups.js";
 const TABS = [
     ["offsets", "Progress and offsets"],
     ["letters", "Dead letters"],
+    ["policy", "Retry policy"],
 ];
 export const group = (params) => {
     const name = params["group"] ?? "";
@@ -20,7 +21,7 @@ async function show(context) {
     const { root, params } = context;
     const [space, stream, name] = [params["ns"] ?? "default", params["stream"] ?? "", params["group"] ?? ""];
     const wanted = params["tab"] ?? "";
-    const tab = wanted === "letters" ? "letters" : "offsets";
+    const tab = TABS.some(([id]) => id === wanted) ? wanted : "offsets";
     const body = h("div", { class: "view" });
     const head = heading("Group", name);
     head.append(h("div", {}, "of stream ", h("a", { href: path(space, "streams", stream) }, stream)));
@@ -28,6 +29,8 @@ async function show(context) {
     const part = { ...context, root: body, space, stream, group: name };
     if (tab === "letters")
         await (await import("./group_dead_letters.js")).deadLetters(part);
+    else if (tab === "policy")
+        await (await import("./group_policy.js")).retryPolicy(part);
     else
         await offsets(part);
 }

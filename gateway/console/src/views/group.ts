@@ -22,6 +22,7 @@ export interface GroupPart extends Context {
 const TABS = [
   ["offsets", "Progress and offsets"],
   ["letters", "Dead letters"],
+  ["policy", "Retry policy"],
 ] as const;
 
 export const group = (params: Readonly<Record<string, string>>): View => {
@@ -33,13 +34,14 @@ async function show(context: Context): Promise<void> {
   const { root, params } = context;
   const [space, stream, name] = [params["ns"] ?? "default", params["stream"] ?? "", params["group"] ?? ""];
   const wanted = params["tab"] ?? "";
-  const tab = wanted === "letters" ? "letters" : "offsets";
+  const tab = TABS.some(([id]) => id === wanted) ? wanted : "offsets";
   const body = h("div", { class: "view" });
   const head = heading("Group", name);
   head.append(h("div", {}, "of stream ", h("a", { href: path(space, "streams", stream) }, stream)));
   root.append(head, tabs(TABS.map(([id, title]) => ({ id, name: title, href: id === "offsets" ? path(space, "groups", stream, name) : path(space, "groups", stream, name, id) })), tab), body);
   const part: GroupPart = { ...context, root: body, space, stream, group: name };
   if (tab === "letters") await (await import("./group_dead_letters.js")).deadLetters(part);
+  else if (tab === "policy") await (await import("./group_policy.js")).retryPolicy(part);
   else await offsets(part);
 }
 

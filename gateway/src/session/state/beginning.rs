@@ -41,6 +41,12 @@ impl Session {
         let stream = self.stream(&wanted.stream, "subscribe", |rights| &rights.subscribe);
         let stream = stream.map_err(marked)?;
         self.shard_named(wanted.shard).map_err(marked)?;
+        if wanted.log.is_some() && !self.features.has(Feature::Positions) {
+            return Err(marked(unsupported("`log`")));
+        }
+        let log = wanted.log.as_deref().map(str::parse).transpose();
+        let bad_log = "`log` must be a value that the gateway sent, such as \"7.2\"";
+        let log = log.map_err(|_| marked(Fault::bad_request(bad_log)))?;
         let default = u32::try_from(stream).unwrap_or(u32::MAX);
         let sub = match &wanted.slot {
             None => default,
@@ -60,6 +66,7 @@ impl Session {
             slot: wanted.slot,
             shard: wanted.shard,
             from: wanted.from,
+            log,
             sub,
         }))
     }

@@ -69,6 +69,8 @@ function partOf(item: Item, digest: string): string {
 export class Board {
   /** First offset not folded yet. */
   next = 0;
+  /** `next` together with the log it belongs to. */
+  position: string | undefined;
   readonly items = new Map<string, Item>();
   readonly #acts = new Map<string, Act>();
   readonly #digests = new Map<string, string>();
@@ -106,7 +108,7 @@ export class Board {
   /** The whole board in one text: what it takes to go on folding at `next`. */
   write(): string {
     const edits = [...this.#acts.values()].map((act) => [act.offset, act.undone ? 1 : 0, writeEdit(act.edit)]);
-    return JSON.stringify({ v: 1, next: this.next, hash: this.hash, edits });
+    return JSON.stringify({ v: 1, next: this.next, position: this.position, hash: this.hash, edits });
   }
 
   /** A board from such a text; `null` when it is none, or does not fold to the hash it names. */
@@ -117,7 +119,7 @@ export class Board {
     } catch {
       return null;
     }
-    const { v, next, hash, edits } = (value ?? {}) as { v?: unknown; next?: unknown; hash?: unknown; edits?: unknown };
+    const { v, next, position, hash, edits } = (value ?? {}) as { v?: unknown; next?: unknown; position?: unknown; hash?: unknown; edits?: unknown };
     if (v !== 1 || !Number.isSafeInteger(next) || !Array.isArray(edits)) return null;
     const board = new Board();
     for (const row of edits as unknown[]) {
@@ -128,6 +130,7 @@ export class Board {
       board.#take(edit, offset as number, undone === 1);
     }
     board.next = next as number;
+    if (typeof position === "string" && position.replace(/@\d+\.\d+$/, "") === String(next)) board.position = position;
     return board.hash === hash ? board : null;
   }
 

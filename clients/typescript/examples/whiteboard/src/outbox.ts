@@ -53,6 +53,12 @@ export class Outbox {
     return ours;
   }
 
+  /** Sends every unconfirmed edit again, because the log may have lost it. */
+  resend(): void {
+    this.#sent.clear();
+    this.#pump();
+  }
+
   forget(): void {
     this.#edits.clear();
     this.#sent.clear();

@@ -6,7 +6,7 @@ import type { Change } from "./board.js";
 import { isDraw, readEdit } from "./edits.js";
 import type { Draw, Edit, Intent } from "./edits.js";
 import { Outbox } from "./outbox.js";
-import { loadSnapshot, snapshotOffset, storeSnapshot } from "./snapshot.js";
+import { dropSnapshot, loadSnapshot, snapshotOffset, storeSnapshot } from "./snapshot.js";
 
 /** Names of the scope, as the gateway's scope file has them. */
 export const ALIAS = { edits: "edits", cursors: "cursors", presence: "presence", snapshot: "snapshot", counter: "seq" } as const;
@@ -50,6 +50,7 @@ export class Room {
   readonly #undo: string[][] = [];
   readonly #redo: string[][] = [];
   readonly #ending = new AbortController();
+  #reading = new AbortController();
   #numbers: number[] = [];
   #asking = false;
   #target = 0;
@@ -69,7 +70,8 @@ export class Room {
     client.on("resynced", ({ stream, to }) => {
       if (stream === ALIAS.edits && to !== null) this.#target = Math.max(this.#target, to);
     }, { signal: this.#ending.signal });
-    void this.#start();
+    client.on("reset", () => this.#reset(), { signal: this.#ending.signal });
+    void this.#start("snapshot");
   }
 
   /** The principal, or a word for it before the first connection. */
@@ -128,6 +130,7 @@ export class Room {
   /** Forgets the board and everything of the person. */
   close(): void {
     this.#ending.abort(new Error("the board was left"));
+    this.#reading.abort();
     this.outbox.forget();
     void this.client[asyncDispose]();
   }
@@ -167,12 +170,28 @@ export class Room {
     }
   }
 
-  async #start(): Promise<void> {
-    const { signal } = this.#ending;
+  /** The log lost edits that the board holds, so the board is read again. */
+  #reset(): void {
+    // Before the board is loaded, the only position that can be refused is the snapshot's.
+    const source = this.loaded ? "snapshot" : "log";
+    if (this.loaded) this.events.failed("The server no longer has some edits. The board was loaded again.");
+    else dropSnapshot(this.client.cache(ALIAS.snapshot), this.board.next).catch(() => undefined);
+    this.#reading.abort();
+    this.#reading = new AbortController();
+    this.loaded = false;
+    this.#target = this.#snapshotAt = 0;
+    this.board = new Board();
+    this.events.board(this.board);
+    this.outbox.resend();
+    void this.#start(source);
+  }
+
+  async #start(source: "snapshot" | "log"): Promise<void> {
+    const { signal } = this.#reading;
     try {
       await this.client.connected({ signal });
       void this.#takeNumbers();
-      const board = await loadSnapshot(this.client.cache(ALIAS.snapshot), signal).catch(() => null);
+      const board = source === "log" ? null : await loadSnapshot(this.client.cache(ALIAS.snapshot), signal).catch(() => null);
       if (signal.aborted) return;
       if (board !== null) {
         this.board = board;
@@ -180,10 +199,11 @@ export class Room {
         this.events.board(board);
       }
       const edits = this.client.subscribe(ALIAS.edits, {
-        from: board === null ? "earliest" : board.next, signal, onEvent: (event) => this.#event(event),
+        from: board === null ? "earliest" : board.next, position: board?.position, signal, onEvent: (event) => this.#event(event),
       });
       await edits.started();
       this.#target = Math.max(this.#target, edits.liveOffset ?? 0);
+      this.#confirmFromSnapshot();
       this.loaded = true;
       this.events.status();
     } catch (error) {
@@ -194,6 +214,7 @@ export class Room {
   #event(event: Event): void {
     if (event.offset === null) return;
     const edit = parse(event);
+    if (event.offset >= this.board.next) this.board.position = event.position;
     const change = this.board.apply(edit, event.offset);
     if (edit !== null && this.outbox.confirm(edit.id)) this.#settled(edit);
     if (edit !== null) this.events.change(change, edit);
@@ -207,9 +228,13 @@ export class Room {
     if (board === null || board.next <= this.board.next) return;
     this.board = board;
     this.events.board(board);
-    // Their records are among those that were not read.
-    for (const edit of this.outbox.pending) if (board.has(edit.id) && this.outbox.confirm(edit.id)) this.#settled(edit);
+    this.#confirmFromSnapshot();
     this.events.failed("Older edits were no longer there; the board was read from its snapshot.");
+  }
+
+  /** Edits that a snapshot holds will not come back as records. */
+  #confirmFromSnapshot(): void {
+    for (const edit of this.outbox.pending) if (this.board.has(edit.id) && this.outbox.confirm(edit.id)) this.#settled(edit);
   }
 
   async #snapshot(): Promise<void> {

@@ -69,6 +69,18 @@ export async function snapshotOffset(cache: Cache): Promise<number> {
   return readHead((await cache.get(HEAD)) ?? new Uint8Array())?.next ?? 0;
 }
 
+/** Deletes the snapshot taken at `next`, whose edits the log has lost. It would keep newer ones from being written. */
+export async function dropSnapshot(cache: Cache, next: number): Promise<void> {
+  const { bytes, version } = await cache.getVersioned(HEAD);
+  const head = readHead(bytes ?? new Uint8Array());
+  if (head?.next !== next || version === null || !(await cache.deleteIf(HEAD, version)).applied) return;
+  for (const gone of [head, head.before]) await deleteChunks(cache, gone);
+}
+
+async function deleteChunks(cache: Cache, gone: Head["before"]): Promise<void> {
+  for (let at = 0; gone !== null && at < Math.min(gone.chunks, CHUNKS_MAX); at += 1) await cache.delete(key(gone.rev, at));
+}
+
 /** Writes a snapshot unless there is one as new; whether it did. */
 export async function storeSnapshot(cache: Cache, board: Board, rev: string): Promise<boolean> {
   const bytes = new TextEncoder().encode(board.write());
@@ -84,7 +96,6 @@ export async function storeSnapshot(cache: Cache, board: Board, rev: string): Pr
   const mine: Head = { rev, next, chunks: count, before: head === null ? null : { rev: head.rev, chunks: head.chunks } };
   const condition = held.version === null || held.bytes === null ? "absent" : { version: held.version };
   const { applied } = await patiently(() => cache.putIf(HEAD, JSON.stringify(mine), condition));
-  const gone = applied ? (head?.before ?? null) : { rev, chunks: count };
-  for (let at = 0; gone !== null && at < Math.min(gone.chunks, CHUNKS_MAX); at += 1) await cache.delete(key(gone.rev, at));
+  await deleteChunks(cache, applied ? (head?.before ?? null) : { rev, chunks: count });
   return applied;
 }

@@ -152,6 +152,7 @@ export class FelixClient extends Emitter {
             subscribeLater: (one, failures) => this.#subscribeLater(one, failures),
             lagged: (event) => this.emit("lagged", event),
             trimmed: (event) => this.emit("trimmed", event),
+            reset: (event) => this.emit("reset", event),
             resynced: (event) => this.emit("resynced", event),
             closed: (one) => this.#closed(one),
         });
@@ -283,7 +284,8 @@ export class FelixClient extends Emitter {
             return;
         for (const one of subscriptions)
             this.#later.get(one)?.();
-        const asked = subscriptions.map((one) => ({ stream: one.stream, from: one.ask() }));
+        const positions = this.#connection.has("positions");
+        const asked = subscriptions.map((one) => ({ stream: one.stream, from: one.ask(), ...(positions && one.log !== null ? { log: one.log } : {}) }));
         if (asked.length > 1 && this.#connection.has("resume")) {
             return this.#connection.send(JSON.stringify({ type: "subscribe", streams: asked }));
         }
@@ -320,7 +322,9 @@ export class FelixClient extends Emitter {
             case "subscribed":
                 if (message.sub !== null)
                     this.#subs.set(message.sub, message.stream);
-                return this.#subscriptions.get(message.stream)?.began(message.startOffset, message.liveOffset);
+                return this.#subscriptions.get(message.stream)?.began(message.startOffset, message.liveOffset, message.log);
+            case "log_changed":
+                return this.#subscriptions.get(message.stream)?.logChanged(message.log);
             case "cache_entries":
             case "cache_change":
                 return this.#caches.get(message.cache)?.message(message);
@@ -342,6 +346,8 @@ export class FelixClient extends Emitter {
             return;
         const error = refusalError(refusal);
         const subscription = refusal.id === null && refusal.stream !== null ? this.#subscriptions.get(refusal.stream) : undefined;
+        if (subscription !== undefined && refusal.reset !== undefined)
+            return subscription.reset(refusal.reset);
         if (subscription !== undefined)
             return subscription.refused(refusal.code, refusal.oldest, error);
         if (refusal.code === "watch_failed" && refusal.cache !== null)

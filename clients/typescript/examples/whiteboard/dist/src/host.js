@@ -1,6 +1,8 @@
 /** What the client needs of the world around it. Tests bring their own; `browserHost` is the real one. */
 /** The longest delay that timers of browsers keep. */
 const TIMER_MAX_MS = 0x7fff_ffff;
+/** How long asking for the reason of a refusal may delay the next attempt. */
+const CHECK_MS = 10_000;
 function listenToPage(callback) {
     const ending = new AbortController();
     const { signal } = ending;
@@ -20,6 +22,16 @@ function listenToPage(callback) {
     }
     return () => ending.abort();
 }
+async function whyRefused(url) {
+    try {
+        // Unlike GET, POST carries the page's origin, as the upgrade did.
+        const answer = await fetch(`${url.replace(/^ws/, "http")}/check`, { method: "POST", signal: AbortSignal.timeout(CHECK_MS) });
+        return answer.status === 403 || answer.status === 429 ? (await answer.text()).trim().slice(0, 300) : "";
+    }
+    catch {
+        return "";
+    }
+}
 /** The browser's (or Node's) clock, timers, page events and sockets; `socket` replaces the built-in WebSocket. */
 export function browserHost(socket) {
     return {
@@ -36,6 +48,8 @@ export function browserHost(socket) {
                 throw new TypeError("there is no WebSocket here; pass `webSocket` (in Node: the package `ws`)");
             return new Socket(url);
         },
+        // A socket that the caller supplies may not use the network at all.
+        ...(socket === undefined ? { whyRefused } : {}),
         online: () => typeof navigator === "undefined" || navigator.onLine !== false,
         listen: listenToPage,
         beacon: (url, body) => typeof navigator !== "undefined" && typeof navigator.sendBeacon === "function" && navigator.sendBeacon(url, body),

@@ -5,7 +5,7 @@ import { ProtocolError } from "./errors.js";
 export const PROTOCOL = 1;
 /** Features asked for when the application names none. A gateway grants the ones it has. */
 export const FEATURES = [
-    "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal",
+    "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal", "positions",
 ];
 /** Close codes of the gateway. */
 export const CLOSE = { goingAway: 1001, policy: 1008, tooLarge: 1009, signedOut: 4001, deadPeer: 4002 };
@@ -63,6 +63,12 @@ class Reader {
             fail(field, this.type);
         return value;
     }
+    readerOrNull(field) {
+        const value = this.fields[field] ?? null;
+        if (value === null)
+            return null;
+        return isFields(value) ? new Reader(value, this.type) : fail(field, this.type);
+    }
     readers(field) {
         const value = this.fields[field];
         if (!Array.isArray(value) || !value.every(isFields))
@@ -102,8 +108,10 @@ function messageOf(type, from) {
         case "subscribed":
             return {
                 type, stream: from.string("stream"), startOffset: from.countOrNull("start_offset"),
-                liveOffset: from.countOrNull("live_offset"), sub: from.countOrNull("sub"),
+                liveOffset: from.countOrNull("live_offset"), sub: from.countOrNull("sub"), log: from.stringOrNull("log"),
             };
+        case "log_changed":
+            return { type, stream: from.string("stream"), log: from.string("log") };
         case "hello":
             return hello(from);
         case "error":
@@ -163,9 +171,11 @@ function hello(from) {
     };
 }
 function refusal(from) {
+    const reset = from.readerOrNull("reset");
     return {
         type: "error", code: from.string("code"), message: from.string("message"), id: from.countOrNull("id"),
         stream: from.stringOrNull("stream"), cache: from.stringOrNull("cache"), oldest: from.countOrNull("oldest"),
         tail: from.countOrNull("tail"), retryAfterMs: from.countOrNull("retry_after_ms"),
+        ...(reset === null ? {} : { reset: { cause: reset.string("cause"), at: reset.count("at") } }),
     };
 }

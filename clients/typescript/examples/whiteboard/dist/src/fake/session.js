@@ -169,6 +169,9 @@ export class Session {
         const from = message["from"] === "live" || !stream.durable ? stream.next : Number(message["from"]);
         if (!Number.isSafeInteger(from) || from < 0)
             bad("`from` is no offset");
+        const reset = typeof message["log"] === "string" ? stream.check(message["log"], from) : null;
+        if (reset !== null)
+            throw new Refused("log_reset", `the log was ${reset.cause}`, { reset });
         if (stream.durable && from < stream.oldest)
             throw new Refused("trimmed", `the oldest is ${stream.oldest}`, { oldest: stream.oldest });
         if (stream.durable && from > stream.next) {
@@ -181,13 +184,23 @@ export class Session {
             type: "subscribed", stream: alias,
             start_offset: stream.durable ? from : null, live_offset: stream.durable ? stream.next : null,
             ...(this.has("binary") ? { sub } : {}),
+            ...(this.has("positions") && stream.durable ? { log: stream.log } : {}),
         });
         const deliver = (record) => this.#deliver(alias, sub, record);
         if (stream.durable)
             for (const record of stream.from(from))
                 deliver(record);
         stream.readers.add(deliver);
-        this.#stops.set(`stream ${alias}`, () => void stream.readers.delete(deliver));
+        const stop = () => {
+            stream.readers.delete(deliver);
+            stream.interrupted.delete(interrupt);
+        };
+        const interrupt = () => {
+            stop();
+            this.say({ type: "error", code: "subscription_ended", message: "the log changed", stream: alias });
+        };
+        stream.interrupted.add(interrupt);
+        this.#stops.set(`stream ${alias}`, stop);
     }
     #deliver(alias, sub, record) {
         if (this.closed)

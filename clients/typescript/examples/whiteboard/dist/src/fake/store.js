@@ -7,6 +7,11 @@ export class FakeStream {
     oldest = 0;
     next = 0;
     readers = new Set();
+    /** Called when the log is truncated or recreated. */
+    interrupted = new Set();
+    #incarnation = 1;
+    /** The offset at which each generation but the first began. */
+    #cuts = [];
     constructor(spec, clock) {
         this.spec = spec;
         this.clock = clock;
@@ -29,6 +34,32 @@ export class FakeStream {
         this.records.splice(0, Math.max(0, oldest - this.oldest));
         this.oldest = Math.max(this.oldest, oldest);
         this.next = Math.max(this.next, oldest);
+    }
+    get log() {
+        return `${this.#incarnation}.${this.#cuts.length}`;
+    }
+    /** Loses the records from `end` on, as a power cut may. At the end of the log this is a failover that loses nothing. */
+    truncate(end) {
+        this.next = Math.max(this.oldest, Math.min(end, this.next));
+        this.records.splice(this.next - this.oldest);
+        this.#cuts.push(this.next);
+        for (const interrupt of [...this.interrupted])
+            interrupt();
+    }
+    /** Deletes the stream and creates it again. */
+    recreate() {
+        this.#incarnation += 1;
+        this.#cuts = [];
+        this.oldest = 0;
+        this.truncate(0);
+    }
+    /** Why a position is no longer in the log, or `null` if it is. */
+    check(log, offset) {
+        const [incarnation, generation] = log.split(".").map(Number);
+        if (incarnation !== this.#incarnation)
+            return { cause: "recreated", at: this.oldest };
+        const at = Math.min(...this.#cuts.slice(generation));
+        return at < offset ? { cause: "truncated", at } : null;
     }
     from(offset) {
         return this.records.slice(Math.max(0, offset - this.oldest));

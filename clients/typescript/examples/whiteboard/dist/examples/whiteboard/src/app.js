@@ -274,6 +274,7 @@ export class App {
         const { dataset } = document.documentElement;
         dataset["stateHash"] = room === null ? "" : room.board.hash;
         dataset["offset"] = String(room?.board.next ?? 0);
+        dataset["edits"] = String(room?.board.edits ?? 0);
         dataset["pending"] = String(room?.outbox.pending.length ?? 0);
         dataset["loaded"] = String(room?.loaded === true && !room.catchingUp);
         const visible = room?.board.visible ?? 0;

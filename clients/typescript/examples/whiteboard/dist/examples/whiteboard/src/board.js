@@ -36,6 +36,8 @@ function partOf(item, digest) {
 export class Board {
     /** First offset not folded yet. */
     next = 0;
+    /** `next` together with the log it belongs to. */
+    position;
     items = new Map();
     #acts = new Map();
     #digests = new Map();
@@ -71,7 +73,7 @@ export class Board {
     /** The whole board in one text: what it takes to go on folding at `next`. */
     write() {
         const edits = [...this.#acts.values()].map((act) => [act.offset, act.undone ? 1 : 0, writeEdit(act.edit)]);
-        return JSON.stringify({ v: 1, next: this.next, hash: this.hash, edits });
+        return JSON.stringify({ v: 1, next: this.next, position: this.position, hash: this.hash, edits });
     }
     /** A board from such a text; `null` when it is none, or does not fold to the hash it names. */
     static read(text) {
@@ -82,7 +84,7 @@ export class Board {
         catch {
             return null;
         }
-        const { v, next, hash, edits } = (value ?? {});
+        const { v, next, position, hash, edits } = (value ?? {});
         if (v !== 1 || !Number.isSafeInteger(next) || !Array.isArray(edits))
             return null;
         const board = new Board();
@@ -96,6 +98,8 @@ export class Board {
             board.#take(edit, offset, undone === 1);
         }
         board.next = next;
+        if (typeof position === "string" && position.replace(/@\d+\.\d+$/, "") === String(next))
+            board.position = position;
         return board.hash === hash ? board : null;
     }
     #take(edit, offset, undone) {

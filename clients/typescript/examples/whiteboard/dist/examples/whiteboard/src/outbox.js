@@ -47,6 +47,11 @@ export class Outbox {
             this.#pump();
         return ours;
     }
+    /** Sends every unconfirmed edit again, because the log may have lost it. */
+    resend() {
+        this.#sent.clear();
+        this.#pump();
+    }
     forget() {
         this.#edits.clear();
         this.#sent.clear();

@@ -3,7 +3,7 @@ import { FelixClient, asyncDispose, text } from "../../../src/index.js";
 import { Board } from "./board.js";
 import { isDraw, readEdit } from "./edits.js";
 import { Outbox } from "./outbox.js";
-import { loadSnapshot, snapshotOffset, storeSnapshot } from "./snapshot.js";
+import { dropSnapshot, loadSnapshot, snapshotOffset, storeSnapshot } from "./snapshot.js";
 /** Names of the scope, as the gateway's scope file has them. */
 export const ALIAS = { edits: "edits", cursors: "cursors", presence: "presence", snapshot: "snapshot", counter: "seq" };
 const COUNTER_KEY = "edits";
@@ -34,6 +34,7 @@ export class Room {
     #undo = [];
     #redo = [];
     #ending = new AbortController();
+    #reading = new AbortController();
     #numbers = [];
     #asking = false;
     #target = 0;
@@ -52,7 +53,8 @@ export class Room {
             if (stream === ALIAS.edits && to !== null)
                 this.#target = Math.max(this.#target, to);
         }, { signal: this.#ending.signal });
-        void this.#start();
+        client.on("reset", () => this.#reset(), { signal: this.#ending.signal });
+        void this.#start("snapshot");
     }
     /** The principal, or a word for it before the first connection. */
     get me() {
@@ -106,6 +108,7 @@ export class Room {
     /** Forgets the board and everything of the person. */
     close() {
         this.#ending.abort(new Error("the board was left"));
+        this.#reading.abort();
         this.outbox.forget();
         void this.client[asyncDispose]();
     }
@@ -145,12 +148,29 @@ export class Room {
             this.#asking = false;
         }
     }
-    async #start() {
-        const { signal } = this.#ending;
+    /** The log lost edits that the board holds, so the board is read again. */
+    #reset() {
+        // Before the board is loaded, the only position that can be refused is the snapshot's.
+        const source = this.loaded ? "snapshot" : "log";
+        if (this.loaded)
+            this.events.failed("The server no longer has some edits. The board was loaded again.");
+        else
+            dropSnapshot(this.client.cache(ALIAS.snapshot), this.board.next).catch(() => undefined);
+        this.#reading.abort();
+        this.#reading = new AbortController();
+        this.loaded = false;
+        this.#target = this.#snapshotAt = 0;
+        this.board = new Board();
+        this.events.board(this.board);
+        this.outbox.resend();
+        void this.#start(source);
+    }
+    async #start(source) {
+        const { signal } = this.#reading;
         try {
             await this.client.connected({ signal });
             void this.#takeNumbers();
-            const board = await loadSnapshot(this.client.cache(ALIAS.snapshot), signal).catch(() => null);
+            const board = source === "log" ? null : await loadSnapshot(this.client.cache(ALIAS.snapshot), signal).catch(() => null);
             if (signal.aborted)
                 return;
             if (board !== null) {
@@ -159,10 +179,11 @@ export class Room {
                 this.events.board(board);
             }
             const edits = this.client.subscribe(ALIAS.edits, {
-                from: board === null ? "earliest" : board.next, signal, onEvent: (event) => this.#event(event),
+                from: board === null ? "earliest" : board.next, position: board?.position, signal, onEvent: (event) => this.#event(event),
             });
             await edits.started();
             this.#target = Math.max(this.#target, edits.liveOffset ?? 0);
+            this.#confirmFromSnapshot();
             this.loaded = true;
             this.events.status();
         }
@@ -175,6 +196,8 @@ export class Room {
         if (event.offset === null)
             return;
         const edit = parse(event);
+        if (event.offset >= this.board.next)
+            this.board.position = event.position;
         const change = this.board.apply(edit, event.offset);
         if (edit !== null && this.outbox.confirm(edit.id))
             this.#settled(edit);
@@ -191,11 +214,14 @@ export class Room {
             return;
         this.board = board;
         this.events.board(board);
-        // Their records are among those that were not read.
-        for (const edit of this.outbox.pending)
-            if (board.has(edit.id) && this.outbox.confirm(edit.id))
-                this.#settled(edit);
+        this.#confirmFromSnapshot();
         this.events.failed("Older edits were no longer there; the board was read from its snapshot.");
+    }
+    /** Edits that a snapshot holds will not come back as records. */
+    #confirmFromSnapshot() {
+        for (const edit of this.outbox.pending)
+            if (this.board.has(edit.id) && this.outbox.confirm(edit.id))
+                this.#settled(edit);
     }
     async #snapshot() {
         this.#writing = true;

@@ -60,6 +60,19 @@ export async function loadSnapshot(cache, signal) {
 export async function snapshotOffset(cache) {
     return readHead((await cache.get(HEAD)) ?? new Uint8Array())?.next ?? 0;
 }
+/** Deletes the snapshot taken at `next`, whose edits the log has lost. It would keep newer ones from being written. */
+export async function dropSnapshot(cache, next) {
+    const { bytes, version } = await cache.getVersioned(HEAD);
+    const head = readHead(bytes ?? new Uint8Array());
+    if (head?.next !== next || version === null || !(await cache.deleteIf(HEAD, version)).applied)
+        return;
+    for (const gone of [head, head.before])
+        await deleteChunks(cache, gone);
+}
+async function deleteChunks(cache, gone) {
+    for (let at = 0; gone !== null && at < Math.min(gone.chunks, CHUNKS_MAX); at += 1)
+        await cache.delete(key(gone.rev, at));
+}
 /** Writes a snapshot unless there is one as new; whether it did. */
 export async function storeSnapshot(cache, board, rev) {
     const bytes = new TextEncoder().encode(board.write());
@@ -77,8 +90,6 @@ export async function storeSnapshot(cache, board, rev) {
     const mine = { rev, next, chunks: count, before: head === null ? null : { rev: head.rev, chunks: head.chunks } };
     const condition = held.version === null || held.bytes === null ? "absent" : { version: held.version };
     const { applied } = await patiently(() => cache.putIf(HEAD, JSON.stringify(mine), condition));
-    const gone = applied ? (head?.before ?? null) : { rev, chunks: count };
-    for (let at = 0; gone !== null && at < Math.min(gone.chunks, CHUNKS_MAX); at += 1)
-        await cache.delete(key(gone.rev, at));
+    await deleteChunks(cache, applied ? (head?.before ?? null) : { rev, chunks: count });
     return applied;
 }

@@ -1,4 +1,4 @@
-//! What a group could not process.
+//! Lists, redrives and discards a group's dead letters.
 
 use axum::Json;
 use axum::extract::{Path, Query};
@@ -6,7 +6,7 @@ use felix_client::DeadLetter;
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
-use super::limits::{KEY_BYTES, LETTERS, PREVIEW_BYTES};
+use super::limits::LETTERS;
 use super::refusal::Refusal;
 use super::shown::{Extent, Header, Listing, Shown, cut, headers};
 
@@ -70,11 +70,32 @@ pub(super) async fn list(
         .last()
         .filter(|_| more)
         .map(|letter| letter.offset.to_string());
-    let letter = |letter| Letter::of(wanted.shard, letter);
+    let letter = |letter| Letter::of(wanted.shard, letter, Extent::Preview);
     Ok(Json(Listing {
         items: found.iter().map(letter).collect(),
         next,
     }))
+}
+
+/// One dead letter with all its bytes.
+pub(super) async fn one(
+    caller: Caller,
+    Path((namespace, stream, group, offset)): Path<(String, String, String, u64)>,
+    Query(Wanted { shard, .. }): Query<Wanted>,
+) -> Result<Json<Letter>, Refusal> {
+    let group = caller.client(&namespace).await?.group(&stream, &group)?;
+    let found = group.dead_letters(shard, offset.checked_sub(1), 1).await?;
+    let letter = found.iter().find(|letter| letter.offset == offset);
+    let gone = || {
+        Refusal::not_found(format!(
+            "shard {shard} has no dead letter at offset {offset}"
+        ))
+    };
+    Ok(Json(Letter::of(
+        shard,
+        letter.ok_or_else(gone)?,
+        Extent::Whole,
+    )))
 }
 
 /// Hands letters out again.
@@ -113,7 +134,8 @@ impl Chosen {
 }
 
 impl Letter {
-    fn of(shard: u32, letter: &DeadLetter) -> Self {
+    fn of(shard: u32, letter: &DeadLetter, extent: Extent) -> Self {
+        let (value_bytes, key_bytes, _) = extent.bounds();
         let pairs = letter.headers.iter();
         let pairs = pairs.map(|(name, value)| (name.as_ref(), value.as_deref()));
         Self {
@@ -123,12 +145,9 @@ impl Letter {
             reason: letter.reason.clone(),
             set_aside_at_ms: letter.set_aside_at_ms,
             timestamp_ms: letter.timestamp_ms,
-            key: letter.key.as_deref().map(|key| cut(key, KEY_BYTES)),
-            value: letter
-                .value
-                .as_deref()
-                .map(|value| cut(value, PREVIEW_BYTES)),
-            headers: headers(pairs, Extent::Preview),
+            key: letter.key.as_deref().map(|key| cut(key, key_bytes)),
+            value: letter.value.as_deref().map(|value| cut(value, value_bytes)),
+            headers: headers(pairs, extent),
         }
     }
 }

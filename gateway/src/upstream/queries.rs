@@ -1,4 +1,4 @@
-//! Questions of browsers: what changes nothing and is answered whenever its answer is there.
+//! Runs a browser's read-only requests. Their answers may arrive in any order.
 
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};

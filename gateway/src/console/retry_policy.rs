@@ -1,0 +1,95 @@
+//! Reads and sets a group's retry policy on every shard of its stream.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::Path;
+use felix_client::{Group, RetryPolicy};
+use serde::{Deserialize, Serialize};
+
+use super::caller::Caller;
+use super::refusal::Refusal;
+
+/// Enough waits to show how they grow.
+const DELAYS_SHOWN: usize = 8;
+
+/// The JSON form of a retry policy.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Policy {
+    attempts: u32,
+    backoff_ms: u64,
+    backoff_max_ms: u64,
+    multiplier: u32,
+    jitter_percent: u32,
+}
+
+/// The policy in force.
+#[derive(Debug, Serialize)]
+pub(super) struct GroupPolicy {
+    policy: Policy,
+    /// `default`, `group`, or `mixed` if a change reached only some shards.
+    source: &'static str,
+    /// The first waits between attempts, without jitter.
+    delays_ms: Vec<u64>,
+}
+
+type Names = Path<(String, String, String)>;
+type Answer = Result<Json<GroupPolicy>, Refusal>;
+
+pub(super) async fn get(caller: Caller, names: Names) -> Answer {
+    let group = open(&caller, names).await?;
+    let first = group.retry_policy(0).await?;
+    let mut found = GroupPolicy::from(first);
+    for shard in 1..group.shards().await? {
+        if group.retry_policy(shard).await? != first {
+            found.source = "mixed";
+        }
+    }
+    Ok(Json(found))
+}
+
+pub(super) async fn set(caller: Caller, names: Names, Json(wanted): Json<Policy>) -> Answer {
+    let mut policy = RetryPolicy::default();
+    policy.attempts = wanted.attempts;
+    policy.backoff = Duration::from_millis(wanted.backoff_ms);
+    policy.backoff_max = Duration::from_millis(wanted.backoff_max_ms);
+    policy.multiplier = wanted.multiplier;
+    policy.jitter_percent = wanted.jitter_percent;
+    policy.check().map_err(Refusal::invalid)?;
+    store(&open(&caller, names).await?, Some(policy)).await
+}
+
+pub(super) async fn reset(caller: Caller, names: Names) -> Answer {
+    store(&open(&caller, names).await?, None).await
+}
+
+async fn open(caller: &Caller, Path((namespace, stream, group)): Names) -> Result<Group, Refusal> {
+    Ok(caller.client(&namespace).await?.group(&stream, &group)?)
+}
+
+async fn store(group: &Group, policy: Option<RetryPolicy>) -> Answer {
+    for shard in 0..group.shards().await? {
+        group.set_retry_policy(shard, policy).await?;
+    }
+    Ok(Json(policy.into()))
+}
+
+impl From<Option<RetryPolicy>> for GroupPolicy {
+    fn from(stored: Option<RetryPolicy>) -> Self {
+        let policy = stored.unwrap_or_default();
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let attempts = (1..policy.attempts).take(DELAYS_SHOWN);
+        Self {
+            source: stored.map_or("default", |_| "group"),
+            delays_ms: attempts.map(|attempt| ms(policy.delay(attempt))).collect(),
+            policy: Policy {
+                attempts: policy.attempts,
+                backoff_ms: ms(policy.backoff),
+                backoff_max_ms: ms(policy.backoff_max),
+                multiplier: policy.multiplier,
+                jitter_percent: policy.jitter_percent,
+            },
+        }
+    }
+}
