@@ -171,7 +171,7 @@ test('a page of another origin rides no cookie, though its site is the same', as
   await close();
 });
 
-test('an idle user who loses a role is disconnected long before the token expires', async () => {
+test('whoever loses his role is out within five seconds, idle as he is', async () => {
   const { page: opened, close } = await page();
   await atCertified(opened, `${atOidc.url}/auth/login?return_to=/live`, 'carol');
   await opened.waitForURL(`${atOidc.url}/live`);
@@ -181,6 +181,7 @@ test('an idle user who loses a role is disconnected long before the token expire
   const closed = await until('the end of the socket', () => opened.evaluate(() => window.left));
   assert.equal(closed.code, 4001);
   console.log(`the socket was closed ${Math.round(closed.at - began)} ms after the control plane's answer`);
+  assert.ok(closed.at - began < 5_000, `${closed.at - began} ms`);
   assert.equal((await joins(opened)).code, 'forbidden');
   await close();
 });
