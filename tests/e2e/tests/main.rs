@@ -10,6 +10,7 @@ mod damage;
 mod disk;
 mod drain;
 mod expiry;
+mod failover;
 mod groups;
 mod issuers;
 mod kafka_answers;

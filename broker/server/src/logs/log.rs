@@ -15,7 +15,10 @@ use felix_journal::{
     SyncFailed, SyncMode, WriteFailure,
 };
 use felix_model::{Generation, Offset, TimeMs};
+use felix_replication::{Leader, LogId, Storage};
 
+use super::cluster::{Cluster, NotServed, Role};
+use super::commit_wait::CommitWait;
 use super::lock;
 use crate::metrics::Metrics;
 
@@ -31,6 +34,8 @@ pub(crate) struct Store {
     pub(crate) journal: Arc<Journal>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) root: PathBuf,
+    /// Set at start on a member of a cluster.
+    pub(crate) cluster: OnceLock<Arc<Cluster>>,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
     metrics: Arc<Metrics>,
 }
@@ -38,9 +43,30 @@ pub(crate) struct Store {
 /// Where a log is and how it is written.
 #[derive(Clone, Debug)]
 pub(crate) struct LogSpec {
+    pub(crate) id: LogId,
     pub(crate) directory: PathBuf,
     pub(crate) segment_bytes: u64,
     pub(crate) sync: SyncMode,
+}
+
+impl LogSpec {
+    pub(super) fn storage(&self) -> (LogId, Storage) {
+        (
+            Arc::clone(&self.id),
+            Storage {
+                dir: self.directory.clone(),
+                options: self.options(),
+                sync: self.sync,
+            },
+        )
+    }
+
+    fn options(&self) -> LogOptions {
+        LogOptions {
+            segment_bytes: self.segment_bytes,
+            ..LogOptions::default()
+        }
+    }
 }
 
 /// A recovered log. Everything in it is committed.
@@ -75,6 +101,7 @@ impl Store {
             journal: Arc::new(journal),
             disk,
             root: root.to_owned(),
+            cluster: OnceLock::new(),
             corrupt: Mutex::default(),
             metrics,
         })
@@ -84,23 +111,44 @@ impl Store {
     pub(crate) fn open(
         &self,
         spec: &LogSpec,
+        role: Role,
         on_failure: impl Fn() + Send + Sync + 'static,
     ) -> Result<Opened, RecoveryError> {
         let progress = Arc::new(Progress {
             core: OnceLock::new(),
+            quorum: (role != Role::Alone).then(CommitWait::default),
             failed: AtomicBool::new(false),
             on_failure: Box::new(on_failure),
             metrics: Arc::clone(&self.metrics),
         });
-        let options = LogOptions {
-            segment_bytes: spec.segment_bytes,
-            ..LogOptions::default()
-        };
+
         let directory = spec.directory.display();
         let completions = Arc::clone(&progress) as Arc<dyn Completions>;
+        if let (Some(cluster), Some(quorum)) = (self.cluster.get(), &progress.quorum) {
+            let leading = cluster.replicas.lead(&spec.id, completions);
+            let leader = tokio::runtime::Handle::current().block_on(leading).ok();
+            let leader = leader
+                .filter(|leader| role == Role::Leader(leader.generation))
+                .ok_or(NotServed::TakingOver)?;
+            quorum.committed(leader.end);
+            return Ok(Opened {
+                start: leader.start,
+                end: leader.end,
+                generation: leader.generation,
+                commit: CommitWhen::Flushed,
+                log: Log {
+                    handle: leader.log.clone(),
+                    leader: Some(Arc::new(leader)),
+                    progress,
+                },
+            });
+        }
+        if let Some(cluster) = self.cluster.get() {
+            tokio::runtime::Handle::current().block_on(cluster.replicas.make_single(&spec.id))?;
+        }
         let opened = self
             .journal
-            .open_log(&spec.directory, options, spec.sync, completions);
+            .open_log(&spec.directory, spec.options(), spec.sync, completions);
         let (handle, recovered) = opened.inspect_err(|error| {
             if let OpenRefused::Damaged(damage) = error {
                 tracing::error!(%directory, %damage, "a log is corrupt and is not served");
@@ -117,7 +165,11 @@ impl Store {
         let last = recovered.last_generation;
         let generation = last.next().filter(|_| !recovered.clean).unwrap_or(last);
         Ok(Opened {
-            log: Log { handle, progress },
+            log: Log {
+                handle,
+                leader: None,
+                progress,
+            },
             start: recovered.start,
             end: recovered.end,
             generation,
@@ -167,6 +219,8 @@ impl From<WriteReport> for Input {
 #[derive(Clone)]
 pub(crate) struct Log {
     handle: LogHandle,
+    /// Of a replicated log. Writes go through it, and are reported once a majority holds them.
+    leader: Option<Arc<Leader>>,
     progress: Arc<Progress>,
 }
 
@@ -182,15 +236,46 @@ impl Log {
     }
 
     pub(crate) fn write(&self, batch: Bytes, end: Offset) {
-        self.handle.write(batch, end);
+        match (&self.leader, &self.progress.quorum) {
+            (Some(leader), Some(quorum)) => {
+                quorum.wrote(end);
+                leader.write(batch, end);
+            }
+            _ => self.handle.write(batch, end),
+        }
     }
 
+    /// Waits until every earlier write is committed and on this disk, and returns how far both hold. Blocking.
     pub(crate) fn flush(&self) -> Result<Offset, SyncFailed> {
-        self.handle.flush()
+        let Some(quorum) = &self.progress.quorum else {
+            return self.handle.flush();
+        };
+        let committed = quorum.wait().ok_or(SyncFailed::Poisoned)?;
+        Ok(self.handle.flush()?.min(committed))
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        self.leader
+            .as_ref()
+            .map_or(Role::Alone, |leader| Role::Leader(leader.generation))
+    }
+
+    /// Checks with a majority that no other broker has taken over. A read that follows is linearizable.
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), NotServed> {
+        match &self.leader {
+            Some(leader) => leader.confirm().await.map_err(|_| NotServed::TakingOver),
+            None => Ok(()),
+        }
     }
 
     /// Flushes and closes the log. `false` when the flush failed.
     pub(crate) async fn close(self) -> bool {
+        if let (Some(leader), Some(quorum)) = (&self.leader, &self.progress.quorum) {
+            // The replica keeps the files open.
+            leader.release();
+            quorum.end();
+            return true;
+        }
         let closing = tokio::task::spawn_blocking(move || self.handle.close().is_ok());
         closing.await.unwrap_or(false)
     }
@@ -253,6 +338,7 @@ impl Log {
 
 /// Passes the journal's reports to the core.
 struct Progress {
+    quorum: Option<CommitWait>,
     core: OnceLock<Weak<dyn Core>>,
     failed: AtomicBool,
     on_failure: Box<dyn Fn() + Send + Sync>,
@@ -278,6 +364,9 @@ impl Completions for Progress {
 
     fn flushed(&self, end: Offset) {
         self.report(WriteReport::Flushed(end));
+        if let Some(quorum) = &self.quorum {
+            quorum.committed(end);
+        }
     }
 
     fn failed(&self, from: Offset, why: WriteFailure) {
@@ -287,8 +376,12 @@ impl Completions for Progress {
             WriteFailure::Io => (Io, &self.metrics.write_failures),
             WriteFailure::Poisoned => (Poisoned, &self.metrics.write_failures),
         };
-        counter.increment(1);
         self.report(WriteReport::Failed(from, why));
+        if let Some(quorum) = &self.quorum {
+            // Leadership ended. The replica's event closes the shard.
+            return quorum.end();
+        }
+        counter.increment(1);
         let survives = why == Full && self.core().is_some_and(|core| core.survives_full_disk());
         if !survives && !self.failed.swap(true, Ordering::AcqRel) {
             (self.on_failure)();

@@ -2,7 +2,10 @@
 //!
 //! This layer knows no frame, connection or request. It reports each outcome to a callback.
 
+mod assign;
 pub(crate) mod cache;
+pub(crate) mod cluster;
+mod commit_wait;
 pub(crate) mod listing;
 pub(crate) mod log;
 pub(crate) mod mailbox;
@@ -32,3 +35,6 @@ pub(crate) fn sync_mode(mode: felix_meta::SyncMode) -> SyncMode {
         felix_meta::SyncMode::None => SyncMode::None,
     }
 }
+
+/// The files beside a data log that describe its contents: a cache's index and the state of commits.
+pub(crate) const SNAPSHOT_FILES: [&str; 2] = ["index", "state"];

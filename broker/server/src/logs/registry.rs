@@ -12,11 +12,13 @@ use std::time::{Duration, Instant};
 
 use felix_engine::CloseReason;
 use felix_journal::{DiskError, OpenRefused, SyncMode, durable};
+use felix_meta::ResourceId;
 use felix_model::{Incarnation, ShardIndex};
 use felix_wire::error::{Code, Failure, Retry};
 use metrics::Gauge;
 use tokio::sync::oneshot;
 
+use super::cluster::{NotServed, Role, ShardKey};
 use super::lock;
 use super::log::{Log, LogSpec, Marks, Opened, RecoveryError, Store};
 use crate::errors::closed;
@@ -37,7 +39,23 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
     type Common: Debug + Default + Send + Sync;
 
     fn id(&self) -> &Self::Id;
+    fn resource(&self) -> ResourceId;
     fn incarnation(&self) -> Incarnation;
+    fn key(&self, shard: ShardIndex) -> ShardKey {
+        ShardKey {
+            resource: self.resource(),
+            incarnation: self.incarnation(),
+            shard,
+        }
+    }
+    /// The logs of a durable shard.
+    fn logs(
+        registry: &Registry<Self>,
+        spec: &Self,
+        shard: ShardIndex,
+    ) -> Result<Vec<LogSpec>, OpenFailed> {
+        Ok(vec![registry.log_spec(spec, shard)?])
+    }
     fn shards(&self) -> u32;
     /// `None` when the data is in memory only.
     fn sync(&self) -> Option<SyncMode>;
@@ -161,7 +179,7 @@ impl<S: Spec> Handle<S> {
         Some(&self.slot(shard)?.state)
     }
 
-    pub(super) fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<S> {
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<S> {
         (0..self.spec().shards()).map(ShardIndex)
     }
 
@@ -192,10 +210,15 @@ pub(crate) enum OpenFailed {
     },
     #[error("opening was interrupted")]
     Interrupted,
+    #[error(transparent)]
+    NotServed(#[from] NotServed),
 }
 
 impl OpenFailed {
     pub(super) fn recovery<S: Spec>(spec: &S, shard: ShardIndex, source: RecoveryError) -> Self {
+        if let Some(why) = source.downcast_ref::<NotServed>() {
+            return why.clone().into();
+        }
         match source.downcast::<Self>() {
             Ok(failed) => *failed,
             Err(source) => Self::Recovery {
@@ -209,7 +232,7 @@ impl OpenFailed {
     /// Whether another attempt may succeed.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
-            Self::Gone(_) | Self::Stopping | Self::NoStore(_) => false,
+            Self::Gone(_) | Self::Stopping | Self::NoStore(_) | Self::NotServed(_) => false,
             Self::Recovery { source, .. } => {
                 !matches!(source.downcast_ref(), Some(OpenRefused::Damaged(_)))
             }
@@ -223,6 +246,8 @@ impl OpenFailed {
         match self {
             Self::Gone(_) => Failure::new(Code::NotFound, self.to_string()),
             Self::Stopping => closed(CloseReason::Stopping),
+            Self::NotServed(NotServed::Elsewhere(_, owner)) => Failure::not_leader(owner.clone()),
+            Self::NotServed(why) => unavailable.with_reason(why.reason()),
             Self::NoStore(_) => unavailable.with_reason("no_storage"),
             Self::Recovery { .. } if !self.may_pass() => {
                 unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
@@ -281,6 +306,9 @@ impl<S: Spec> Registry<S> {
                 // In-memory data would not survive a reopening, so its settings wait for the next start.
                 let reopen = known.sync() != spec.sync();
                 *handle.spec.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(spec);
+                handle
+                    .indexes()
+                    .for_each(|shard| self.reconcile(handle, shard));
                 if reopen {
                     for (shard, cell) in handle.open_cells() {
                         drop(cell.close(CloseReason::Reopening));
@@ -294,6 +322,10 @@ impl<S: Spec> Registry<S> {
         let handle = Handle::new(spec);
         handles.insert(handle.spec().id().clone(), Arc::clone(&handle));
         handle
+    }
+
+    pub(crate) fn get(&self, id: &S::Id) -> Option<Arc<Handle<S>>> {
+        lock(&self.handles).get(id).cloned()
     }
 
     pub(crate) fn handles(&self) -> Vec<Arc<Handle<S>>> {
@@ -319,6 +351,11 @@ impl<S: Spec> Registry<S> {
         if let Some(cell) = handle.open_cell(shard) {
             return Ok(cell);
         }
+        if let Some(cluster) = self.cluster()
+            && !handle.is_gone()
+        {
+            Box::pin(cluster.wait_for_leader(&handle.spec().key(shard))).await?;
+        }
         // Its own task: a client that disconnects must not cancel an opening halfway.
         let opening = self
             .runtime
@@ -342,6 +379,7 @@ impl<S: Spec> Registry<S> {
         if let Some(cell) = handle.open_cell(shard) {
             return Ok(cell);
         }
+        self.role(&handle.spec(), shard)?;
         let (registry, of) = (Arc::clone(&self), Arc::clone(&handle));
         let recovery = tokio::task::spawn_blocking(move || S::recover(&registry, &of, shard));
         let recovered = recovery.await.map_err(|_| OpenFailed::Interrupted)?;
@@ -359,6 +397,7 @@ impl<S: Spec> Registry<S> {
     /// The data log of a durable shard.
     pub(crate) fn log_spec(&self, spec: &S, shard: ShardIndex) -> Result<LogSpec, OpenFailed> {
         Ok(LogSpec {
+            id: spec.key(shard).log("data"),
             directory: spec.directory(&self.store()?.root, shard),
             segment_bytes: spec.segment_bytes(),
             sync: spec.sync().ok_or(OpenFailed::NoStore(S::NOUN))?,
@@ -372,8 +411,9 @@ impl<S: Spec> Registry<S> {
         shard: ShardIndex,
     ) -> Result<Opened, RecoveryError> {
         let spec = self.log_spec(&handle.spec(), shard)?;
+        let role = self.role(&handle.spec(), shard)?;
         let (registry, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
-        self.store()?.open(&spec, move || {
+        self.store()?.open(&spec, role, move || {
             if let (Some(registry), Some(handle)) = (registry.upgrade(), handle.upgrade()) {
                 let name = S::label(handle.spec().id());
                 tracing::error!(
@@ -410,7 +450,11 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Retries until the shard opens or never can. Holds the registry weakly so that the broker can stop meanwhile.
-    async fn open_again(registry: Weak<Self>, handle: Arc<Handle<S>>, shard: ShardIndex) {
+    pub(super) async fn open_again(
+        registry: Weak<Self>,
+        handle: Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) {
         let (mut pause, pause_max) = REOPEN_AFTER;
         loop {
             tokio::time::sleep(pause).await;
@@ -428,7 +472,7 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Closes a shard and its logs; the caller holds its lock. `false` when a log could not be flushed.
-    async fn close(
+    pub(super) async fn close(
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
@@ -491,6 +535,11 @@ impl<S: Spec> Registry<S> {
             for shard in handle.indexes() {
                 let _opening = handle.opening(shard).await;
                 registry.close(&handle, shard, CloseReason::Deleted).await;
+                if let Some(cluster) = registry.cluster() {
+                    for log in cluster.stop_replicating(&handle.spec().key(shard)).await {
+                        cluster.replicas.delete(&log).await;
+                    }
+                }
             }
             tokio::task::spawn_blocking(move || registry.remove_directory(&handle.spec()));
         });
@@ -527,8 +576,10 @@ impl<S: Spec> Registry<S> {
             if let Some(spec) =
                 known(&found.id).filter(|spec| spec.incarnation() == found.incarnation)
             {
-                // Damage is logged and listed where it is found.
-                let _ = self.open(&self.handle(spec), found.shard).await;
+                // Replicas open their own logs. Damage is logged and listed where it is found.
+                if self.role(&spec, found.shard).ok() == Some(Role::Alone) {
+                    let _ = self.open(&self.handle(spec), found.shard).await;
+                }
             } else {
                 let (name, incarnation, shard) =
                     (S::label(&found.id), found.incarnation.0, found.shard.0);

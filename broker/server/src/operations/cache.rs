@@ -11,9 +11,29 @@ use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::oneshot;
 
 use super::quotas::{Exceeded, TenantUse, User};
-use crate::logs::cache::shard::Request;
+use crate::logs::cache::shard::{Cell, Request};
 use crate::logs::cache::values::{Done, Outcome};
 use crate::logs::cache::{CacheHandle, Caches};
+use crate::logs::registry::OpenFailed;
+
+/// Reaches the shards of caches for one client.
+#[derive(Clone)]
+pub(crate) struct Router {
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) forward: Option<Arc<dyn Forward>>,
+}
+
+/// Runs operations on whichever broker leads their shard.
+pub(crate) trait Forward: Send + Sync {
+    /// Returns when the requests are on their way.
+    fn forward<'a>(
+        &'a self,
+        caches: &'a Arc<Caches>,
+        handle: &'a Arc<CacheHandle>,
+        shard: ShardIndex,
+        requests: Vec<Request>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+}
 
 /// The pages of one list as they come in from its shards.
 pub(crate) struct Gather(Mutex<Parts>);
@@ -98,11 +118,11 @@ impl Parts {
 }
 
 /// Carries out one op and waits for its outcome. Whether the caller may is not asked here; see [`crate::operations::permissions::check_cache`].
-pub(crate) async fn one(caches: &Arc<Caches>, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
+pub(crate) async fn one(router: &Router, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
     let (sender, receiver) = oneshot::channel();
     let shard = shard_of(&op, handle.spec().shards);
     let done: Done = Box::new(|outcome| drop(sender.send(outcome)));
-    ask(caches, handle, vec![(shard, Request { op, done })]).await;
+    ask(router, handle, vec![(shard, Request { op, done })]).await;
     receiver.await.unwrap_or_else(|_| {
         Err(Failure::new(Code::Internal, "the outcome was lost").with_retry(Retry::OutcomeUnknown))
     })
@@ -111,7 +131,7 @@ pub(crate) async fn one(caches: &Arc<Caches>, handle: &Arc<CacheHandle>, op: Cac
 /// Hands ops to their shards, which are opened if need be. Ops on one shard become one batch, in order; nothing is
 /// promised about the order between shards. Returns when they are on their way, not when they are answered.
 pub(crate) async fn ask(
-    caches: &Arc<Caches>,
+    router: &Router,
     handle: &Arc<CacheHandle>,
     asked: Vec<(ShardIndex, Request)>,
 ) {
@@ -123,14 +143,40 @@ pub(crate) async fn ask(
         }
     }
     for (shard, asked) in by_shard {
-        match caches.open(handle, shard).await {
-            Ok(cell) => cell.ask(asked),
-            Err(why) => {
-                for Request { done, .. } in asked {
-                    done(Err(why.failure()));
-                }
-            }
+        match (&router.forward, &router.caches) {
+            (Some(forward), caches) => forward.forward(caches, handle, shard, asked).await,
+            (None, caches) => match caches.open(handle, shard).await {
+                Ok(cell) => serve(&cell, asked).await,
+                Err(why) => refuse(asked, &why.failure()),
+            },
         }
+    }
+}
+
+/// Runs operations on a shard of this broker.
+pub(crate) async fn serve(cell: &Arc<Cell>, requests: Vec<Request>) {
+    // Committing a write proves leadership. Any other answer could come from a leader that was replaced.
+    let always_writes = |request: &Request| {
+        matches!(
+            request.op,
+            CacheOp::Put {
+                condition: None,
+                ..
+            } | CacheOp::Add { .. }
+        )
+    };
+    if let Some(log) = &cell.replicated
+        && !requests.iter().all(always_writes)
+        && let Err(why) = log.confirm_leadership().await
+    {
+        return refuse(requests, &OpenFailed::from(why).failure());
+    }
+    cell.ask(requests);
+}
+
+pub(crate) fn refuse(requests: Vec<Request>, failure: &Failure) {
+    for request in requests {
+        (request.done)(Err(failure.clone()));
     }
 }
 
@@ -146,30 +192,30 @@ pub(crate) enum Of {
 /// Lists shards of a cache, and then runs `done` with the page. One that is empty has nothing behind it: who asked goes
 /// on behind the last row of a page, so an empty one is asked for again from where it ended.
 pub(crate) async fn list(
-    caches: &Arc<Caches>,
+    router: &Router,
     handle: &Arc<CacheHandle>,
     (of, op): (Of, CacheOp),
     done: Done,
 ) {
-    let (again, on) = (Arc::clone(caches), Arc::clone(handle));
+    let (again, on) = (router.clone(), Arc::clone(handle));
     let asked = op.clone();
     let done: Done = Box::new(move |outcome| match go_on(&outcome, asked) {
         Some(op) => {
-            let runtime = again.runtime.clone();
+            let runtime = again.caches.runtime.clone();
             drop(runtime.spawn(async move { boxed_list(&again, &on, (of, op), done).await }));
         }
         None => done(outcome),
     });
-    list_once(caches, handle, (of, op), done).await;
+    list_once(router, handle, (of, op), done).await;
 }
 
 fn boxed_list<'a>(
-    caches: &'a Arc<Caches>,
+    router: &'a Router,
     handle: &'a Arc<CacheHandle>,
     asked: (Of, CacheOp),
     done: Done,
 ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-    Box::pin(list(caches, handle, asked, done))
+    Box::pin(list(router, handle, asked, done))
 }
 
 /// The list behind a page without rows that does not end the list.
@@ -205,7 +251,7 @@ fn go_on(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
 }
 
 async fn list_once(
-    caches: &Arc<Caches>,
+    router: &Router,
     handle: &Arc<CacheHandle>,
     (of, op): (Of, CacheOp),
     done: Done,
@@ -237,7 +283,7 @@ async fn list_once(
         let op = op.clone();
         (ShardIndex(shard), Request { op, done })
     });
-    ask(caches, handle, asked.collect()).await;
+    ask(router, handle, asked.collect()).await;
 }
 
 /// The shard of an op; of a list, the first one.

@@ -230,6 +230,17 @@ pub(crate) struct Holder {
     pub(crate) principal: Arc<Principal>,
     /// Which key signed the token.
     pub(crate) key: Arc<str>,
+    pub(crate) token: Token,
+}
+
+/// A token's text. Only members of a cluster keep it, to forward requests with.
+#[derive(Clone, Default)]
+pub(crate) struct Token(pub(crate) Option<Arc<str>>);
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Token").finish_non_exhaustive()
+    }
 }
 
 /// What was revoked.

@@ -21,7 +21,7 @@ use super::publish::reserve;
 use super::quotas::User;
 use super::shared::Shared;
 use crate::errors::{NotPublished, closed, not_appended};
-use crate::logs::registry::OpenShard;
+use crate::logs::registry::{OpenFailed, OpenShard};
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{Cell, read_commit};
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec, state_snapshot};
@@ -298,6 +298,7 @@ fn refusal(refused: &CommitRefused) -> Refused {
 }
 
 async fn get(cell: Arc<Cell>, entity: Bytes, key: Bytes) -> Result<Answer, Refused> {
+    confirm_leadership(&cell).await?;
     let (found, as_of) = cell.state_get(&entity, &key);
     let value = match found {
         None => None,
@@ -313,6 +314,7 @@ async fn list(
     after: Option<Bytes>,
     limit: usize,
 ) -> Result<Answer, Refused> {
+    confirm_leadership(&cell).await?;
     let (found, mut more, as_of) = cell.state_list(&entity, &prefix, after.as_deref(), limit);
     let mut rows = Vec::with_capacity(found.len());
     let mut room = PAGE_BYTES;
@@ -352,4 +354,11 @@ async fn value(cell: &Arc<Cell>, key: &Bytes, found: StateFound) -> Result<Value
     let value = value
         .ok_or_else(|| unreadable(format!("the commit at offset {version} has no such key")))?;
     Ok(Value { version, value })
+}
+
+async fn confirm_leadership(cell: &Cell) -> Result<(), Failure> {
+    let Some(log) = cell.log() else { return Ok(()) };
+    log.confirm_leadership()
+        .await
+        .map_err(|why| OpenFailed::from(why).failure())
 }

@@ -12,7 +12,7 @@ use super::client_certificate;
 use super::connection::Conn;
 use super::login::{Login, Over};
 use crate::clock::now;
-use crate::operations::catalogue::Holder;
+use crate::operations::catalogue::{Holder, Token};
 use crate::operations::quotas::TenantUse;
 
 /// Judges the token of a stream.
@@ -99,6 +99,7 @@ pub(crate) async fn judge(
     Ok(Holder {
         principal,
         key: key.into(),
+        token: Token(conn.service.dialer.is_some().then(|| token.into())),
     })
 }
 

@@ -349,6 +349,7 @@ mod tests {
                 permissions,
             )),
             key: "k".into(),
+            token: crate::operations::catalogue::Token::default(),
         }
     }
 

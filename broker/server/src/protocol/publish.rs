@@ -6,16 +6,20 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use felix_engine::{AppendRefused, CloseReason};
 use felix_model::{Offset, Routing};
-use felix_wire::ack::{Ack, AckForm};
+use felix_wire::ack::{Ack, AckForm, Owner};
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::{PublishRecords, Published, Refused};
-use felix_wire::message::{AckMode, Message, PublishRefused};
+use felix_wire::extension::{Extension, PublishRecords, Published, Refused};
+use felix_wire::message::{AckMode, Message, PublishRefused, RefusedReason};
 use felix_wire::negotiate::{Features, Peer};
 use felix_wire::publish::{Names, Producer, Publish};
 
 use super::answers::AnswerSlot;
+use super::forward::Destination;
 use super::stream::{Route, StreamState};
+use super::{forward, forward_publish};
 use crate::errors::{NotPublished, closed, not_appended};
+use crate::logs::cluster::Role;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::publish::{Admitted, Content, append, draft, measure, produced};
 
@@ -112,10 +116,17 @@ pub(crate) async fn publish(stream: &mut StreamState, route: Route<'_>, request:
     });
     // Taken by the first to answer: with acks on acceptance, that is not the outcome.
     let answer = Arc::new(Mutex::new(answer));
+    let idempotent = request.producer.is_some();
     if let Err(failure) = try_publish(stream, route, request, &answer, started).await {
         stream.conn.shared.metrics.publish_refused.increment(1);
         if let Some(answer) = take(&answer) {
-            answer.send(Err(failure.into()));
+            answer.send(Err(match failure.owner().filter(|_| idempotent).cloned() {
+                Some(Owner { node_id, addr, .. }) => NotPublished::Refused(
+                    RefusedReason::NotLeader { node_id, addr },
+                    failure.message,
+                ),
+                None => failure.into(),
+            }));
         }
     }
 }
@@ -149,7 +160,25 @@ async fn try_publish(
         size.payload_bytes,
         size.records.into(),
     )?;
-    let cell = shared.shards.open(&handle, shard).await?;
+    // The published protocol redirects idempotent and conditional publishes.
+    let forwards = request.expected.is_none()
+        && (request.producer.is_none() || stream.peer.extensions.contains(Extension::Requests));
+    let forwarder = stream.forwarder.as_deref().filter(|_| forwards);
+    let cell = match forward::route(forwarder, &shared.shards, &handle, shard).await? {
+        Destination::Here(cell) => cell,
+        Destination::Leader(tunnel, owner) => {
+            let answer = take(answer);
+            let encode =
+                move |id, into: &mut BytesMut| forward_publish::encode(request, &spec.id, id, into);
+            let on_answer = move |frame| {
+                if let Some(answer) = answer {
+                    answer.send_with_hint(forward_publish::decode(frame), Some(owner));
+                }
+            };
+            tunnel.send(Box::new(encode), Box::new(on_answer)).await;
+            return Ok(());
+        }
+    };
     let producer = request
         .producer
         .map(|producer| produced(producer, key, content));
@@ -166,6 +195,10 @@ async fn try_publish(
     let durable = matches!(spec.kind, Kind::Durable { .. });
     let early = durable
         && !shared.config.ack_on_commit
+        && batch
+            .cell
+            .log()
+            .is_some_and(|log| log.role() == Role::Alone)
         && !batch.idempotent
         && batch.expected.is_none()
         && !stream.peer.has(Features::ACK_ON_COMMIT);
@@ -197,11 +230,23 @@ fn take(answer: &Mutex<Option<Answer>>) -> Option<Answer> {
 
 impl Answer {
     fn send(self, outcome: Result<Option<Offset>, NotPublished>) {
-        self.place.fill(encode(outcome, self.reply, &self.peer));
+        self.send_with_hint(outcome, None);
+    }
+
+    /// `owner` tells the client where to send its next publish for this shard.
+    fn send_with_hint(self, outcome: Result<Option<Offset>, NotPublished>, owner: Option<Owner>) {
+        let owner = owner.filter(|_| outcome.is_ok());
+        self.place
+            .fill(encode(outcome, owner, self.reply, &self.peer));
     }
 }
 
-fn encode(outcome: Result<Option<Offset>, NotPublished>, reply: Reply, peer: &Peer) -> Bytes {
+fn encode(
+    outcome: Result<Option<Offset>, NotPublished>,
+    owner: Option<Owner>,
+    reply: Reply,
+    peer: &Peer,
+) -> Bytes {
     let offset = |offset: Option<Offset>| offset.map(|offset| offset.0);
     match (reply, outcome) {
         (Reply::Json { request_id }, Err(NotPublished::Refused(reason, message))) => {
@@ -214,17 +259,17 @@ fn encode(outcome: Result<Option<Offset>, NotPublished>, reply: Reply, peer: &Pe
         }
         (Reply::Binary { request_id }, outcome) => {
             let outcome = outcome.map(offset).map_err(NotPublished::into_failure);
-            ack(request_id, outcome, AckForm::Binary, peer)
+            ack(request_id, outcome, owner, AckForm::Binary, peer)
         }
         (Reply::Json { request_id }, outcome) => {
             let outcome = outcome.map(offset).map_err(NotPublished::into_failure);
-            ack(request_id, outcome, AckForm::Json, peer)
+            ack(request_id, outcome, owner, AckForm::Json, peer)
         }
         (Reply::Extension { correlation }, Ok(base)) => {
             let mut frame = BytesMut::with_capacity(32);
             Published {
                 offset: offset(base),
-                owner: None,
+                owner,
             }
             .encode_into(correlation, &mut frame);
             frame.freeze()
@@ -238,6 +283,7 @@ fn encode(outcome: Result<Option<Offset>, NotPublished>, reply: Reply, peer: &Pe
 fn ack(
     request_id: u64,
     outcome: Result<Option<u64>, Failure>,
+    owner: Option<Owner>,
     form: AckForm,
     peer: &Peer,
 ) -> Bytes {
@@ -246,7 +292,7 @@ fn ack(
         Ack {
             request_id,
             outcome,
-            owner: None,
+            owner,
         },
         form,
         &mut frame,

@@ -8,6 +8,7 @@ use felix_wire::flags::Flags;
 use felix_wire::negotiate::{Features, Served};
 
 use super::extensions::kafka_groups::KafkaGroups;
+use super::forward::Dialer;
 use super::login::{Login, Logins, Over};
 use super::principals::Principals;
 use crate::limits::PUBLISH_WINDOW;
@@ -19,15 +20,18 @@ use crate::operations::shared::Shared;
 pub(crate) struct Service {
     pub(crate) shared: Arc<Shared>,
     pub(crate) served: Served,
+    /// `None` on a standalone broker.
+    pub(crate) dialer: Option<Arc<dyn Dialer>>,
     pub(crate) kafka_groups: KafkaGroups,
     pub(super) principals: Principals,
     pub(crate) logins: Arc<Logins>,
 }
 
 impl Service {
-    pub(crate) fn new(shared: Arc<Shared>) -> Arc<Self> {
+    pub(crate) fn new(shared: Arc<Shared>, dialer: Option<Arc<dyn Dialer>>) -> Arc<Self> {
         Arc::new(Self {
             shared,
+            dialer,
             served: served(),
             kafka_groups: KafkaGroups::default(),
             principals: Principals::default(),

@@ -21,6 +21,7 @@ use super::answers::Answers;
 use super::connection::Conn;
 use super::extensions::calls::{Caller, Gathered};
 use super::extensions::reauth;
+use super::forward::Forwarder;
 use super::login::{Login, LoginState, Over};
 use super::{publish, published};
 use crate::limits::{FETCHED_REMEMBERED_MAX, ROUTES_REMEMBERED_MAX};
@@ -48,6 +49,8 @@ pub(crate) struct StreamState {
     /// Something was refused because of it.
     refused: bool,
     pub(crate) peer: Peer,
+    /// `None` on a standalone broker, and for requests that were already forwarded.
+    pub(crate) forwarder: Option<Arc<Forwarder>>,
     pub(crate) answers: Arc<Answers>,
     /// Streams this one publishes to, by the names as they stand in its frames.
     routes: HashMap<Bytes, Arc<StreamHandle>>,
@@ -145,6 +148,11 @@ impl StreamState {
     ) -> Self {
         Self {
             conn: Arc::clone(conn),
+            forwarder: conn
+                .service
+                .dialer
+                .as_ref()
+                .map(|dialer| Forwarder::new(dialer, &login)),
             principal: login.holder().principal,
             login,
             used,
@@ -220,6 +228,14 @@ impl StreamState {
         self.used
             .write(self.user(namespace), bytes, records)
             .map_err(|exceeded| self.conn.shared.exceeded(exceeded))
+    }
+
+    /// Routes this stream's cache operations.
+    pub(crate) fn cache_router(&self) -> cache::Router {
+        cache::Router {
+            caches: Arc::clone(&self.conn.shared.caches),
+            forward: self.forwarder.clone().map(|forwarder| forwarder as _),
+        }
     }
 
     /// Counts a cache operation against the quotas of its author.

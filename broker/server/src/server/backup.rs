@@ -41,6 +41,10 @@ struct Copied {
 pub(crate) enum BackupRefused {
     #[error("this broker has no data directory: there is nothing to copy")]
     NoStore,
+    #[error(
+        "this broker is part of a cluster and leads only some shards; backup of a cluster is not supported"
+    )]
+    Clustered,
     #[error("shard {shard} of {stream}: {source}")]
     Copy {
         stream: String,
@@ -63,6 +67,7 @@ impl BackupRefused {
     pub(crate) fn code(&self) -> &'static str {
         match self {
             Self::NoStore => "no_storage",
+            Self::Clustered => "clustered",
             Self::Copy { .. } | Self::Flush { .. } => "copy_failed",
             Self::Directory(_) => "bad_directory",
             Self::Interrupted => "interrupted",
@@ -73,6 +78,9 @@ impl BackupRefused {
 /// Copies a consistent prefix of every log below `to`, which must be empty or absent. A record that was
 /// acknowledged before the call is in the copy.
 pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, BackupRefused> {
+    if shared.shards.cluster().is_some() {
+        return Err(BackupRefused::Clustered);
+    }
     let shared = Arc::clone(shared);
     // Every log on disk is copied, also of streams that nobody has used since the start.
     shared.verify_shards().await;

@@ -4,11 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use felix_controlplane_client::{Api, Credential, Follower, Given, Held, Trust};
+use felix_meta::{Catalogue, ResourceId};
 use felix_model::{CacheId, StreamId};
 
 use super::StartRefused;
 use crate::config::Config;
 use crate::logs::cache::CacheSpec;
+use crate::logs::registry::{Registry, Spec};
 use crate::logs::stream::StreamSpec;
 use crate::metrics::Metrics;
 use crate::operations::catalogue::spec;
@@ -20,7 +22,7 @@ pub(crate) async fn follow(
     config: &Config,
     token: Option<Held>,
     metrics: &Metrics,
-) -> Result<(Follower, Option<Credential>), StartRefused> {
+) -> Result<(Api, Follower, Option<Credential>), StartRefused> {
     let refused = |error: &dyn std::fmt::Display| StartRefused::Endpoint(error.to_string());
     let read = |file: &Path| {
         std::fs::read(file).map_err(|error| refused(&format!("{}: {error}", file.display())))
@@ -36,8 +38,8 @@ pub(crate) async fn follow(
     let (source, credential) = given.source(url, &trust).map_err(|error| refused(&error))?;
     let api = Api::with_trust(url, source, &trust).map_err(|error| refused(&error))?;
     let tell = |event| metrics.credential(event);
-    let follower = Follower::start_with(api, credential.as_ref(), tell).await?;
-    Ok((follower, credential))
+    let follower = Follower::start_with(api.clone(), credential.as_ref(), tell).await?;
+    Ok((api, follower, credential))
 }
 
 /// Applies what changes in the catalogue to what is served: deletions, new incarnations, new settings.
@@ -46,6 +48,7 @@ pub(crate) async fn follow_changes(service: &Service) {
     let mut changes = shared.names.follower().watch();
     // Taken before the look at the disk, so that a deletion in the meantime is seen as one.
     let mut before = shared.names.catalogue();
+    apply_assignments(shared, &felix_meta::Cluster::default(), &before);
     // Opening every log can take minutes, and revocations must not wait for it.
     tokio::select! {
         () = shared.verify_shards() => {}
@@ -88,6 +91,7 @@ pub(crate) async fn follow_changes(service: &Service) {
                 None => {}
             }
         }
+        apply_assignments(shared, before.cluster(), &after);
         before = after;
     }
 }
@@ -111,24 +115,49 @@ impl Shared {
     /// Opens every shard that has a directory.
     pub(crate) async fn verify_shards(&self) {
         let catalogue = self.names.catalogue();
-        let known = |id: &StreamId| -> Option<StreamSpec> {
-            if *id == StreamId::kafka_groups() {
-                return Some(crate::protocol::extensions::kafka_groups::spec());
-            }
-            let record = catalogue.stream(
-                id.tenant.as_str(),
-                id.namespace.as_str(),
-                id.stream.as_str(),
-            );
-            record.map(|record| spec(record, &catalogue))
-        };
+        let known = |id: &StreamId| stream_spec(&catalogue, id);
         let orphans = self.shards.verify_all(known).await;
         self.metrics.shards_orphaned.set(f64::from(orphans));
-        let known = |id: &CacheId| -> Option<CacheSpec> {
-            let record =
-                catalogue.cache(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
-            record.map(|record| CacheSpec::of(record))
-        };
+        let known = |id: &CacheId| cache_spec(&catalogue, id);
         self.caches.verify_all(known).await;
     }
+}
+
+/// Updates the peers, and the shards whose assignments changed.
+fn apply_assignments(shared: &Shared, before: &felix_meta::Cluster, after: &Catalogue) {
+    let Some(cluster) = shared.shards.cluster() else {
+        return;
+    };
+    cluster.set_peers(after);
+    for (resource, _) in after.cluster().changed_since(before) {
+        match resource {
+            ResourceId::Stream(id) => reconcile(&shared.shards, stream_spec(after, id)),
+            ResourceId::Cache(id) => reconcile(&shared.caches, cache_spec(after, id)),
+        }
+    }
+}
+
+fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>) {
+    let Some(spec) = spec else { return };
+    let handle = registry.handle(spec);
+    handle
+        .indexes()
+        .for_each(|shard| registry.reconcile(&handle, shard));
+}
+
+fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {
+    if *id == StreamId::kafka_groups() {
+        return Some(crate::protocol::extensions::kafka_groups::spec());
+    }
+    let record = catalogue.stream(
+        id.tenant.as_str(),
+        id.namespace.as_str(),
+        id.stream.as_str(),
+    );
+    record.map(|record| spec(record, catalogue))
+}
+
+fn cache_spec(catalogue: &Catalogue, id: &CacheId) -> Option<CacheSpec> {
+    let record = catalogue.cache(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
+    record.map(|record| CacheSpec::of(record))
 }

@@ -4,6 +4,7 @@ mod admin;
 mod backup;
 mod file_limit;
 mod follow;
+mod join;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,8 +36,8 @@ use crate::operations::shared::Shared;
 use crate::operations::subscriptions::Subscriptions;
 use crate::protocol::service::Service;
 use crate::transport::in_process::Near;
-use crate::transport::listen;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
+use crate::transport::{listen, tunnel};
 
 /// How often retention is applied.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
@@ -73,6 +74,12 @@ pub enum StartRefused {
     /// The control plane.
     #[error("the catalogue cannot be had from the control plane: {0}")]
     ControlPlane(#[from] CallFailed),
+    /// The peer listener, key or promises.
+    #[error(transparent)]
+    Replication(#[from] felix_replication::StartFailed),
+    /// The registration as a member of the cluster.
+    #[error("this broker cannot register with the control plane: {0}")]
+    Register(CallFailed),
     /// The control plane's address.
     #[error("controlplane_url: {0}")]
     Endpoint(String),
@@ -107,6 +114,8 @@ pub struct Running {
     address: SocketAddr,
     metrics_address: SocketAddr,
     stop: CancellationToken,
+    /// Stops the heartbeats, so that other brokers take over.
+    leave: CancellationToken,
     tasks: TaskTracker,
     connections: TaskTracker,
     _data_dir: Option<DataDir>,
@@ -145,7 +154,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let clients = clients.map(|file| ClientRoots::read(file, config.tls_require_cert));
     let configs = Arc::new(ServerConfigs::new(&identity, clients.transpose()?)?);
     let metrics = Arc::new(Metrics::new());
-    let (follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
+    let (api, follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
     let names = Names::new(follower);
     let bad_name = |_| ConfigRefused::Conflict("node_id and the cluster's name must be names");
     let node: NodeId = config.node_id.parse().map_err(bad_name)?;
@@ -198,8 +207,11 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         metrics,
         names,
     });
+    let member = join::join(&shared, api, node).await?;
+    let dialer = shared.shards.cluster().map(tunnel::dialer);
     let running = Running {
-        service: Service::new(Arc::clone(&shared)),
+        leave: CancellationToken::new(),
+        service: Service::new(Arc::clone(&shared), dialer),
         endpoint,
         address,
         metrics_address,
@@ -210,6 +222,13 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         _data_dir: data_dir,
     };
     running.spawn(Arc::clone(&configs), admin);
+    if let Some(member) = member {
+        let membership = member.run(Arc::clone(&running.shared));
+        running
+            .tasks
+            .spawn(running.leave.clone().run_until_cancelled_owned(membership));
+        running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
+    }
     running.watch_certificate(configs, identity);
     if let Some(credential) = credential {
         let metrics = Arc::clone(&running.shared.metrics);
@@ -281,6 +300,10 @@ impl Running {
             shared.shards.close_all().await + shared.caches.close_all().await
         });
         let unflushed_logs = closing.await.unwrap_or(usize::MAX);
+        self.leave.cancel();
+        if let Some(cluster) = shared.shards.cluster() {
+            cluster.replicas.stop().await;
+        }
         self.endpoint.close(VarInt::from_u32(0), b"shutting down");
         self.connections.close();
         // Connections see the close at once; a stuck one must not keep the process.

@@ -8,3 +8,4 @@ pub(crate) mod in_process;
 pub(crate) mod listen;
 mod stream;
 pub(crate) mod tls;
+pub(crate) mod tunnel;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use felix_journal::{DiskError, SyncMode, data_dir};
-use felix_meta::CacheRecord;
+use felix_meta::{CacheRecord, ResourceId};
 use felix_model::{CacheId, Incarnation, ShardIndex};
 use metrics::Gauge;
 
@@ -86,6 +86,10 @@ impl Spec for CacheSpec {
 
     fn id(&self) -> &CacheId {
         &self.id
+    }
+
+    fn resource(&self) -> ResourceId {
+        ResourceId::Cache(self.id.clone())
     }
 
     fn incarnation(&self) -> Incarnation {

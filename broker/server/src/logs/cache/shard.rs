@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::values::{Done, finish};
 use crate::clock::steady_now;
+use crate::logs::cluster::Role;
 use crate::logs::log::{Core, Log, Marks, WriteReport};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position::memory_incarnation;
@@ -29,6 +30,8 @@ use crate::logs::registry::OpenShard;
 
 /// A cache's shard that is being served.
 pub(crate) struct Cell {
+    /// The log, if it is replicated. Outside the mutex, because every read asks.
+    pub(crate) replicated: Option<Log>,
     queue: Mutex<Vec<Request>>,
     inner: Mutex<Inner>,
     /// Replaces the incarnation in the positions of a shard that has no log.
@@ -85,6 +88,7 @@ impl Cell {
     /// Serves `core`.
     pub(crate) fn new(core: CacheShard, log: Option<Log>, runtime: Handle) -> Arc<Self> {
         Arc::new(Self {
+            replicated: log.clone().filter(|log| log.role() != Role::Alone),
             queue: Mutex::default(),
             index: Mutex::default(),
             memory_incarnation: log.is_none().then(memory_incarnation),

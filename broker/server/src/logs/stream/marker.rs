@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use felix_journal::durable;
+use felix_journal::{DiskError, durable};
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure, Retry};
 
@@ -49,6 +49,14 @@ impl Marker {
             Self::Producers => "producers",
             Self::Commits => "commits",
         })
+    }
+
+    /// Writes the marker unless it exists. Blocking.
+    pub(super) fn set(self, store: &Store, log_directory: &Path) -> Result<(), DiskError> {
+        if self.is_at(store, log_directory) {
+            return Ok(());
+        }
+        durable::replace(store.disk.as_ref(), &self.path(log_directory), b"")
     }
 
     pub(crate) fn is_at(self, store: &Store, log_directory: &Path) -> bool {

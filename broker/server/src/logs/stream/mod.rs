@@ -17,15 +17,15 @@ use std::time::Instant;
 
 use felix_engine::Overflow;
 use felix_journal::{DiskError, RetentionPolicy, SyncMode, data_dir};
-use felix_meta::Cleanup;
+use felix_meta::{Cleanup, ResourceId};
 use felix_model::{Incarnation, Offset, Routing, ShardIndex, StreamId};
 use metrics::Gauge;
 
 use self::marker::Marked;
 use self::retention::{RETENTION_SUSPENDED, has_bounds};
 use self::shard::Cell;
-use super::log::{RecoveryError, Store};
-use super::registry::{Handle, OnDisk, OpenShard, Registry, Spec};
+use super::log::{LogSpec, RecoveryError, Store};
+use super::registry::{Handle, OnDisk, OpenFailed, OpenShard, Registry, Spec};
 use super::work_queue::timers::Timers;
 use crate::clock::now;
 use crate::metrics::Metrics;
@@ -72,6 +72,17 @@ impl Spec for StreamSpec {
 
     fn id(&self) -> &StreamId {
         &self.id
+    }
+
+    fn resource(&self) -> ResourceId {
+        ResourceId::Stream(self.id.clone())
+    }
+
+    fn logs(streams: &Streams, spec: &Self, shard: ShardIndex) -> Result<Vec<LogSpec>, OpenFailed> {
+        Ok(vec![
+            streams.log_spec(spec, shard)?,
+            streams.group_log_spec(spec, shard)?,
+        ])
     }
 
     fn incarnation(&self) -> Incarnation {

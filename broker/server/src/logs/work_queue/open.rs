@@ -12,8 +12,9 @@ use felix_model::{Offset, Records, ShardIndex};
 use super::shard::GroupCell;
 use super::timers::steady;
 use crate::clock::now;
+use crate::logs::cluster::Role;
 use crate::logs::log::{Log, LogSpec, RecoveryError, Store};
-use crate::logs::registry::{OpenFailed, OpenShard};
+use crate::logs::registry::{OpenFailed, OpenShard, Spec};
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
 
@@ -88,6 +89,10 @@ impl Streams {
         if let Err(error) = self.open_lane(handle, spec, shard, cell) {
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
             cell.set_owes_groups(error.may_pass());
+            if self.role(spec, shard).ok() != Some(Role::Alone) {
+                // Another broker may lead next, and this file would then rewind its groups.
+                return Ok(());
+            }
             let path = cut_path(&lane);
             let earlier = read_cut(store, &path)?;
             let cut = earlier.map_or(end, |earlier| earlier.min(end));
@@ -118,7 +123,7 @@ impl Streams {
         }
     }
 
-    /// The shards of a stream that have groups or schedules, or had. Blocking.
+    /// The shards of a stream that may have groups or schedules. Blocking.
     pub(crate) fn with_lane(&self, handle: &StreamHandle) -> Vec<u32> {
         let Some(store) = &self.store else {
             return Vec::new();
@@ -126,7 +131,8 @@ impl Streams {
         let spec = handle.spec();
         let has_lane = |shard: &u32| {
             let lane = lane_dir(store, &spec, ShardIndex(*shard));
-            store.disk.list(&lane).is_ok_and(|files| !files.is_empty())
+            self.role(&spec, ShardIndex(*shard)).is_err()
+                || store.disk.list(&lane).is_ok_and(|files| !files.is_empty())
         };
         (0..spec.shards).filter(has_lane).collect()
     }
@@ -149,6 +155,7 @@ impl Streams {
         shard: ShardIndex,
     ) -> Result<LogSpec, OpenFailed> {
         Ok(LogSpec {
+            id: spec.key(shard).log("groups"),
             directory: lane_dir(self.store()?, spec, shard),
             segment_bytes: SEGMENT_BYTES,
             ..self.log_spec(spec, shard)?
@@ -163,7 +170,8 @@ impl Streams {
     ) -> Result<Arc<GroupCell>, RecoveryError> {
         let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
         let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
-        let opened = store.open(&spec, move || {
+        let data = cell.log().ok_or(OpenFailed::Interrupted)?;
+        let opened = store.open(&spec, data.role(), move || {
             if let (Some(streams), Some(handle)) = (streams.upgrade(), handle.upgrade()) {
                 streams.reopen_groups(handle, shard);
             }
@@ -176,7 +184,7 @@ impl Streams {
         }
         let mut replay = Replay::new(options);
         lane.replay(opened.start..opened.end, |batch| Ok(replay.batch(batch)?))?;
-        let data = cell.log().ok_or(OpenFailed::Interrupted)?;
+
         let doubts = replay.in_doubt();
         if !doubts.is_empty() {
             wait_for_appends(cell)?;

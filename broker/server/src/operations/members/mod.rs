@@ -282,6 +282,13 @@ pub(crate) async fn call(
         Op::Join { held, .. } | Op::Heartbeat { held, .. } => check_held(held, spec.shards)?,
         Op::Leave => {}
     }
+    if shared.shards.cluster().is_some() {
+        // The leader of shard 0 coordinates the groups of a stream.
+        shared
+            .shards
+            .open(&handle, felix_model::ShardIndex::ZERO)
+            .await?;
+    }
     let _remembered = match &op {
         Op::Join { session_ms, .. } if (SESSION_MS_MIN..=SESSION_MS_MAX).contains(session_ms) => {
             shared.members.remember(*session_ms).await?

@@ -13,11 +13,11 @@ use felix_wire::extension::requests::{
 };
 
 use super::calls::{Caller, Turn};
+use crate::logs::cache::CacheHandle;
 use crate::logs::cache::shard::Request;
 use crate::logs::cache::values::Outcome;
-use crate::logs::cache::{CacheHandle, Caches};
 use crate::operations::cache;
-use crate::operations::cache::{Of, shard_of};
+use crate::operations::cache::{Of, Router, shard_of};
 use crate::operations::permissions::check_cache;
 use crate::protocol::stream::StreamState;
 
@@ -91,14 +91,14 @@ fn allowed(
 }
 
 async fn carry_out(state: &StreamState, handle: &Arc<CacheHandle>, asks: Vec<(Ask, Caller)>) {
-    let caches = &state.conn.shared.caches;
+    let router = &state.cache_router();
     let shards = handle.spec().shards;
     let mut asked = Vec::with_capacity(asks.len());
     for (ask, caller) in asks {
         if let Ask::CacheGetMany(many) = ask {
-            let (caches, handle) = (Arc::clone(caches), Arc::clone(handle));
+            let (router, handle) = (router.clone(), Arc::clone(handle));
             state.conn.tasks.spawn(async move {
-                caller.answer(get_many(&caches, &handle, many).await);
+                caller.answer(get_many(&router, &handle, many).await);
             });
             continue;
         }
@@ -121,12 +121,12 @@ async fn carry_out(state: &StreamState, handle: &Arc<CacheHandle>, asks: Vec<(As
             }
             Ok(To::List(of)) => {
                 let done = Box::new(move |outcome| waiting.answer(outcome));
-                cache::list(caches, handle, (of, op), done).await;
+                cache::list(router, handle, (of, op), done).await;
             }
             Err(failure) => waiting.answer(Err(failure)),
         }
     }
-    cache::ask(caches, handle, asked).await;
+    cache::ask(router, handle, asked).await;
 }
 
 /// Where an op goes.
@@ -276,7 +276,7 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
 
 /// The values of many keys, a few at a time, so that a page of large values is not read many times over.
 async fn get_many(
-    caches: &Arc<Caches>,
+    router: &Router,
     handle: &Arc<CacheHandle>,
     many: CacheGetMany,
 ) -> Result<Reply, Refused> {
@@ -286,7 +286,7 @@ async fn get_many(
     let mut bytes = 0;
     let mut keys = many.keys.iter().peekable();
     while keys.peek().is_some() {
-        for found in get_some(caches, handle, keys.by_ref().take(at_once)).await? {
+        for found in get_some(router, handle, keys.by_ref().take(at_once)).await? {
             let entry = found.map(entry);
             bytes += entry.as_ref().map_or(0, |entry| entry.value.len() as u64);
             if bytes > PAGE_BYTES && !slots.is_empty() {
@@ -299,7 +299,7 @@ async fn get_many(
 }
 
 async fn get_some(
-    caches: &Arc<Caches>,
+    router: &Router,
     handle: &Arc<CacheHandle>,
     keys: impl Iterator<Item = Text>,
 ) -> Result<Vec<Option<Found>>, Refused> {
@@ -314,7 +314,7 @@ async fn get_some(
         let done = Box::new(|outcome| drop(sender.send(outcome)));
         asked.push((shard, Request { op, done }));
     }
-    cache::ask(caches, handle, asked).await;
+    cache::ask(router, handle, asked).await;
     let mut found = Vec::with_capacity(waiting.len());
     for outcome in waiting {
         let lost = |_| Failure::new(Code::Internal, "the outcome was lost");

@@ -11,16 +11,19 @@ use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
-    Ask as Wire, Claim, Header, List, Reply, ScheduleAdd, ScheduleCancelled, Text,
+    Ask as Wire, Call, Claim, Header, List, Reply, ScheduleAdd, ScheduleCancel, ScheduleCancelled,
+    Text,
 };
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::Start;
+use felix_wire::publish::Names;
 
 use super::calls::{Caller, Turn};
 use super::group_replies::{Form, Moves, Settles, reply};
 use crate::clock::now;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::permissions::check_group;
+use crate::protocol::forward::{Destination, route};
 use crate::protocol::published::groups::holder;
 use crate::protocol::stream::StreamState;
 
@@ -88,10 +91,10 @@ async fn one(state: &mut StreamState, handle: &Arc<StreamHandle>, ask: Wire, cal
 async fn cancel_anywhere(
     state: &mut StreamState,
     handle: &Arc<StreamHandle>,
-    id: &Text,
+    text: &Text,
     caller: Caller,
 ) {
-    let id = match schedule_id(id) {
+    let id = match schedule_id(text) {
         Ok(id) => id,
         Err(failure) => return caller.fail(failure),
     };
@@ -108,6 +111,14 @@ async fn cancel_anywhere(
     };
     let mut existed = false;
     for shard in shards {
+        match cancel_elsewhere(state, handle, shard, text).await {
+            Ok(None) => {}
+            Ok(Some(found)) => {
+                existed |= found;
+                continue;
+            }
+            Err(failure) => return caller.fail(failure),
+        }
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let ask = Ask::Cancel { id: id.clone() };
         let asked = state.call_group(handle, shard, ask, || {
@@ -419,5 +430,44 @@ fn place(cursor: &Bytes) -> Result<(u32, Option<(TimeMs, u64)>), Failure> {
             Code::InvalidRequest,
             "the cursor is none of this broker's",
         )),
+    }
+}
+
+/// Cancels a schedule on a shard that another broker leads, and returns whether it existed. `None` for a local shard.
+async fn cancel_elsewhere(
+    state: &StreamState,
+    handle: &Arc<StreamHandle>,
+    shard: u32,
+    id: &Text,
+) -> Result<Option<bool>, Failure> {
+    let routed = route(
+        state.forwarder.as_deref(),
+        &state.conn.shared.shards,
+        handle,
+        ShardIndex(shard),
+    );
+    let Destination::Leader(tunnel, _) = routed.await? else {
+        return Ok(None);
+    };
+    let stream = &handle.spec().id;
+    let names = Names::new(
+        stream.tenant.as_str(),
+        stream.namespace.as_str(),
+        stream.stream.as_str(),
+    );
+    let names = names.map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
+    let ask = ScheduleCancel {
+        id: id.clone(),
+        shard: Some(shard),
+    }
+    .into();
+    let (sender, reply) = tokio::sync::oneshot::channel();
+    tunnel
+        .call(Call { names, ask }, |reply| drop(sender.send(reply)))
+        .await;
+    match reply.await {
+        Ok(Ok(Reply::ScheduleCancel(cancelled))) => Ok(Some(cancelled.existed)),
+        Ok(Err(refused)) => Err(refused.failure),
+        _ => Err(crate::protocol::forward::unreadable()),
     }
 }

@@ -29,7 +29,7 @@ async fn one(
     check_cache(&state.principal, &id, &op)?;
     let handle = state.cache(&id).await?;
     state.admit_to_cache(&id, &op)?;
-    cache::one(&state.conn.shared.caches, &handle, op).await
+    cache::one(&state.cache_router(), &handle, op).await
 }
 
 /// An answer that belongs to another op.

@@ -1,12 +1,19 @@
 //! Answers operators' requests about shards and subscriptions.
 
+use std::sync::Arc;
+
 use felix_auth::{Action, Resource};
+use felix_meta::BrokerId;
+use felix_model::{CacheId, ShardIndex, StreamId};
+use felix_replication::Phase;
 use felix_wire::error::{Code, Failure};
 use felix_wire::message::{
-    Message, ObjectKind, ShardInspect, ShardInspection, ShardView, SubscriptionsList,
+    Message, ObjectKind, ReplicaView, ShardAssignment, ShardInspect, ShardInspection, ShardView,
+    SubscriptionsList,
 };
 
-use crate::logs::registry::OpenShard;
+use crate::logs::cluster::{Cluster, ShardKey};
+use crate::logs::registry::{Handle, OpenShard, Registry, Spec};
 use crate::protocol::stream::StreamState;
 
 /// Rows of one page when the caller names no number, and at most.
@@ -44,30 +51,25 @@ pub(crate) async fn shard(state: &StreamState, ask: ShardInspect) -> Result<Mess
         lease: None,
         replicas: Vec::new(),
     };
-    let id = felix_model::StreamId::new(&ask.tenant_id, &ask.namespace, &ask.name).ok();
-    let handle = match (id, ask.kind) {
-        (Some(id), ObjectKind::Stream) => shared.find(&id).await,
-        (_, ObjectKind::Cache) | (None, _) => None,
-    };
-    if let Some(handle) = handle {
-        view.shards = handle.spec().shards;
-        let index = felix_model::ShardIndex(ask.shard);
-        if ask.shard < view.shards {
-            match shared.shards.open(&handle, index).await {
-                Ok(cell) => {
-                    let marks = cell.marks();
-                    view.role = "leader".into();
-                    view.phase = "active".into();
-                    view.serving = true;
-                    view.reason = None;
-                    view.tail = Some(marks.end.0);
-                    view.committed = Some(marks.committed.0);
-                }
-                Err(error) => {
-                    view.phase = "failed".into();
-                    view.reason = Some("failed".into());
-                    view.detail = Some(error.to_string());
-                }
+    let (tenant, namespace, name, shard) = (
+        &ask.tenant_id,
+        &ask.namespace,
+        &ask.name,
+        ShardIndex(ask.shard),
+    );
+    match ask.kind {
+        ObjectKind::Stream => {
+            if let Ok(id) = StreamId::new(tenant, namespace, name)
+                && let Ok(handle) = shared.stream(&id, &state.principal).await
+            {
+                describe(&shared.shards, &handle, shard, &mut view).await;
+            }
+        }
+        ObjectKind::Cache => {
+            if let Ok(id) = CacheId::new(tenant, namespace, name)
+                && let Ok(handle) = shared.cache(&id, &state.principal).await
+            {
+                describe(&shared.caches, &handle, shard, &mut view).await;
             }
         }
     }
@@ -76,6 +78,106 @@ pub(crate) async fn shard(state: &StreamState, ask: ShardInspect) -> Result<Mess
         request_id: ask.request_id,
     }
     .into())
+}
+
+async fn describe<S: Spec>(
+    registry: &Arc<Registry<S>>,
+    handle: &Arc<Handle<S>>,
+    shard: ShardIndex,
+    view: &mut ShardView,
+) {
+    let spec = handle.spec();
+    view.shards = spec.shards();
+    if shard.0 >= view.shards {
+        return;
+    }
+    if let Some(cluster) = registry.cluster() {
+        describe_replica(cluster, &spec.key(shard), view).await;
+    }
+    if let Err(why) = registry.role(&spec, shard) {
+        view.reason = Some(why.reason().into());
+        view.detail = Some(why.to_string());
+        return;
+    }
+    match registry.open(handle, shard).await {
+        Ok(cell) => {
+            let marks = cell.marks();
+            view.role = "leader".into();
+            view.phase = "active".into();
+            view.serving = true;
+            view.reason = None;
+            view.tail = Some(marks.end.0);
+            view.committed = Some(marks.committed.0);
+        }
+        Err(error) => {
+            view.phase = "failed".into();
+            view.reason = Some("failed".into());
+            view.detail = Some(error.to_string());
+        }
+    }
+}
+
+async fn describe_replica(cluster: &Cluster, key: &ShardKey, view: &mut ShardView) {
+    let catalogue = cluster.catalogue.current();
+    let Some(assignment) = key.assignment(&catalogue) else {
+        return;
+    };
+    let name = |id: BrokerId| {
+        catalogue
+            .cluster()
+            .broker(id)
+            .map_or_else(|| id.to_string(), |broker| broker.spec.node_id.to_string())
+    };
+    let generation = assignment.generation.0.into();
+    view.generation = Some(generation);
+    view.assignment = Some(ShardAssignment {
+        generation,
+        leader: name(assignment.leader),
+        replicas: assignment.replicas.iter().copied().map(name).collect(),
+        draining: false,
+        successor: None,
+    });
+    let Some(status) = cluster.replicas.status(&key.log("data")).await else {
+        return;
+    };
+    view.role = if assignment.leader == cluster.me {
+        "leader"
+    } else {
+        "follower"
+    }
+    .into();
+    view.phase = match status.phase {
+        Phase::Opening | Phase::Waiting => "opening",
+        Phase::Damaged => "failed",
+        Phase::Fencing | Phase::Fetching | Phase::Starting => "fencing",
+        Phase::Following | Phase::Leading => "active",
+    }
+    .into();
+    view.tail = Some(status.end.0);
+    view.committed = Some(status.committed.0);
+    view.accepted_generation = Some(status.generation.0.into());
+    for (member, end) in status.followers {
+        let id = BrokerId(member.0);
+        view.replicas.push(ReplicaView {
+            node_id: name(id),
+            role: if assignment.replicas.contains(&id) {
+                "follower"
+            } else {
+                "learner"
+            }
+            .into(),
+            next_offset: Some(end.0),
+            lag: Some(status.end.0.saturating_sub(end.0)),
+            fence: None,
+            state: if cluster.reaches(id) {
+                "shipping"
+            } else {
+                "stalled"
+            }
+            .into(),
+            halted: None,
+        });
+    }
 }
 
 /// Answers `subscriptions_list`.

@@ -12,7 +12,8 @@ mod watch_events;
 
 use std::sync::Arc;
 
-use felix_model::{Routing, StreamId};
+use felix_meta::ResourceId;
+use felix_model::{CacheId, Routing, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::message::{
     BrokerAddress, CacheShardsView, Message, ObjectKind, ProducerInitOk, PublishBatch,
@@ -23,6 +24,8 @@ use felix_wire::publish::Producer;
 
 use super::publish::{Reply, Request, json_reply, publish};
 use super::stream::{Route, StreamState};
+use crate::logs::cluster::{Cluster, ShardKey};
+use crate::logs::registry::OpenFailed;
 use crate::operations::publish::Content;
 
 /// Carries a request out. `true` when the stream ends after its answers.
@@ -206,6 +209,25 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
         )
         .with_reason("not_durable"));
     }
+    // Conditional publishes are redirected, not forwarded.
+    let handle = state
+        .route_publish(Route::Text(
+            &batch.tenant_id,
+            &batch.namespace,
+            &batch.stream,
+        ))
+        .await;
+    let shard = request.shard.map_or_else(
+        || spec.routing.shard(request.key.as_deref(), spec.shards),
+        ShardIndex,
+    );
+    if let Ok(handle) = handle
+        && shard.0 < spec.shards
+        && let Err(error @ OpenFailed::NotServed(_)) =
+            state.conn.shared.shards.open(&handle, shard).await
+    {
+        return Err(error.into());
+    }
     publish(
         state,
         Route::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
@@ -240,7 +262,18 @@ pub(crate) fn producer_id() -> Result<u64, Failure> {
 
 fn topology(state: &StreamState) -> Message {
     let shared = &state.conn.shared;
-    let brokers = if shared.draining() {
+    let brokers = if let Some(cluster) = shared.shards.cluster() {
+        let catalogue = shared.names.catalogue();
+        let live = catalogue
+            .cluster()
+            .brokers()
+            .filter(|broker| broker.is_live() && !(broker.id == cluster.me && shared.draining()));
+        live.map(|broker| BrokerAddress {
+            node_id: broker.spec.node_id.to_string(),
+            addr: broker.spec.client_addr.clone(),
+        })
+        .collect()
+    } else if shared.draining() {
         Vec::new()
     } else {
         vec![BrokerAddress {
@@ -305,14 +338,46 @@ async fn shard_owners(state: &StreamState, ask: ShardOwners) -> Result<Message, 
             .map_or(0, |spec| spec.shards),
         ObjectKind::Cache => cache_shards(state, &ask.tenant_id, &ask.namespace, &ask.name).await?,
     };
-    // A single broker names no owner, so that clients stay on the connection they have.
+    let resource = match ask.kind {
+        ObjectKind::Stream => {
+            StreamId::new(&ask.tenant_id, &ask.namespace, &ask.name).map(ResourceId::Stream)
+        }
+        ObjectKind::Cache => {
+            CacheId::new(&ask.tenant_id, &ask.namespace, &ask.name).map(ResourceId::Cache)
+        }
+    };
+    let catalogue = state.conn.shared.names.catalogue();
+    let leader = |shard| {
+        let resource = resource.clone().ok()?;
+        let incarnation = catalogue.cluster().placement(&resource)?.incarnation;
+        Some(Cluster::leader(
+            &catalogue,
+            &ShardKey {
+                resource,
+                incarnation,
+                shard: ShardIndex(shard),
+            },
+        ))
+    };
     let owners = (0..shards)
-        .map(|shard| ShardOwner {
-            shard,
-            node_id: None,
-            addr: None,
-            generation: 0,
-            unavailable: None,
+        .map(|shard| match leader(shard) {
+            Some(Ok((_, owner))) => ShardOwner {
+                shard,
+                node_id: Some(owner.node_id),
+                addr: owner.addr,
+                generation: owner.generation,
+                unavailable: None,
+            },
+            // A standalone broker names no owner, so that clients stay on the connection they have.
+            other => ShardOwner {
+                shard,
+                node_id: None,
+                addr: None,
+                generation: 0,
+                unavailable: other
+                    .and_then(Result::err)
+                    .map(|why| why.reason().to_owned()),
+            },
         })
         .collect();
     Ok(ShardOwnersView {

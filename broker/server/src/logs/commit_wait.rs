@@ -1,0 +1,57 @@
+//! Lets blocking work wait until a majority holds what was written to a replicated log.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, PoisonError};
+
+use felix_model::Offset;
+
+use super::lock;
+
+/// Follows the written and the committed end of one leader's log.
+#[derive(Debug, Default)]
+pub(super) struct CommitWait {
+    written: AtomicU64,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    committed: Offset,
+    ended: bool,
+    waiters: usize,
+}
+
+impl CommitWait {
+    pub(super) fn wrote(&self, end: Offset) {
+        self.written.store(end.0, Ordering::Release);
+    }
+
+    pub(super) fn committed(&self, end: Offset) {
+        let mut state = lock(&self.state);
+        state.committed = state.committed.max(end);
+        if state.waiters > 0 {
+            self.changed.notify_all();
+        }
+    }
+
+    /// This broker no longer leads the log.
+    pub(super) fn end(&self) {
+        lock(&self.state).ended = true;
+        self.changed.notify_all();
+    }
+
+    /// Waits until every earlier write is committed and returns the committed mark, or `None` if leadership ended.
+    /// A leader without a majority steps down, which bounds the wait.
+    pub(super) fn wait(&self) -> Option<Offset> {
+        let written = Offset(self.written.load(Ordering::Acquire));
+        let mut state = lock(&self.state);
+        state.waiters += 1;
+        let waited = self
+            .changed
+            .wait_while(state, |state| !state.ended && state.committed < written);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        state.waiters -= 1;
+        (!state.ended).then_some(state.committed)
+    }
+}

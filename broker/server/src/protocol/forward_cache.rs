@@ -1,0 +1,152 @@
+//! Translates cache operations into calls to another broker, and its replies back.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Found, Tell};
+use felix_engine::keyed::Key;
+use felix_model::{Offset, ShardIndex, TimeMs};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{
+    Ask, CacheDelete, CacheGet, CacheList, CachePut, Call, Condition as WireCondition, CounterAdd,
+    CounterGet, Entry, Reply, Text,
+};
+use felix_wire::extension::{Refused, VERSION_MISMATCH};
+use felix_wire::publish::Names;
+
+use super::forward::{Destination, Forwarder, route, unreadable};
+use crate::logs::cache::shard::Request;
+use crate::logs::cache::values::Outcome;
+use crate::logs::cache::{CacheHandle, Caches};
+use crate::operations::cache::{Forward, refuse, serve};
+
+impl Forward for Forwarder {
+    fn forward<'a>(
+        &'a self,
+        caches: &'a Arc<Caches>,
+        handle: &'a Arc<CacheHandle>,
+        shard: ShardIndex,
+        requests: Vec<Request>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let tunnel = match route(Some(self), caches, handle, shard).await {
+                Ok(Destination::Leader(tunnel, _)) => tunnel,
+                Ok(Destination::Here(cell)) => return serve(&cell, requests).await,
+                Err(failure) => return refuse(requests, &failure),
+            };
+            let id = &handle.spec().id;
+            let names =
+                match Names::new(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str()) {
+                    Ok(names) => names,
+                    Err(error) => {
+                        return refuse(
+                            requests,
+                            &Failure::new(Code::InvalidRequest, error.to_string()),
+                        );
+                    }
+                };
+            for Request { op, done } in requests {
+                let call = Call {
+                    names: names.clone(),
+                    ask: encode(op, shard),
+                };
+                tunnel.call(call, |reply| done(decode(reply))).await;
+            }
+        })
+    }
+}
+
+fn encode(op: CacheOp, shard: ShardIndex) -> Ask {
+    // Every protocol delivers keys as text.
+    let text = |key: Bytes| Text::from(String::from_utf8_lossy(&key).as_ref());
+    match op {
+        CacheOp::Get { key } => CacheGet { key: text(key) }.into(),
+        CacheOp::Put {
+            key,
+            value,
+            ttl_ms,
+            condition,
+        } => CachePut {
+            key: text(key),
+            value,
+            ttl_ms,
+            condition: condition.map(|condition| match condition {
+                Condition::Absent => WireCondition::Absent,
+                Condition::Version(version) => WireCondition::Version(version.0),
+            }),
+        }
+        .into(),
+        CacheOp::Delete { key, version, tell } => CacheDelete {
+            key: text(key),
+            version: version.map(|version| version.0),
+            want_value: matches!(tell, Tell::Removed),
+        }
+        .into(),
+        CacheOp::List {
+            prefix,
+            after,
+            limit,
+            value_bytes,
+        } => CacheList {
+            prefix: text(prefix),
+            limit,
+            after: after.map(text),
+            want_values: value_bytes > 0,
+            shard: Some(shard.0),
+        }
+        .into(),
+        CacheOp::Add { key, delta, id } => CounterAdd {
+            key: text(key),
+            delta,
+            once: id,
+        }
+        .into(),
+        CacheOp::Sum { key } => CounterGet { key: text(key) }.into(),
+    }
+}
+
+fn decode(reply: Result<Reply, Refused>) -> Outcome {
+    Ok(match reply {
+        Ok(Reply::CacheGet(got)) => CacheAnswer::Value(got.entry.map(found)),
+        Ok(Reply::CachePut(stored)) => CacheAnswer::Put {
+            version: Offset(stored.version),
+        },
+        Ok(Reply::CacheDelete(deleted)) => CacheAnswer::Deleted(deleted.removed.map(found)),
+        Ok(Reply::CounterAdd(counter) | Reply::CounterGet(counter)) => CacheAnswer::Sum {
+            sum: counter.value,
+            repeated: counter.repeated,
+        },
+        Ok(Reply::CacheList(page)) => {
+            let rows = page
+                .entries
+                .iter()
+                .map(|row| (Key::from(row.key.as_str().as_bytes()), found(row.entry)));
+            let rows: Vec<_> = rows.collect();
+            let upto = rows
+                .last()
+                .filter(|_| page.more)
+                .map(|(key, _)| Key::clone(key));
+            CacheAnswer::Page {
+                rows,
+                more: page.more,
+                upto,
+                with_values: true,
+            }
+        }
+        Ok(_) => return Err(unreadable()),
+        Err(refused) if refused.failure.reason() == Some(VERSION_MISMATCH) => CacheAnswer::Unmet {
+            current: refused.number.map(Offset),
+        },
+        Err(refused) => return Err(refused.failure),
+    })
+}
+
+fn found(entry: Entry) -> Found {
+    Found {
+        version: Offset(entry.version),
+        expires: (entry.expires_at_ms != 0).then_some(TimeMs(entry.expires_at_ms)),
+        length: u32::try_from(entry.value.len()).unwrap_or(u32::MAX),
+        value: Some(entry.value),
+    }
+}

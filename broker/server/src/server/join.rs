@@ -1,0 +1,172 @@
+//! Joins the cluster, and runs the tasks that keep this broker a member.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_controlplane_client::{Api, Membership};
+use felix_journal::{Disk, DiskError, data_dir, durable};
+use felix_meta::{BrokerSpec, ResourceId, ShardChange, ShardRequest};
+use felix_model::{NodeId, Offset};
+use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
+use tokio::sync::mpsc;
+
+use super::StartRefused;
+use crate::config::ConfigRefused;
+use crate::logs::cluster::Cluster;
+use crate::logs::log::Store;
+use crate::operations::shared::Shared;
+
+/// Holds the broker's peer key and its promises, inside the data directory.
+const DIRECTORY: &str = "replication";
+
+/// The pause after a failed request to the control plane, and after giving up a shard. Without the second, brokers
+/// whose disks are all full would pass a shard around as fast as they can.
+const REQUEST_PAUSE: Duration = Duration::from_millis(250);
+
+/// A registered broker. Its heartbeats stop when this is dropped.
+pub(super) struct Member {
+    cluster: Arc<Cluster>,
+    membership: Membership,
+    events: mpsc::UnboundedReceiver<(LogId, Event)>,
+    requests: mpsc::UnboundedReceiver<ShardRequest>,
+}
+
+/// Registers the broker if it has a peer address.
+pub(super) async fn join(
+    shared: &Shared,
+    api: Api,
+    node_id: NodeId,
+) -> Result<Option<Member>, StartRefused> {
+    let (config, follower) = (&shared.config, shared.names.follower());
+    let (Some(listen), Some(store)) = (config.peer_listen, &shared.shards.store) else {
+        if follower.current().cluster().is_formed() {
+            let why =
+                "this control plane runs a cluster: set peer_listen so that this broker joins it";
+            return Err(ConfigRefused::Conflict(why).into());
+        }
+        return Ok(None);
+    };
+    let (event_sender, events) = mpsc::unbounded_channel();
+    let timeout = Duration::from_millis(config.quorum_timeout_ms);
+    let replicas = Replicas::start(options(store, listen, timeout), event_sender).await?;
+    let (disk, root) = (store.disk.as_ref(), &store.root);
+    let spec = BrokerSpec {
+        node_id,
+        client_addr: shared.advertised(None),
+        peer_addr: config
+            .peer_advertise
+            .clone()
+            .unwrap_or_else(|| replicas.address().to_string()),
+        kafka_addr: config.kafka_advertise.clone(),
+        zone: config.zone.clone(),
+        // The key is created with the promises, so it identifies the disk.
+        disk_id: replicas.fingerprint().to_owned(),
+        fingerprint: replicas.fingerprint().to_owned(),
+        standalone_data: !data_dir::logs(disk, root)?.is_empty()
+            || !data_dir::cache_logs(disk, root)?.is_empty(),
+    };
+    let membership = Membership::join(api, spec)
+        .await
+        .map_err(StartRefused::Register)?;
+    follower.wait_for(membership.revision()).await;
+    let (request_sender, requests) = mpsc::unbounded_channel();
+    let hold = Duration::from_millis(config.failover_hold_ms);
+    let cluster = Cluster::new(
+        replicas,
+        membership.id(),
+        follower.clone(),
+        hold,
+        request_sender,
+    );
+    let cluster = Arc::clone(store.cluster.get_or_init(|| Arc::new(cluster)));
+    Ok(Some(Member {
+        cluster,
+        membership,
+        events,
+        requests,
+    }))
+}
+
+fn options(store: &Store, listen: SocketAddr, commit_deadline: Duration) -> Options {
+    Options {
+        dir: store.root.join(DIRECTORY),
+        listen,
+        journal: Arc::clone(&store.journal),
+        disk: Arc::clone(&store.disk),
+        snapshots: Arc::new(SnapshotFiles(Arc::clone(&store.disk))),
+        commit_deadline,
+    }
+}
+
+impl Member {
+    /// Passes the replicas' events to their shards, and their requests to the control plane.
+    pub(super) async fn run(mut self, shared: Arc<Shared>) {
+        let events = async {
+            while let Some((log, event)) = self.events.recv().await {
+                let Some(key) = self.cluster.on_event(&log, event) else {
+                    continue;
+                };
+                match &key.resource {
+                    ResourceId::Stream(id) => {
+                        if let Some(handle) = shared.shards.get(id) {
+                            shared.shards.reconcile(&handle, key.shard);
+                        }
+                    }
+                    ResourceId::Cache(id) => {
+                        if let Some(handle) = shared.caches.get(id) {
+                            shared.caches.reconcile(&handle, key.shard);
+                        }
+                    }
+                }
+            }
+        };
+        tokio::join!(events, send_requests(&self.membership, self.requests));
+    }
+}
+
+async fn send_requests(
+    membership: &Membership,
+    mut requests: mpsc::UnboundedReceiver<ShardRequest>,
+) {
+    let mut batch = Vec::new();
+    while requests.recv_many(&mut batch, usize::MAX).await > 0 {
+        let mut warned = false;
+        while let Err(error) = membership.change_shards(&batch).await {
+            if !std::mem::replace(&mut warned, true) {
+                tracing::warn!(%error, shards = batch.len(), "shards are waiting for the control plane");
+            }
+            tokio::time::sleep(REQUEST_PAUSE).await;
+        }
+        if batch
+            .drain(..)
+            .any(|request| request.change == ShardChange::Resign)
+        {
+            tokio::time::sleep(REQUEST_PAUSE).await;
+        }
+    }
+}
+
+/// The snapshots beside a data log. Each can be rebuilt from the log.
+#[derive(Debug)]
+struct SnapshotFiles(Arc<dyn Disk>);
+
+impl Snapshots for SnapshotFiles {
+    fn discard(&self, directory: &Path, _from: Offset) -> Result<(), DiskError> {
+        if directory == data_dir::lane_beside(directory) {
+            return Ok(());
+        }
+        for name in crate::logs::SNAPSHOT_FILES {
+            let path = directory.with_file_name(name);
+            if !self
+                .0
+                .open_read_only(&path)
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+            {
+                durable::unlink(self.0.as_ref(), &path)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,298 @@
+//! Carries forwarded requests between brokers, over the mutual TLS that replication uses.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use felix_meta::BrokerId;
+use felix_replication::{MemberId, Tunnel as Socket};
+use felix_wire::ack::Ack;
+use felix_wire::error::{Code, Failure};
+use felix_wire::flags::Layout;
+use felix_wire::frame::{Accepts, Incoming, split};
+use felix_wire::limits::PAYLOAD_BYTES_MAX;
+use felix_wire::message::Message;
+use felix_wire::session::{Heard, Session, Ways};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::limits::AUTHENTICATION_TIMEOUT;
+use crate::logs::cluster::Cluster;
+use crate::logs::lock;
+use crate::protocol::authenticate::authenticate;
+use crate::protocol::connection::Conn;
+use crate::protocol::event_stream::gather_small;
+use crate::protocol::extensions::calls::hand_over;
+use crate::protocol::forward::{Dialer, Forwarded, OnAnswer, Tunnel, unreachable};
+use crate::protocol::service::Service;
+use crate::protocol::stream::{StreamState, hear};
+
+/// Tunnels that one broker keeps open. Each takes a socket.
+const TUNNELS_MAX: usize = 8192;
+
+/// Requests that wait for one tunnel's socket. Each may be as large as a frame.
+const QUEUED_MAX: usize = 16;
+
+/// Bytes that are read or gathered for writing at a time.
+const BUFFER_BYTES: usize = 32 * 1024;
+
+/// How often a tunnel checks that its peer is still there. A paused or cut-off peer closes nothing.
+const PEER_CHECK: Duration = Duration::from_millis(250);
+
+/// A tunnel without requests is closed by its dialler after this long, and by the other end after twice as long.
+const IDLE: Duration = Duration::from_secs(60);
+
+const ACCEPTS: Accepts = Accepts {
+    payload_bytes_max: PAYLOAD_BYTES_MAX,
+    extensions: true,
+};
+
+pub(crate) fn dialer(cluster: &Arc<Cluster>) -> Arc<dyn Dialer> {
+    Arc::new(Peers {
+        cluster: Arc::clone(cluster),
+        sockets: Arc::new(Semaphore::new(TUNNELS_MAX)),
+    })
+}
+
+#[derive(Debug)]
+struct Peers {
+    cluster: Arc<Cluster>,
+    sockets: Arc<Semaphore>,
+}
+
+impl Dialer for Peers {
+    fn dial(
+        &self,
+        broker: BrokerId,
+        auth: Bytes,
+    ) -> Pin<Box<dyn Future<Output = Result<Tunnel, Failure>> + Send + '_>> {
+        Box::pin(async move {
+            let permit = Arc::clone(&self.sockets).try_acquire_owned().map_err(|_| {
+                Failure::new(
+                    Code::Overloaded,
+                    "this broker forwards for too many clients; connect to another",
+                )
+                .with_reason("tunnels")
+                .with_retry_after_ms(1_000)
+            })?;
+            let cluster = Arc::clone(&self.cluster);
+            let socket = tokio::select! {
+                biased;
+                () = peer_lost(&cluster, broker) => return Err(unreachable()),
+                opened = timeout(AUTHENTICATION_TIMEOUT, Box::pin(open(&cluster, broker, auth))) => opened.map_err(|_| unreachable())??,
+            };
+            let (requests, queued) = mpsc::channel(QUEUED_MAX);
+            let closed = CancellationToken::new();
+            let guard = closed.clone().drop_guard();
+            tokio::spawn(async move {
+                relay(socket, queued, peer_lost(&cluster, broker)).await;
+                drop((permit, guard));
+            });
+            Ok(Tunnel { requests, closed })
+        })
+    }
+}
+
+async fn peer_lost(cluster: &Cluster, broker: BrokerId) {
+    while cluster.reaches(broker) {
+        tokio::time::sleep(PEER_CHECK).await;
+    }
+}
+
+async fn open(cluster: &Cluster, broker: BrokerId, auth: Bytes) -> Result<Socket, Failure> {
+    let mut socket = cluster
+        .replicas
+        .tunnel(MemberId(broker.0))
+        .await
+        .map_err(|_| unreachable())?;
+    write(&mut socket, &auth).await.ok_or_else(unreachable)?;
+    let Some(Incoming::Published(answer)) = read(&mut socket, &mut BytesMut::new()).await else {
+        return Err(unreachable());
+    };
+    match Message::decode(&answer.payload) {
+        Ok(Message::AuthOk(_)) => Ok(socket),
+        Ok(Message::Error(failure)) if failure.code() != Some(Code::Draining) => Err(failure),
+        _ => Err(unreachable()),
+    }
+}
+
+/// Writes requests and hands out their answers until the tunnel ends.
+async fn relay(
+    socket: Socket,
+    mut queued: mpsc::Receiver<Forwarded>,
+    lost: impl Future<Output = ()>,
+) {
+    let (mut reader, mut writer) = tokio::io::split(socket);
+    let unanswered: Mutex<BTreeMap<u64, OnAnswer>> = Mutex::default();
+    let writing = async {
+        send_all(&mut writer, &mut queued, &unanswered).await;
+        // The leader answers what it has read, then closes its side.
+        let _ = writer.shutdown().await;
+        std::future::pending::<()>().await;
+    };
+    let reading = async {
+        let mut buffer = BytesMut::new();
+        while let Some(frame) = read(&mut reader, &mut buffer).await {
+            let Some(on_answer) = request_id(&frame).and_then(|id| lock(&unanswered).remove(&id))
+            else {
+                return;
+            };
+            on_answer(Ok(frame));
+        }
+    };
+    tokio::select! {
+        biased;
+        () = reading => {}
+        () = lost => {}
+        () = writing => {}
+    }
+    queued.close();
+    let unknown = Failure::new(
+        Code::LeadershipLost,
+        "the shard's leader was lost before it answered; the request may or may not have been applied",
+    );
+    let unanswered = std::mem::take(&mut *lock(&unanswered));
+    unanswered
+        .into_values()
+        .for_each(|on_answer| on_answer(Err(unknown.clone())));
+    while let Some(request) = queued.recv().await {
+        (request.on_answer)(Err(unreachable()));
+    }
+}
+
+async fn send_all(
+    writer: &mut (impl AsyncWrite + Unpin),
+    queued: &mut mpsc::Receiver<Forwarded>,
+    unanswered: &Mutex<BTreeMap<u64, OnAnswer>>,
+) -> Option<()> {
+    let mut id = 0;
+    loop {
+        let Ok(first) = timeout(IDLE, queued.recv()).await else {
+            queued.close();
+            continue;
+        };
+        let (mut next, mut frames, mut count) = (Some(first?), BytesMut::new(), 0);
+        while let Some(Forwarded { encode, on_answer }) = next {
+            id += 1;
+            count += 1;
+            match encode(id, &mut frames) {
+                Ok(()) => drop(lock(unanswered).insert(id, on_answer)),
+                Err(error) => on_answer(Err(Failure::new(Code::LimitExceeded, error.to_string()))),
+            }
+            if frames.len() >= BUFFER_BYTES {
+                break;
+            }
+            if count % QUEUED_MAX == 0 {
+                // The queue was full, so more is coming.
+                tokio::task::yield_now().await;
+            }
+            next = queued.try_recv().ok();
+        }
+        write(writer, &frames).await?;
+    }
+}
+
+/// The id of the request that a frame answers.
+fn request_id(frame: &Incoming) -> Option<u64> {
+    match frame {
+        Incoming::Extension(frame) => Some(frame.correlation),
+        Incoming::Published(frame) if matches!(frame.layout(), Ok(Layout::Ack)) => Some(
+            Ack::decode(frame.flags, frame.payload.clone())
+                .ok()?
+                .request_id,
+        ),
+        Incoming::Published(frame) => match Message::decode(&frame.payload) {
+            Ok(Message::PublishOk(answer)) => Some(answer.request_id),
+            Ok(Message::PublishError(answer)) => Some(answer.request_id),
+            Ok(Message::PublishRefused(answer)) => Some(answer.request_id),
+            _ => None,
+        },
+    }
+}
+
+/// Serves the tunnels that other brokers open.
+pub(crate) async fn accept(service: Arc<Service>) {
+    let Some(cluster) = service.shared.shards.cluster() else {
+        return;
+    };
+    let mut tunnels = JoinSet::new();
+    while let Some((socket, remote)) = cluster.replicas.accept_tunnel().await {
+        while tunnels.try_join_next().is_some() {}
+        tunnels.spawn(serve(Arc::clone(&service), socket, remote));
+    }
+}
+
+async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) -> Option<()> {
+    let conn = Conn::new(0, remote, None, None, service);
+    let (mut session, mut buffer) = (Session::new(Ways::Both), BytesMut::new());
+    let first = timeout(AUTHENTICATION_TIMEOUT, read(&mut socket, &mut buffer))
+        .await
+        .ok()??;
+    let Heard::Auth(auth, offer) = session.hear(first) else {
+        return None;
+    };
+    let (login, used) = match authenticate(&conn, &auth).await {
+        Ok(admitted) => admitted,
+        Err(failure) => return write(&mut socket, &offer.peer().error(failure).encode()).await,
+    };
+    let grant = conn.service.served.grant(&offer);
+    session.open(grant.peer);
+    write(&mut socket, &grant.answer.encode()).await?;
+    let mut state = StreamState::new(&conn, login, used, grant.peer);
+    state.forwarder = None;
+    let (mut answers, mut finished) = (Vec::new(), false);
+    loop {
+        if state.login.serial() != state.seen() {
+            state.looks();
+        }
+        while !state.answers.is_full()
+            && let Some(frame) = split(&mut buffer, ACCEPTS).ok()?
+        {
+            finished |= hear(&mut state, &session, frame).await;
+        }
+        let calls = std::mem::take(&mut state.calls);
+        Box::pin(hand_over(&mut state, calls)).await;
+        state.answers.take(&mut answers).ok()?;
+        if !answers.is_empty() {
+            gather_small(&mut answers);
+            for frames in answers.drain(..) {
+                write(&mut socket, &frames).await?;
+            }
+            continue;
+        }
+        if finished && state.answers.is_idle() {
+            return socket.shutdown().await.ok();
+        }
+        buffer.reserve(BUFFER_BYTES);
+        tokio::select! {
+            () = state.answers.ready() => {}
+            read = timeout(2 * IDLE, socket.read_buf(&mut buffer)), if !finished && !state.answers.is_full() => finished = read.ok()?.ok()? == 0,
+        }
+    }
+}
+
+/// The next frame, or `None` when the tunnel has ended.
+async fn read(socket: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> Option<Incoming> {
+    loop {
+        if let Some(frame) = split(buffer, ACCEPTS).ok()? {
+            return Some(frame);
+        }
+        buffer.reserve(BUFFER_BYTES);
+        socket
+            .read_buf(buffer)
+            .await
+            .ok()
+            .filter(|bytes| *bytes > 0)?;
+    }
+}
+
+async fn write(socket: &mut (impl AsyncWrite + Unpin), frames: &[u8]) -> Option<()> {
+    socket.write_all(frames).await.ok()?;
+    socket.flush().await.ok()
+}

@@ -1,0 +1,170 @@
+//! Runs three brokers as separate processes, and kills, pauses and restarts them.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use felix_client::Client;
+use rustix::process::{Pid, Signal, kill_process};
+use serde::Deserialize;
+use tokio::process::{Child, Command};
+
+use crate::{Home, Node};
+
+/// Any failure of a cluster test.
+pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Far above what anything takes on a busy machine, so that a stall fails instead of hanging.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A running `felixctl dev --nodes 3`. Dropping it kills every process.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The brokers, in the order of the ready file.
+    pub brokers: Vec<Broker>,
+    /// The parent process, with the control plane.
+    pub node: Node,
+    /// Runs commands against the cluster.
+    pub home: Home,
+}
+
+/// One broker process.
+#[derive(Debug, Deserialize)]
+pub struct Broker {
+    /// Its node id.
+    pub name: String,
+    /// Where clients connect.
+    pub address: String,
+    /// Its data directory.
+    pub data_dir: PathBuf,
+    /// `None` while it is down.
+    pid: Option<i32>,
+    command: Vec<String>,
+    #[serde(skip)]
+    restarted: Option<Child>,
+}
+
+impl Cluster {
+    /// Starts three brokers in `home`.
+    pub async fn start(home: Home) -> Outcome<Self> {
+        #[derive(Deserialize)]
+        struct Ready {
+            nodes: Vec<Broker>,
+        }
+        let node = home.start_with(&["--nodes", "3"]).await?;
+        let ready: Ready = serde_json::from_slice(&std::fs::read(home.path().join("ready.json"))?)?;
+        Ok(Self {
+            brokers: ready.nodes,
+            node,
+            home,
+        })
+    }
+
+    /// Runs a `felixctl` command line whose arguments hold no spaces.
+    pub async fn run(&self, line: &str) -> Outcome<String> {
+        Ok(self.home.ok(&line.split(' ').collect::<Vec<_>>()).await?)
+    }
+
+    /// A client that enters the cluster at one broker.
+    pub async fn client(&self, broker: usize) -> Outcome<Client> {
+        let (ready, broker) = (
+            self.node.ready(),
+            self.brokers.get(broker).ok_or("no such broker")?,
+        );
+        let builder = Client::builder()
+            .broker(broker.address.as_str())
+            .tenant(&ready.tenant)
+            .namespace(&ready.namespace);
+        Ok(builder
+            .token(ready.token.as_str())
+            .ca_file(&ready.ca_file)
+            .server_name(&ready.server_name)
+            .connect()
+            .await?)
+    }
+
+    /// Waits until shard 0 of a stream is served with three equal copies, and returns its leader.
+    pub async fn in_sync(&self, stream: &str) -> Outcome<usize> {
+        until(async || {
+            let mut views = Vec::new();
+            for broker in 0..self.brokers.len() {
+                let view = self.client(broker).await?.inspect_shard(stream, 0).await?;
+                let current = view
+                    .replicas
+                    .iter()
+                    .filter(|it| it.role == "follower" && it.lag == Some(0));
+                if view.serving && current.count() == 2 {
+                    return Ok(broker);
+                }
+                views.push(view);
+            }
+            Err(format!("{stream} is not in sync: {views:?}").into())
+        })
+        .await
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // The test runner shows this only for a test that failed.
+        eprintln!("{}", self.node.log());
+    }
+}
+
+impl Broker {
+    /// Sends a signal to the process.
+    pub fn signal(&self, signal: Signal) -> Outcome {
+        Ok(kill_process(
+            self.pid
+                .and_then(Pid::from_raw)
+                .ok_or("the broker is down")?,
+            signal,
+        )?)
+    }
+
+    /// Kills the process and waits until it is gone.
+    pub async fn kill(&mut self) -> Outcome {
+        self.signal(Signal::KILL)?;
+        let threads = format!("/proc/{}/task", self.pid.take().unwrap_or_default());
+        // A zombie keeps one entry.
+        until(
+            async || match std::fs::read_dir(&threads).map_or(0, Iterator::count) {
+                0 | 1 => Ok(()),
+                _ => Err("the broker is still running".into()),
+            },
+        )
+        .await
+    }
+
+    /// Runs the broker's command again.
+    pub fn restart(&mut self) -> Outcome {
+        let (program, arguments) = self.command.split_first().ok_or("no command")?;
+        let child = Command::new(program)
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .spawn()?;
+        self.pid = child.id().and_then(|id| id.try_into().ok());
+        self.restarted = Some(child);
+        Ok(())
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        let _ = self.signal(Signal::KILL);
+    }
+}
+
+/// Repeats `attempt` until it succeeds. After [`PATIENCE`] its last error is returned.
+pub async fn until<T>(mut attempt: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
+    let started = std::time::Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if started.elapsed() < PATIENCE => {
+                tokio::time::sleep(Duration::from_millis(100)).await
+            }
+            outcome => return outcome,
+        }
+    }
+}

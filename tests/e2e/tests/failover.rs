@@ -1,0 +1,372 @@
+//! Three broker processes: every kind of data survives the loss of one.
+
+#![expect(clippy::indexing_slicing, reason = "a test may panic")]
+
+use std::time::{Duration, SystemTime};
+
+use felix_client::{
+    CacheFailed, Claim, Client, Condition, ListOptions, PollOptions, Record, Retry, Subscription,
+};
+use felix_e2e::Home;
+use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+#[tokio::test]
+async fn a_producer_and_a_subscriber_go_on_through_the_kill_of_the_leader() -> Outcome {
+    let (mut cluster, leader, client) = start().await?;
+    let mut live = client.subscribe("s").from_earliest().await?;
+    let producer = client.idempotent_producer("s").await?;
+    let sent: Vec<_> = (0..2_000).map(|number| number.to_string()).collect();
+    let mut receipts = Vec::new();
+    for payload in &sent {
+        receipts.push(producer.send(payload.clone()).await?);
+        if receipts.len() == 1_000 {
+            cluster.brokers[leader].kill().await?;
+        }
+    }
+    for (receipt, payload) in receipts.into_iter().zip(&sent) {
+        let event = timeout(PATIENCE, live.next()).await??.ok_or("ended")?;
+        assert_eq!(
+            (event.offset, &*event.payload),
+            (receipt.await?.offset, payload.as_bytes())
+        );
+    }
+    cluster.brokers[leader].restart()?;
+    cluster.in_sync("s").await?;
+    assert_eq!(cluster.home.payloads("s").await?, sent);
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_broker_takes_publishes_and_cache_calls_for_every_shard() -> Outcome {
+    let (cluster, ..) = start().await?;
+    cluster.run("cache create c --shards 6").await?;
+    let mut keys = Vec::new();
+    for broker in 0..3 {
+        let client = cluster.client(broker).await?;
+        client.publish("s", "plain").await?;
+        client
+            .publish("s", Record::new("rich").header("a", "b"))
+            .await?;
+        client
+            .idempotent_producer("s")
+            .await?
+            .shard(0)
+            .publish("once")
+            .await?;
+        let cache = client.cache("c")?;
+        for key in (0..8).map(|key| format!("{broker}-{key}")) {
+            let current_version = cache.put(&key, key.clone()).await?;
+            let refused = cache.put_if(&key, "", Condition::Absent, None).await;
+            assert_eq!(
+                refused,
+                Err(CacheFailed::VersionMismatch { current_version })
+            );
+            keys.push(key);
+        }
+        let values = cache.get_many(&keys).await?.into_iter().flatten();
+        assert_eq!(values.map(|entry| entry.value).collect::<Vec<_>>(), keys);
+        let page = cache
+            .list(ListOptions {
+                limit: 5,
+                ..ListOptions::default()
+            })
+            .await?;
+        assert_eq!(
+            page.entries.iter().map(|row| &*row.key).collect::<Vec<_>>(),
+            keys[..5]
+        );
+        assert_eq!(client.counter("c")?.add("n", 1).await?, broker as i64 + 1);
+        let schedule = client.schedule("s")?;
+        schedule
+            .add_named(
+                &broker.to_string(),
+                SystemTime::now() + 10 * PATIENCE,
+                "never",
+            )
+            .await?;
+        assert!(schedule.cancel(&broker.to_string()).await?);
+    }
+    assert_eq!(
+        cluster.home.payloads("s").await?,
+        ["plain", "rich", "once"].repeat(3)
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn caches_counters_commits_groups_and_schedules_fail_over() -> Outcome {
+    let (mut cluster, leader, client) = start().await?;
+    cluster.run("cache create c --shards 6").await?;
+    let keys: Vec<_> = (0..24).map(|key| key.to_string()).collect();
+    for key in &keys {
+        client.cache("c")?.put(key, key.clone()).await?;
+        client.counter("c")?.add_once(key, 7, key.clone()).await?;
+    }
+    let paid = client
+        .commit("s", "order", "paid")
+        .put("status", "paid")
+        .once("r")
+        .await?;
+    let group = client.group("s", "g")?;
+    let options = PollOptions {
+        wait: Duration::from_secs(20),
+        ..PollOptions::default()
+    };
+    let job = group.poll(0, &options).await?.remove(0);
+    assert!(
+        group
+            .ack(
+                0,
+                &[Claim {
+                    offset: job.offset,
+                    attempts: job.attempts
+                }],
+                None
+            )
+            .await?
+            .is_empty()
+    );
+    client
+        .schedule("s")?
+        .add(SystemTime::now() + Duration::from_secs(2), "due")
+        .await?;
+
+    cluster.brokers[leader].kill().await?;
+
+    let client = cluster.client((leader + 2) % 3).await?;
+    for key in &keys {
+        assert_eq!(
+            client.cache("c")?.get(key).await?.ok_or("lost")?.value,
+            *key
+        );
+        assert_eq!(client.counter("c")?.get(key).await?, Some(7));
+        assert_eq!(
+            client
+                .counter("c")?
+                .add_once(key, 7, key.clone())
+                .await?
+                .value,
+            7
+        );
+    }
+    assert_eq!(
+        client
+            .state("s", "order")?
+            .get("status")
+            .await?
+            .ok_or("lost")?
+            .value,
+        "paid"
+    );
+    let again = client
+        .commit("s", "order", "paid")
+        .put("status", "paid")
+        .once("r")
+        .await?;
+    assert_eq!(again.offset, paid.offset);
+    let jobs = client.group("s", "g")?.poll(0, &options).await?;
+    assert_eq!(
+        jobs.iter()
+            .map(|job| job.value.as_deref())
+            .collect::<Vec<_>>(),
+        [Some(&b"due"[..])]
+    );
+    assert_eq!(cluster.home.payloads("s").await?, ["paid", "due"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_leader_without_a_majority_acknowledges_nothing_and_recovers_by_itself() -> Outcome {
+    let (mut cluster, leader, _) = start().await?;
+    let client = cluster.client(leader).await?;
+    client
+        .commit("s", "order", "kept")
+        .put("status", "old")
+        .await?;
+    for follower in [1, 2] {
+        cluster.brokers[(leader + follower) % 3].kill().await?;
+    }
+
+    let state = client.state("s", "order")?;
+    let read = state.get("status");
+    tokio::pin!(read);
+    tokio::select! {
+        read = &mut read => return Err(format!("a read was answered without a majority: {read:?}").into()),
+        published = client.publish("s", "in doubt") => assert_eq!(published.map_err(|error| error.retry()), Err(Retry::OutcomeUnknown)),
+    }
+
+    cluster.brokers[(leader + 1) % 3].restart()?;
+    assert_eq!(read.await?.ok_or("lost")?.value, "old");
+    client
+        .idempotent_producer("s")
+        .await?
+        .publish("after")
+        .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_paused_leader_that_wakes_up_serves_nothing_stale() -> Outcome {
+    let (cluster, leader, client) = start().await?;
+    let at_old_leader = cluster.client(leader).await?;
+    at_old_leader
+        .commit("s", "order", "first")
+        .put("status", "old")
+        .await?;
+    cluster.brokers[leader].signal(Signal::STOP)?;
+    client
+        .idempotent_producer("s")
+        .await?
+        .publish("second")
+        .await?;
+    client
+        .commit("s", "order", "third")
+        .put("status", "new")
+        .once("r")
+        .await?;
+
+    cluster.brokers[leader].signal(Signal::CONT)?;
+
+    assert_eq!(
+        at_old_leader
+            .state("s", "order")?
+            .get("status")
+            .await?
+            .ok_or("lost")?
+            .value,
+        "new"
+    );
+    cluster.in_sync("s").await?;
+    assert_eq!(
+        cluster.home.payloads("s").await?,
+        ["first", "second", "third"]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn all_brokers_killed_at_once_come_back_with_everything() -> Outcome {
+    let (mut cluster, _, client) = start().await?;
+    client.publish("s", "kept").await?;
+    for broker in &mut cluster.brokers {
+        broker.kill().await?;
+    }
+    for broker in &mut cluster.brokers {
+        broker.restart()?;
+    }
+    cluster.in_sync("s").await?;
+    assert_eq!(cluster.home.payloads("s").await?, ["kept"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_broker_with_a_new_disk_is_refilled_from_its_peers() -> Outcome {
+    let (mut cluster, leader, client) = start().await?;
+    client.publish("s", "kept").await?;
+    cluster.brokers[leader].kill().await?;
+    std::fs::remove_dir_all(&cluster.brokers[leader].data_dir)?;
+    cluster.brokers[leader].restart()?;
+    let next = cluster.in_sync("s").await?;
+    cluster.brokers[next].kill().await?;
+    let client = cluster.client((next + 1) % 3).await?;
+    assert_eq!(
+        first(client.subscribe("s").from_earliest().await?).await?,
+        "kept"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_single_broker_grows_into_a_cluster_and_can_then_be_lost() -> Outcome {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let node = home.start().await?;
+    node.client().await?.publish("orders", "old").await?;
+    node.kill().await?;
+
+    let mut cluster = Cluster::start(home).await?;
+    cluster
+        .run("stream set orders --replication 3 --consistency quorum")
+        .await?;
+    cluster.in_sync("orders").await?;
+    cluster.brokers[0].kill().await?;
+
+    let client = cluster.client(1).await?;
+    assert_eq!(
+        first(client.subscribe("orders").from_earliest().await?).await?,
+        "old"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn lowering_the_replication_and_deleting_a_stream_free_the_disks() -> Outcome {
+    let (cluster, _, client) = start().await?;
+    let copies = async |wanted| {
+        until(async || {
+            match cluster
+                .home
+                .segments("/s/")?
+                .iter()
+                .filter(|path| path.to_string_lossy().contains("/data/"))
+                .count()
+            {
+                found if found == wanted => Ok(()),
+                found => Err(format!("{found} copies, not {wanted}").into()),
+            }
+        })
+        .await
+    };
+    let producer = client.idempotent_producer("s").await?;
+    producer.publish("before").await?;
+    copies(3).await?;
+    cluster.run("stream set s --replication 1").await?;
+    copies(1).await?;
+    producer.publish("after").await?;
+    cluster.run("stream set s --replication 3").await?;
+    cluster.in_sync("s").await?;
+    assert_eq!(cluster.home.payloads("s").await?, ["before", "after"]);
+    cluster.run("stream rm s --yes").await?;
+    copies(0).await
+}
+
+#[tokio::test]
+async fn an_in_memory_stream_restarts_empty_on_another_broker() -> Outcome {
+    let (mut cluster, _, client) = start().await?;
+    cluster.run("stream create m --durable false").await?;
+    client.publish("m", "gone").await?;
+    let owner = client.shard_owners("m").await?.remove(0).node_id;
+    let owner = cluster
+        .brokers
+        .iter()
+        .position(|broker| Some(&broker.name) == owner.as_ref())
+        .ok_or("no owner")?;
+    cluster.brokers[owner].kill().await?;
+    let client = cluster.client((owner + 1) % 3).await?;
+    let subscription = client.subscribe("m").from_earliest().await?;
+    client.publish("m", "new").await?;
+    assert_eq!(first(subscription).await?, "new");
+    Ok(())
+}
+
+/// A cluster with a replicated stream `s`, its leader, and a client of a follower.
+async fn start() -> Outcome<(Cluster, usize, Client)> {
+    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    cluster.run("stream create s").await?;
+    let leader = cluster.in_sync("s").await?;
+    let follower = &cluster.brokers[(leader + 1) % 3].name;
+    println!(
+        "{} leads; the client enters at {follower}",
+        cluster.brokers[leader].name
+    );
+    let client = cluster.client((leader + 1) % 3).await?;
+    Ok((cluster, leader, client))
+}
+
+async fn first(mut subscription: Subscription) -> Outcome<bytes::Bytes> {
+    Ok(timeout(PATIENCE, subscription.next())
+        .await??
+        .ok_or("ended")?
+        .payload)
+}
