@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use felix_client::{Client, LogPosition, ResetCause, Signal, WatchSignal, Watched};
 use felix_e2e::Home;
+use felix_e2e::cluster::{Cluster, Outcome, until};
 
 #[tokio::test]
 async fn a_stored_position_resumes_at_the_cut_and_one_below_it_is_not_disturbed() {
@@ -57,6 +58,41 @@ async fn a_stored_position_resumes_at_the_cut_and_one_below_it_is_not_disturbed(
         .await
         .unwrap();
     assert_eq!(typo.status.code(), Some(2));
+}
+
+#[tokio::test]
+async fn neither_a_failover_nor_the_repair_of_a_damaged_leader_is_a_truncation() -> Outcome {
+    use std::os::unix::fs::FileExt;
+    let mut cluster = Cluster::start(home()).await?;
+    let leader = cluster.in_sync("orders").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    let before = publish(&client, "old record", 3).await;
+    let broker = cluster.brokers.get_mut(leader).unwrap();
+    broker.kill().await?;
+    broker.restart()?;
+    let leader = cluster.in_sync("orders").await?;
+    let client = cluster.client(leader).await?;
+    let after = publish(&client, "new record", 3).await;
+    assert!(after.log.generation > before.log.generation);
+    assert_eq!(reset_of(&client, before).await, None);
+
+    let directory = &cluster.brokers.get(leader).unwrap().data_dir;
+    let mut segments = cluster.home.segments("orders@")?;
+    segments.retain(|path| path.starts_with(directory) && path.parent().unwrap().ends_with("data"));
+    let segment = segments.pop().unwrap();
+    let at = std::fs::read(&segment)?
+        .windows(10)
+        .position(|bytes| bytes == b"old record");
+    std::fs::File::options()
+        .write(true)
+        .open(segment)?
+        .write_all_at(b"?", at.unwrap() as u64)?;
+    let read = until(async || Ok(cluster.home.payloads("orders").await?)).await?;
+    assert_eq!(read, [["old record"; 3], ["new record"; 3]].concat());
+    let client = cluster.client(cluster.in_sync("orders").await?).await?;
+    assert!(publish(&client, "", 0).await.log.generation > after.log.generation);
+    assert_eq!(reset_of(&client, after).await, None);
+    Ok(())
 }
 
 #[tokio::test]

@@ -38,6 +38,15 @@ async fn lowered_bounds_free_the_disk_whatever_the_timestamps_unless_there_are_c
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
     assert_eq!(home.payloads("sized").await.unwrap().len(), 11);
+    for (stream, exempt) in [("exempt", true), ("sized", false)] {
+        let info = home
+            .ok(&["stream", "info", stream, "--json"])
+            .await
+            .unwrap();
+        let info: serde_json::Value = serde_json::from_str(&info).unwrap();
+        assert_eq!(info["retention_exempt"], exempt, "{info}");
+        assert!(info["size_bytes"].as_u64().unwrap() > 1_000_000, "{info}");
+    }
     let client = node.client().await.unwrap();
     for stream in ["aged", "sized"] {
         assert_eq!(client.subscribe(stream).await.unwrap().position(), Some(40));

@@ -39,6 +39,9 @@ use crate::transport::in_process::Near;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tunnel};
 
+/// How often replicas are checked for damage that reads found.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
+
 /// How often retention is applied.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -343,6 +346,10 @@ impl Running {
             shared.shards.retain();
             shared.shards.save_states();
             shared.shards.save_all_producers();
+        });
+        self.every(REPAIR_INTERVAL, |shared| {
+            shared.shards.repair_damaged();
+            shared.caches.repair_damaged();
         });
         self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
         let service = Arc::clone(&self.service);
