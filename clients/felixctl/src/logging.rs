@@ -10,7 +10,7 @@ use crate::cli::Command;
 /// the warnings of its servers. `RUST_LOG` overrules both.
 pub(crate) fn start(command: &Command, verbose: u8) {
     let level = match (command, verbose) {
-        (Command::Dev(_), 0) => "warn",
+        (Command::Dev(_) | Command::DevBroker { .. }, 0) => "warn",
         (_, 0) => "error",
         (_, 1) => "info",
         (_, _) => "debug",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cluster::Replication;
 use super::readings::{CacheKeys, CachePut, CacheWatch};
 use super::template::TemplateCommand;
 use clap::{Args, Subcommand};
@@ -45,15 +46,12 @@ pub struct StreamCreate {
     /// Number of shards; it cannot be changed later
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub shards: u32,
-    /// Copies of each shard, the leader's included; it cannot be changed later
-    #[arg(long = "replication", default_value_t = 1, value_name = "N")]
-    pub replication_factor: u32,
+    /// Copies and consistency.
+    #[command(flatten)]
+    pub replication: Replication,
     /// Keep records on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
-    /// Who must have a record before it is acknowledged
-    #[arg(long, default_value = "leader", value_parser = ["leader", "quorum"], value_name = "WHO")]
-    pub consistency: String,
     /// Delivery promise recorded with the stream
     #[arg(
         long,
@@ -105,6 +103,9 @@ pub struct StreamSet {
     /// How many bytes a shard may keep; "default" removes the bound
     #[arg(long, value_name = "SIZE|default")]
     pub retention_size: Option<String>,
+    /// Copies of each shard; new ones are filled while the stream is in use
+    #[arg(long = "replication", value_name = "N")]
+    pub replication_factor: Option<u32>,
     /// Who must have a record before it is acknowledged
     #[arg(long, value_parser = ["leader", "quorum"], value_name = "WHO")]
     pub consistency: Option<String>,
@@ -216,6 +217,17 @@ pub enum CacheCommand {
     },
     /// Create a cache
     Create(CacheCreate),
+    /// Change how a cache is replicated; `put` sets a key
+    Set {
+        /// The cache
+        cache: String,
+        /// Copies of each shard; new ones are filled while the cache is in use
+        #[arg(long, value_name = "N", required_unless_present = "consistency")]
+        replication: Option<u32>,
+        /// Who must have a write before it is acknowledged
+        #[arg(long, value_parser = ["leader", "quorum"], value_name = "WHO")]
+        consistency: Option<String>,
+    },
     /// Remove a key, or a cache and all it holds
     Rm {
         /// The cache
@@ -255,12 +267,9 @@ pub struct CacheCreate {
     /// Number of shards; it cannot be changed later
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub shards: u32,
-    /// Copies of each shard, the leader's included
-    #[arg(long = "replication", default_value_t = 1, value_name = "N")]
-    pub replication_factor: u32,
-    /// Who must have a write before it is acknowledged
-    #[arg(long, default_value = "leader", value_parser = ["leader", "quorum"], value_name = "WHO")]
-    pub consistency: String,
+    /// Copies and consistency.
+    #[command(flatten)]
+    pub replication: Replication,
     /// Keep entries in a log on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,

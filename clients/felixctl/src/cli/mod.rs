@@ -3,6 +3,7 @@
 
 mod bench;
 mod catalogue;
+mod cluster;
 mod data;
 mod group;
 mod identity;
@@ -18,6 +19,7 @@ pub use catalogue::{
     CacheCommand, CacheCreate, NamespaceCommand, NamespaceCreate, StreamCommand, StreamCreate,
     StreamSet, TenantCommand, TenantCreate,
 };
+pub use cluster::{BrokerCommand, Replication, ShardCommand, ShardName};
 pub use data::{AckWord, Presentation, Pub, Read, Source, Sub};
 pub use group::{
     AckMode, DeadLettersCommand, GroupClaims, GroupCommand, GroupConsume, GroupOf, GroupPolicy,
@@ -30,7 +32,7 @@ pub use identity::{
 };
 pub use operate::{
     AuthCommand, Backup, ContextAdd, ContextCommand, ControlPlaneCommand, Dev, Install,
-    MembersCommand, Restore, ShardCommand, TokenCommand, TokenMint,
+    MembersCommand, Restore, TokenCommand, TokenMint,
 };
 
 pub use readings::{
@@ -216,8 +218,14 @@ pub struct Connection {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a whole node for development in one process
+    /// Start a node or a cluster for development
     Dev(Dev),
+    /// Run one broker of `felixctl dev --nodes`
+    #[command(hide = true)]
+    DevBroker {
+        /// The file that `felixctl dev` wrote for it
+        plan: PathBuf,
+    },
     /// Make the first content and the credentials of an installation, for development
     Install(Install),
     /// Publish to a stream
@@ -252,7 +260,10 @@ pub enum Command {
     /// List and take back records that wait for their time
     #[command(subcommand)]
     Schedule(ScheduleCommand),
-    /// Show the shards of a broker and their state
+    /// Show the brokers of a cluster
+    #[command(subcommand)]
+    Broker(BrokerCommand),
+    /// Show shards, their leaders and their state
     #[command(subcommand)]
     Shard(ShardCommand),
     /// Manage the control plane itself

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// Start a whole node for development in one process.
+/// Start a node or a cluster for development.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 The node is for development: its ports are on 127.0.0.1, its certificate is its own, and the
@@ -22,6 +22,10 @@ pub struct Dev {
     /// Move every port: brokers at N, metrics at N+1, control plane at N+2 (0 = any free port)
     #[arg(long, value_name = "N")]
     pub port_base: Option<u16>,
+    /// Run a cluster of this many brokers, each in its own process [default: 1, or as many as last
+    /// time]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=7))]
+    pub nodes: Option<u16>,
     /// Publish a few records a second and show them arriving
     #[arg(long)]
     pub demo: bool,
@@ -81,17 +85,6 @@ pub struct Restore {
     /// Only check the backup
     #[arg(long)]
     pub dry_run: bool,
-}
-
-/// Commands on shards.
-#[derive(Debug, Subcommand)]
-pub enum ShardCommand {
-    /// List the shards of the broker with their offsets and state
-    #[command(visible_alias = "list")]
-    Ls {
-        /// Only shards of this stream
-        stream: Option<String>,
-    },
 }
 
 /// Commands on the control plane itself.

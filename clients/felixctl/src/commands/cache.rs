@@ -1,8 +1,8 @@
-//! `cache ls | info | create | rm`: what the control plane keeps about caches. Their keys are in `keys.rs`.
+//! `cache ls | info | create | set | rm`: what the control plane keeps about caches. Their keys are in `keys.rs`.
 
 use serde_json::{Value, json};
 
-use super::stream::put;
+use super::stream::{pascal, put};
 use super::{App, keys};
 use crate::api::{Api, Created, quote};
 use crate::cli::CacheCommand;
@@ -41,6 +41,7 @@ pub(super) async fn run(app: &App, command: CacheCommand) -> Result<(), Failure>
         command @ (CacheCommand::Ls
         | CacheCommand::Info { .. }
         | CacheCommand::Create(_)
+        | CacheCommand::Set { .. }
         | CacheCommand::Rm { key: None, .. }) => catalogue(app, command).await,
     }
 }
@@ -80,17 +81,10 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &found))?)
         }
         CacheCommand::Create(create) => {
-            let consistency = if create.consistency == "quorum" {
-                "Quorum"
-            } else {
-                "Leader"
-            };
             let mut body = json!({
                 "cache": create.cache,
                 "display_name": create.display_name.as_deref().unwrap_or(&create.cache),
                 "shards": create.shards,
-                "replication_factor": create.replication_factor,
-                "consistency": consistency,
                 "durable": create.durable,
             });
             if let Some(body) = body.as_object_mut() {
@@ -99,12 +93,28 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 put(body, "memory_bytes", create.memory_size);
                 put(body, "max_record_bytes", create.max_record_size);
             }
+            let path = format!("{base}/{}", quote(&create.cache));
+            create.replication.complete(&api, &path, &mut body).await?;
             let (created, cache) = api.create(&base, &body).await?;
             let state = match created {
                 Created::New => "is created",
                 Created::Unchanged => "exists and is just so",
             };
             app.output.say(&format!("cache {} {state}", create.cache))?;
+            Ok(app
+                .output
+                .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)
+        }
+        CacheCommand::Set {
+            cache,
+            replication,
+            consistency,
+        } => {
+            let consistency = consistency.as_deref().map(pascal);
+            let body = json!({ "replication_factor": replication, "consistency": consistency });
+            let cache = api
+                .patch(&format!("{base}/{}", quote(&cache)), &body)
+                .await?;
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)

@@ -2,6 +2,7 @@
 
 mod auth;
 mod backup;
+mod broker;
 mod cache;
 mod commit;
 mod connect;
@@ -17,6 +18,7 @@ mod misc;
 mod namespace;
 mod publish;
 mod reading;
+mod replication;
 mod restore;
 mod schedule;
 mod shard;
@@ -64,7 +66,12 @@ impl App {
     /// The failure to show, with the exit status.
     pub async fn run(&self, command: Command) -> Result<(), Failure> {
         let listens = matches!(&command, Command::Group(GroupCommand::Consume(_)));
-        if listens || matches!(command, Command::Dev(_) | Command::Bench(_)) {
+        if listens
+            || matches!(
+                command,
+                Command::Dev(_) | Command::DevBroker { .. } | Command::Bench(_)
+            )
+        {
             return self.dispatch(command).await;
         }
         tokio::select! {
@@ -76,6 +83,7 @@ impl App {
     async fn dispatch(&self, command: Command) -> Result<(), Failure> {
         match command {
             Command::Dev(command) => crate::dev::run(self, &command).await,
+            Command::DevBroker { plan } => crate::dev::run_broker(self, &plan).await,
             Command::Install(command) => crate::dev::install(self, &command).await,
             Command::Pub(command) => publish::run(self, &command).await,
             Command::Sub(command) => sub::follow(self, &command).await,
@@ -89,6 +97,7 @@ impl App {
             Command::Commit(command) => commit::run(self, &command).await,
             Command::State(command) => commit::state(self, &command).await,
             Command::Schedule(command) => schedule::run(self, &command).await,
+            Command::Broker(command) => broker::run(self, command).await,
             Command::Shard(command) => shard::run(self, command).await,
             Command::ControlPlane(command) => members::run(self, command).await,
             Command::Context(command) => context::run(self, command),

@@ -1,17 +1,91 @@
-//! `shard ls`: what the broker holds, also what it could not open.
+//! `shard ls | info | promote`: the brokers of each shard in a cluster, or the logs of one broker.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::App;
-use crate::api::Api;
-use crate::cli::ShardCommand;
-use crate::exit::Failure;
+use crate::api::{Api, quote};
+use crate::cli::{ShardCommand, ShardName};
+use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
+use crate::settings::Settings;
 use crate::trust::Tls;
 
+const ASSIGNMENTS: &str = "/v1/shard-assignments";
+
+const LOG_FIELDS: &[Field] = &[
+    Field::plain("stream"),
+    Field::plain("incarnation"),
+    Field::plain("shard"),
+    Field::plain("state"),
+    Field::plain("start"),
+    Field::plain("committed"),
+    Field::plain("end"),
+    Field::plain("directory"),
+    Field::plain("detail"),
+];
+
+const ASSIGNMENT_FIELDS: &[Field] = &[
+    Field::plain("stream"),
+    Field::plain("kind"),
+    Field::plain("shard"),
+    Field::plain("state"),
+    Field::plain("leader"),
+    Field::plain("generation"),
+    Field::plain("replicas"),
+    Field::plain("joining"),
+    Field::plain("down"),
+];
+
 pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure> {
-    let ShardCommand::Ls { stream } = command;
     let settings = app.settings()?;
+    let report = match command {
+        ShardCommand::Ls { stream, local } => {
+            let wanted = |shard: &Value| {
+                let full = text(shard, "stream");
+                stream
+                    .as_deref()
+                    .is_none_or(|name| full == name || full.rsplit('/').next() == Some(name))
+            };
+            // A broker's own list needs neither the control plane nor a token.
+            let assigned = if local {
+                Vec::new()
+            } else {
+                assignments(app, &settings).await.unwrap_or_default()
+            };
+            if assigned.is_empty() {
+                let logs = logs(app, &settings).await?;
+                Report::list(
+                    "felixctl.shard.ls/1",
+                    LOG_FIELDS,
+                    logs.into_iter().filter(wanted),
+                )
+            } else {
+                Report::list(
+                    "felixctl.shard.assignments/1",
+                    ASSIGNMENT_FIELDS,
+                    assigned.iter().map(row).filter(wanted),
+                )
+            }
+        }
+        ShardCommand::Info(shard) => info(app, &settings, &shard).await?,
+        ShardCommand::Promote { shard, accept_loss } => {
+            let body = json!({ "resource": resource(&settings, &shard)?, "shard": shard.shard, "accept_loss": accept_loss });
+            app.controlplane(&settings)
+                .await?
+                .post("/v1/placement/promote", Some(&body))
+                .await?;
+            app.output.say("The shard continues without its lost replicas. Records that only they held are gone.")?;
+            info(app, &settings, &shard).await?
+        }
+    };
+    Ok(app.output.report(&report)?)
+}
+
+async fn assignments(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
+    app.controlplane(settings).await?.list(ASSIGNMENTS).await
+}
+
+async fn logs(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
     let api = Api::new(
         settings.broker_admin_url()?,
         None,
@@ -19,32 +93,88 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
         app.timeout(),
         "the broker",
     )?;
-    let mut answer = api.get("/shards").await?;
-    let mut shards = match answer.get_mut("shards").map(Value::take) {
-        Some(Value::Array(shards)) => shards,
-        _ => Vec::new(),
-    };
-    if let Some(wanted) = &stream {
-        shards.retain(|shard| {
-            let full = shard
-                .get("stream")
-                .and_then(Value::as_str)
-                .unwrap_or_default();
-            full == wanted || full.rsplit('/').next() == Some(wanted)
-        });
+    Ok(list(&api.get("/shards").await?, "shards").to_vec())
+}
+
+async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Report, Failure> {
+    let resource = resource(settings, shard)?;
+    let path = format!(
+        "{ASSIGNMENTS}?resource={}&limit={}",
+        quote(&resource),
+        felix_meta::limits::SHARDS_MAX
+    );
+    let shards = app.controlplane(settings).await?.list_whole(&path).await?;
+    let found = shards.get(shard.shard as usize).ok_or_else(|| {
+        Failure::new(
+            Exit::NotFound,
+            format!(
+                "no broker of a cluster holds shard {} of {resource}",
+                shard.shard
+            ),
+        )
+        .with_hint("`felixctl shard ls` lists the shards, also those of a standalone broker")
+    })?;
+    Ok(Report::one(
+        "felixctl.shard.info/1",
+        ASSIGNMENT_FIELDS,
+        &row(found),
+    ))
+}
+
+fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
+    let kind = if shard.cache { "cache" } else { "stream" };
+    if shard.name.contains('/') {
+        return Ok(format!("{kind}:{}", shard.name));
     }
-    const FIELDS: &[Field] = &[
-        Field::plain("stream"),
-        Field::plain("incarnation"),
-        Field::plain("shard"),
-        Field::plain("state"),
-        Field::plain("start"),
-        Field::plain("committed"),
-        Field::plain("end"),
-        Field::plain("directory"),
-        Field::plain("detail"),
-    ];
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.shard.ls/1", FIELDS, shards))?)
+    Ok(format!(
+        "{kind}:{}/{}/{}",
+        settings.tenant()?,
+        settings.namespace(),
+        shard.name
+    ))
+}
+
+fn row(assignment: &Value) -> Value {
+    let (leader, down) = (assignment.get("leader"), list(assignment, "unavailable"));
+    let replicas: Vec<&Value> = leader
+        .into_iter()
+        .chain(list(assignment, "replicas"))
+        .collect();
+    let live = replicas.iter().filter(|name| !down.contains(name)).count();
+    let joining = list(assignment, "joining").iter();
+    let state = if live * 2 <= replicas.len() {
+        "unavailable"
+    } else if live < replicas.len() {
+        "degraded"
+    } else if joining.len() > 0 {
+        "changing"
+    } else {
+        "ok"
+    };
+    let name = ["tenant_id", "namespace", "stream"].map(|part| text(assignment, part));
+    json!({
+        "stream": name.join("/"),
+        "kind": assignment.get("kind"),
+        "shard": assignment.get("shard"),
+        "state": state,
+        "leader": leader,
+        "generation": assignment.get("generation"),
+        "replicas": replicas,
+        "joining": joining.filter(|name| !replicas.contains(name)).collect::<Vec<_>>(),
+        "down": down,
+    })
+}
+
+fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    object
+        .get(field)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+}
+
+fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
+    object
+        .get(field)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }

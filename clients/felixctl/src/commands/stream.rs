@@ -157,7 +157,12 @@ impl Streams<'_> {
     }
 
     async fn create(&self, create: &StreamCreate) -> Result<(), Failure> {
-        let (created, stream) = self.api.create(&self.base, &create_body(create)).await?;
+        let mut body = create_body(create);
+        create
+            .replication
+            .complete(&self.api, &self.path(&create.stream), &mut body)
+            .await?;
+        let (created, stream) = self.api.create(&self.base, &body).await?;
         self.app.output.say(&match created {
             Created::New => format!("stream {} is created", create.stream),
             Created::Unchanged => format!("stream {} exists and is just so", create.stream),
@@ -178,12 +183,10 @@ fn create_body(create: &StreamCreate) -> Value {
         "stream": create.stream,
         "kind": "Stream",
         "shards": create.shards,
-        "replication_factor": create.replication_factor,
         "retention": {
             "max_age_seconds": create.retention_age.map(|age| age.as_secs()),
             "max_size_bytes": create.retention_size,
         },
-        "consistency": pascal(&create.consistency),
         "delivery": pascal(&create.delivery),
         "durable": create.durable,
     });
@@ -226,6 +229,7 @@ fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
         "consistency",
         set.consistency.as_deref().map(pascal),
     );
+    put(&mut body, "replication_factor", set.replication_factor);
     put(&mut body, "delivery", set.delivery.as_deref().map(pascal));
     put(&mut body, "sync", set.sync.clone());
     put(&mut body, "overflow", set.overflow.clone());
@@ -251,7 +255,7 @@ pub(super) fn put(body: &mut Map<String, Value>, name: &str, value: Option<impl 
 }
 
 /// `at-least-once` as the control plane spells it: `AtLeastOnce`.
-fn pascal(word: &str) -> String {
+pub(super) fn pascal(word: &str) -> String {
     word.split('-')
         .map(|part| {
             let mut letters = part.chars();
@@ -307,15 +311,18 @@ fn acknowledged_means(stream: &Map<String, Value>) -> String {
                 .to_owned()
         }
     };
-    let quorum = text("consistency").eq_ignore_ascii_case("quorum");
     let copies = stream
         .get("replication_factor")
         .and_then(Value::as_u64)
         .unwrap_or(1);
-    if quorum && copies > 1 {
-        format!("on a majority of its {copies} copies, {disk}")
-    } else {
-        disk
+    // Brokers wait for a majority under `leader` too.
+    match copies {
+        0 | 1 => disk,
+        2 => format!("on both copies, {disk}; writes stop while either broker is down"),
+        _ => format!(
+            "on a majority of its {copies} copies, {disk}; once all copies are filled, it survives the loss of {} of their brokers",
+            (copies - 1) / 2
+        ),
     }
 }
 
@@ -352,9 +359,9 @@ mod tests {
         assert_eq!(
             create_body(&create(&["orders"])),
             json!({
-                "stream": "orders", "kind": "Stream", "shards": 1, "replication_factor": 1,
+                "stream": "orders", "kind": "Stream", "shards": 1,
                 "retention": {"max_age_seconds": null, "max_size_bytes": null},
-                "consistency": "Leader", "delivery": "AtLeastOnce", "durable": true,
+                "delivery": "AtLeastOnce", "durable": true,
             })
         );
         let full = create_body(&create(&[
@@ -392,6 +399,7 @@ mod tests {
             stream: "orders".into(),
             retention_age: Some("1h".into()),
             retention_size: None,
+            replication_factor: None,
             consistency: None,
             delivery: None,
             sync: None,

@@ -38,7 +38,7 @@ pub(super) enum TemplateFailed {
 
 /// Where the gateway finds what is behind it.
 pub(super) struct Behind<'a> {
-    pub(super) broker: SocketAddr,
+    pub(super) brokers: &'a [String],
     pub(super) ca: &'a Path,
     pub(super) controlplane_url: &'a str,
     pub(super) issuer: &'a str,
@@ -59,7 +59,7 @@ pub(super) async fn start(
         oidc_issuer: behind.issuer.to_owned(),
         oidc_client_id: CLIENT_ID.to_owned(),
         console_writes: true,
-        brokers: vec![behind.broker.to_string()],
+        brokers: behind.brokers.to_vec(),
         broker_name: "localhost".to_owned(),
         broker_ca: Some(behind.ca.to_owned()),
         controlplane_url: behind.controlplane_url.to_owned(),
@@ -84,7 +84,7 @@ fn find(name: &str) -> Option<Page> {
 ///
 /// # Errors
 /// [`TemplateFailed`].
-pub(super) async fn template(api: &Api) -> Result<(), TemplateFailed> {
+pub(super) async fn template(api: &Api, copies: u32) -> Result<(), TemplateFailed> {
     let tenant: TenantId = seed::TENANT.parse()?;
     let namespace: Namespace = seed::NAMESPACE.parse()?;
     match api.template(&tenant, &namespace, TEMPLATE).await {
@@ -102,11 +102,11 @@ pub(super) async fn template(api: &Api) -> Result<(), TemplateFailed> {
     };
     let spec = TemplateSpec {
         prefix: PREFIX.to_owned(),
-        streams: vec![StreamSpec::new("edits".parse()?), cursors],
+        streams: vec![seed::stream("edits", copies)?, cursors],
         caches: vec![
             presence,
-            CacheSpec::new("snapshot".parse()?),
-            CacheSpec::new("seq".parse()?),
+            seed::cache("snapshot", copies)?,
+            seed::cache("seq", copies)?,
         ],
         rooms_max: None,
     };

@@ -34,7 +34,7 @@ pub enum CertificateFailed {
 }
 
 /// Where the certificates are.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Files {
     /// The authority, which clients trust.
     pub ca: PathBuf,

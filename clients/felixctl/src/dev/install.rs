@@ -39,7 +39,7 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
     let token = first_token(&args.bootstrap_url, secret.trim()).await?;
     let typed = Api::new(&url, TokenSource::fixed(&token))
         .map_err(|error| Failure::usage(error.to_string()))?;
-    seed::content(&typed)
+    seed::content(&typed, 1)
         .await
         .map_err(|error| Failure::failed(error.to_string()))?;
     fs::create_dir_all(&args.directory).map_err(|error| failed(&args.directory, &error))?;

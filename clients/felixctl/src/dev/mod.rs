@@ -1,7 +1,9 @@
-//! `felixctl dev`: a control plane and a broker in this process, with something in them.
+//! `felixctl dev`: a control plane, a gateway and one or more brokers, with sample content.
 
+mod broker;
 mod browsers;
 mod certificate;
+mod cluster;
 mod demo;
 mod home;
 mod install;
@@ -15,12 +17,13 @@ mod tokens;
 mod told;
 
 pub use certificate::{CertificateFailed, Files, prepare as certificates};
+pub(crate) use cluster::run_broker;
 pub use home::Home;
 pub use install::run as install;
 pub use node::Node;
 pub use ports::{NoRoom, Ports};
 pub use provider::{CLIENT_ID, Provider, ProviderFailed};
-pub use ready::{CONTEXT, ContextState, Ready};
+pub use ready::{CONTEXT, ContextState, Ready, ReadyNode};
 
 use std::time::Instant;
 
@@ -52,7 +55,7 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
         }
     };
     let stop = stop_signal()?;
-    let (node, ready) = Node::start(home, &ports).await?;
+    let (node, ready) = Box::pin(Node::start_with(home, &ports, args.nodes)).await?;
     let context = save_context(app, args, &ready);
     // The ready file comes last: whoever waits for it may count on everything else.
     if let Some(file) = &args.ready_file {
@@ -111,4 +114,20 @@ fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
             _ = terminate.recv() => {}
         }
     })
+}
+
+fn start_failed(what: &str, error: &dyn std::error::Error) -> Failure {
+    let message = format!("{what} cannot start: {error}");
+    let failure = Failure::failed(message.clone());
+    // All of them say it in their own words, and all words end in the system's.
+    if message.contains("in use") {
+        return Failure {
+            exit: Exit::Conflict,
+            ..failure
+        }
+        .with_hint(
+            "another node may be running; --port-base moves the ports, --data-dir the directory",
+        );
+    }
+    failure
 }

@@ -8,20 +8,23 @@ use std::path::PathBuf;
 use felix_controlplane::ControlPlane;
 use felix_controlplane_client::{Api, Held, TokenSource};
 
+use super::broker::{Broker, BrokerPlan};
 use super::browsers::{self, Behind};
+use super::cluster::Cluster;
 use super::home::Home;
 use super::ports::Ports;
 use super::provider::Provider;
-use super::ready::Ready;
+use super::ready::{Ready, ReadyNode, own_command};
 use super::tokens::Kept;
-use super::{BOOTSTRAP_URL_FILE, certificate, seed};
+use super::{BOOTSTRAP_URL_FILE, certificate, seed, start_failed};
 use crate::contexts::write_private;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
-/// Name of the one broker.
-const NODE_ID: &str = "dev";
-/// Name of the cluster: a directory of another one is refused rather than mixed up.
-const CLUSTER: &str = "dev";
+#[derive(Debug)]
+enum Brokers {
+    Here(Box<Broker>),
+    Processes(Cluster),
+}
 
 /// A running development node.
 #[derive(Debug)]
@@ -29,8 +32,7 @@ pub struct Node {
     kept: Kept,
     gateway: felix_gateway::Running,
     provider: Provider,
-    kafka: felix_kafka::Running,
-    broker: felix_broker::Running,
+    brokers: Brokers,
     controlplane: ControlPlane,
     url_file: PathBuf,
     // Last, so that an ephemeral directory is removed after everything in it was closed.
@@ -43,12 +45,21 @@ impl Node {
     /// # Errors
     /// When one of them cannot start; nothing is left running then.
     pub async fn start(home: Home, ports: &Ports) -> Result<(Self, Ready), Failure> {
+        Self::start_with(home, ports, None).await
+    }
+
+    pub(super) async fn start_with(
+        home: Home,
+        ports: &Ports,
+        nodes: Option<u16>,
+    ) -> Result<(Self, Ready), Failure> {
         let secret = home.bootstrap_secret()?;
         let tls = certificate::prepare(&home.path().join("tls"))
             .map_err(|error| Failure::failed(error.to_string()))?;
         let controlplane = ControlPlane::start(controlplane_config(&home, ports, &secret)?)
             .await
             .map_err(|error| start_failed("the control plane", &error))?;
+        let count = broker_count(&controlplane, nodes)?;
         let addresses = controlplane.addresses();
         let controlplane_url = format!("http://{}", addresses.api);
         let bootstrap_url = match addresses.bootstrap {
@@ -63,59 +74,46 @@ impl Node {
             .await
             .map_err(|error| start_failed("the sign-in", &error))?;
         let issuer = provider.issuer().to_owned();
-        let people = seed::people(&controlplane, &issuer).await;
+        let people = seed::people(&controlplane, &issuer, count).await;
         let tokens = people.map_err(seed_failed)?;
         let api = Api::new(&controlplane_url, TokenSource::fixed(&tokens.controlplane))
             .map_err(|error| Failure::failed(error.to_string()))?;
-        seed::content(&api).await.map_err(seed_failed)?;
-        // Quotas and the meaning of acks come from the environment, as for a broker on its own; where things are
-        // is this process's to say.
-        let from_environment =
-            felix_broker::Config::load(None).map_err(|error| Failure::usage(error.to_string()))?;
-        let broker = felix_broker::Config {
-            listen: ports.broker,
-            metrics_listen: ports.broker_admin,
-            data_dir: Some(home.path().join("broker")),
-            node_id: NODE_ID.to_owned(),
-            controlplane_url: controlplane_url.clone(),
-            tls_cert: Some(tls.certificate),
-            tls_key: Some(tls.key),
-            advertise: None,
-            ..from_environment
-        };
         let kept = Kept::new(&tokens, controlplane.dev_tokens());
-        let embedding = felix_broker::Embedding {
-            token: Some(kept.node.clone()),
-            cluster: Some(CLUSTER.to_owned()),
-            ..felix_broker::Embedding::default()
+        let plans = (0..)
+            .zip(ports.of_brokers(count)?)
+            .map(|(index, ports)| BrokerPlan {
+                name: seed::broker_name(index),
+                data_dir: home.path().join(seed::numbered("broker", index)),
+                ports,
+                tls: tls.clone(),
+                controlplane_url: controlplane_url.clone(),
+            });
+        let (brokers, nodes) = match plans.collect::<Vec<_>>().as_mut_slice() {
+            [plan] => {
+                seed::content(&api, 1).await.map_err(seed_failed)?;
+                let broker = Broker::start(plan, kept.all()).await?;
+                plan.ports = broker.ports(plan.ports);
+                (
+                    Brokers::Here(Box::new(broker)),
+                    vec![ReadyNode::new(plan, own_command())],
+                )
+            }
+            plans => {
+                let authority = controlplane.authority();
+                let (cluster, nodes) =
+                    Cluster::start(home.path().join("cluster"), plans, kept.all(), authority)
+                        .await?;
+                let copies = authority.catalogue().cluster().replication_factor_default();
+                seed::content(&api, copies).await.map_err(seed_failed)?;
+                (Brokers::Processes(cluster), nodes)
+            }
         };
-        let broker = felix_broker::start(broker, embedding)
-            .await
-            .map_err(|error| start_failed("the broker", &error))?;
-        let kafka = felix_kafka::Config {
-            listen: ports.kafka,
-            metrics_listen: ports.kafka_admin,
-            brokers: vec![broker.address().to_string()],
-            broker_ca: Some(tls.ca.clone()),
-            broker_name: Some("localhost".to_owned()),
-            controlplane_url: controlplane_url.clone(),
-            auto_create_topics: true,
-            ..felix_kafka::Config::default()
-        };
-        let embedding = felix_kafka::Embedding {
-            token: Some(kept.node.clone()),
-            near: Some(std::sync::Arc::new(Beside(broker.near()))),
-            anonymous: Some(felix_kafka::Anonymous {
-                tenant: seed::TENANT.to_owned(),
-                token: kept.client.clone(),
-                controlplane_token: kept.controlplane.clone(),
-            }),
-        };
-        let kafka = felix_kafka::start(kafka, embedding)
-            .await
-            .map_err(|error| start_failed("the Kafka listener", &error))?;
+        let (addresses, kafka): (Vec<_>, Vec<_>) = nodes
+            .iter()
+            .map(|node| (node.address.clone(), node.kafka_address.clone()))
+            .unzip();
         let behind = Behind {
-            broker: broker.address(),
+            brokers: &addresses,
             ca: &tls.ca,
             controlplane_url: &controlplane_url,
             issuer: &issuer,
@@ -128,7 +126,7 @@ impl Node {
         write_private(&url_file, bootstrap_url.as_bytes())
             .map_err(|error| Failure::failed(format!("{}: {error}", url_file.display())))?;
         let ready = Ready {
-            brokers: vec![broker.address().to_string()],
+            brokers: addresses,
             ca_file: tls.ca,
             server_name: "localhost".to_owned(),
             tenant: seed::TENANT.to_owned(),
@@ -136,9 +134,13 @@ impl Node {
             token: tokens.client,
             controlplane_url,
             controlplane_token: tokens.controlplane,
-            broker_admin_url: format!("http://{}", broker.metrics_address()),
+            broker_admin_url: nodes
+                .first()
+                .map(|node| node.admin_url.clone())
+                .unwrap_or_default(),
             bootstrap_url,
-            kafka_bootstrap: kafka.address().to_string(),
+            kafka_bootstrap: kafka.join(","),
+            nodes,
             console_url: format!("{gateway_url}/console/"),
             whiteboard_url: format!("{gateway_url}/"),
             gateway_url,
@@ -150,8 +152,7 @@ impl Node {
                 kept,
                 gateway,
                 provider,
-                kafka,
-                broker,
+                brokers,
                 controlplane,
                 url_file,
                 _home: home,
@@ -175,18 +176,36 @@ impl Node {
         // Those in front go first, so that what they passed on is still answered.
         self.gateway.shutdown().await;
         self.provider.shutdown().await;
-        self.kafka.shutdown().await;
-        let stopped = self.broker.shutdown().await;
+        let stopped = match self.brokers {
+            Brokers::Here(broker) => broker.stop().await,
+            Brokers::Processes(cluster) => cluster.stop().await,
+        };
         self.kept.end().await;
         self.controlplane.shutdown().await;
-        if stopped.unflushed_logs > 0 {
-            return Err(Failure::failed(format!(
-                "the last records of {} logs could not be flushed",
-                stopped.unflushed_logs
-            )));
-        }
-        Ok(())
+        stopped
     }
+}
+
+/// How many brokers to run. Leaving out a registered one would leave its shards unserved.
+fn broker_count(controlplane: &ControlPlane, asked: Option<u16>) -> Result<u16, Failure> {
+    let catalogue = controlplane.authority().catalogue();
+    let is_registered = |index: &u16| {
+        catalogue
+            .cluster()
+            .broker_named(&seed::broker_name(*index))
+            .is_some()
+    };
+    let least = match (0..u16::MAX).take_while(is_registered).count() as u16 {
+        0 => 1,
+        registered => registered.max(2),
+    };
+    if asked.is_some_and(|asked| asked < least) {
+        return Err(Failure::usage(format!(
+            "this directory holds a cluster of {least} brokers, which cannot shrink"
+        ))
+        .with_hint("leave out --nodes, or choose another --data-dir"));
+    }
+    Ok(asked.unwrap_or(least))
 }
 
 /// How long tokens live and which providers may be asked come from the environment, as for a
@@ -213,36 +232,10 @@ fn controlplane_config(
     })
 }
 
-fn start_failed(what: &str, error: &dyn std::error::Error) -> Failure {
-    let message = format!("{what} cannot start: {error}");
-    let failure = Failure::failed(message.clone());
-    // All of them say it in their own words, and all words end in the system's.
-    if message.contains("in use") {
-        return Failure {
-            exit: Exit::Conflict,
-            ..failure
-        }
-        .with_hint(
-            "another node may be running; --port-base moves the ports, --data-dir the directory",
-        );
-    }
-    failure
-}
-
 #[expect(
     clippy::needless_pass_by_value,
     reason = "it is the argument of map_err"
 )]
 fn seed_failed(error: seed::SeedFailed) -> Failure {
     Failure::failed(error.to_string())
-}
-
-/// The broker of this process, as the Kafka listener beside it reaches it.
-#[derive(Debug)]
-struct Beside(felix_broker::Near);
-
-impl felix_client::Near for Beside {
-    fn open<'a>(&'a self, tenant: &'a str, token: &'a str) -> felix_client::Opening<'a> {
-        Box::pin(self.0.open(tenant, token))
-    }
 }

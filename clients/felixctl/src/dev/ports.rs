@@ -1,6 +1,10 @@
 //! Where the development node listens: always on this machine, at ports that one flag moves.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+
+use serde::{Deserialize, Serialize};
+
+use crate::exit::Failure;
 
 /// The addresses of a development node. Port 0 lets the system choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +27,17 @@ pub struct Ports {
     pub gateway: SocketAddr,
     /// The development identity provider.
     pub provider: SocketAddr,
+}
+
+/// The addresses of one broker and its Kafka listener.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct BrokerPorts {
+    pub broker: SocketAddr,
+    pub broker_admin: SocketAddr,
+    pub kafka: SocketAddr,
+    pub kafka_admin: SocketAddr,
+    /// Other brokers; `None` for a standalone one.
+    pub peer: Option<SocketAddr>,
 }
 
 /// How many ports a node has.
@@ -73,6 +88,63 @@ impl Ports {
             provider,
         })
     }
+
+    /// The first broker has the ports of the single node. All further ports follow in a row, from nine above its
+    /// client port. A cluster's ports are never 0, because a restarted broker must get the same ones.
+    pub(super) fn of_brokers(&self, count: u16) -> Result<Vec<BrokerPorts>, Failure> {
+        let Self {
+            broker,
+            broker_admin,
+            kafka,
+            kafka_admin,
+            ..
+        } = *self;
+        if count == 1 {
+            return Ok(vec![BrokerPorts {
+                broker,
+                broker_admin,
+                kafka,
+                kafka_admin,
+                peer: None,
+            }]);
+        }
+        let mut ports: Box<dyn Iterator<Item = u16>> = match broker.port() {
+            0 => Box::new(free_ports()),
+            base => {
+                let first =
+                    [broker, broker_admin, kafka, kafka_admin].map(|address| address.port());
+                Box::new(
+                    first
+                        .into_iter()
+                        .chain((base..=u16::MAX).skip(PORTS.into())),
+                )
+            }
+        };
+        let mut next = || ports.next().map(|port| SocketAddr::new(broker.ip(), port));
+        (0..count)
+            .map(|_| {
+                Some(BrokerPorts {
+                    broker: next()?,
+                    broker_admin: next()?,
+                    kafka: next()?,
+                    kafka_admin: next()?,
+                    peer: Some(next()?),
+                })
+            })
+            .collect::<Option<_>>()
+            .ok_or_else(|| {
+                Failure::usage(format!("--port-base leaves no room for {count} brokers"))
+            })
+    }
+}
+
+/// Unused ports below the range that systems hand out by themselves, so that they stay free while a broker is down.
+fn free_ports() -> impl Iterator<Item = u16> {
+    let first = 10_000 + (getrandom::u32().unwrap_or_default() % 22_000) as u16;
+    (first..32_768).filter(|port| {
+        let address = (Ipv4Addr::LOCALHOST, *port);
+        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+    })
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
+use super::broker::BrokerPlan;
 use crate::cli::Connection;
 use crate::contexts::{Contexts, ContextsRefused, Taken, write_private};
 use crate::exit::Failure;
@@ -37,7 +38,7 @@ pub struct Ready {
     pub broker_admin_url: String,
     /// The listener that mints tokens.
     pub bootstrap_url: String,
-    /// Where Kafka clients connect, `host:port`.
+    /// Where Kafka clients connect: `host:port` of each listener, separated by commas.
     pub kafka_bootstrap: String,
     /// Where browsers and their programs connect.
     pub gateway_url: String,
@@ -49,6 +50,73 @@ pub struct Ready {
     pub issuer_url: String,
     /// Where the data is; null when it goes with the process.
     pub data_dir: Option<PathBuf>,
+    /// The brokers and their processes.
+    pub nodes: Vec<ReadyNode>,
+}
+
+/// One broker in the ready file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ReadyNode {
+    /// Its name, as `felixctl shard ls` shows it.
+    pub name: String,
+    /// Its address for clients.
+    pub address: String,
+    /// The address of its Kafka listener.
+    pub kafka_address: String,
+    /// Its metrics and administration listener.
+    pub admin_url: String,
+    /// Its latest process.
+    pub pid: u32,
+    /// Where its logs are.
+    pub data_dir: PathBuf,
+    /// The arguments that start it again, program first.
+    pub command: Vec<String>,
+    #[serde(skip)]
+    pub(super) pid_file: Option<PathBuf>,
+}
+
+impl ReadyNode {
+    /// A broker in this process.
+    pub(super) fn new(plan: &BrokerPlan, command: Vec<String>) -> Self {
+        Self {
+            name: plan.name.clone(),
+            address: plan.ports.broker.to_string(),
+            kafka_address: plan.ports.kafka.to_string(),
+            admin_url: format!("http://{}", plan.ports.broker_admin),
+            pid: std::process::id(),
+            data_dir: plan.data_dir.clone(),
+            command,
+            pid_file: None,
+        }
+    }
+}
+
+pub(super) fn own_command() -> Vec<String> {
+    std::env::args_os()
+        .map(|arg| arg.to_string_lossy().into_owned())
+        .collect()
+}
+
+/// The arguments that run felixctl, which another program may embed as its subcommand `felixctl`.
+pub(super) fn program() -> std::io::Result<Vec<String>> {
+    let mut program = vec![std::env::current_exe()?.display().to_string()];
+    program.extend(
+        own_command()
+            .into_iter()
+            .nth(1)
+            .filter(|arg| arg == "felixctl"),
+    );
+    Ok(program)
+}
+
+fn shell_word(word: &str) -> String {
+    if word
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 impl std::fmt::Debug for Ready {
@@ -162,7 +230,8 @@ impl Ready {
             ));
         }
         text.push_str("\nTry it in another terminal:\n\n");
-        let kcat = format!("kcat -b {} -t orders -C -e", self.kafka_bootstrap);
+        // With --demo the stream never rests, so -e alone would not end kcat.
+        let kcat = format!("kcat -b {} -t orders -C -e -c 10", self.kafka_bootstrap);
         for line in [
             "felixctl sub orders --from earliest",
             "felixctl pub orders 'hello' --key cust-7",
@@ -181,6 +250,18 @@ impl Ready {
                 style.dim(&format!("{name:<14}")),
                 style.bold(value)
             ));
+        }
+        if self.nodes.len() > 1 {
+            text.push_str("\nKill the leader that `felixctl shard ls orders` shows, and watch another take over:\n\n");
+            for node in &self.nodes {
+                let command: Vec<_> = node.command.iter().map(|word| shell_word(word)).collect();
+                let kill = style.bold(&format!("kill -9 {}", node.pid));
+                text.push_str(&format!(
+                    "  {:<14} {kill}\n    start again: {}\n",
+                    node.name,
+                    command.join(" ")
+                ));
+            }
         }
         text.push_str("\nCtrl-C stops it.\n");
         text
@@ -220,6 +301,7 @@ mod tests {
             whiteboard_url: "http://127.0.0.1:8787/".into(),
             issuer_url: "http://127.0.0.1:9400".into(),
             data_dir: Some("/data".into()),
+            nodes: Vec::new(),
         }
     }
 

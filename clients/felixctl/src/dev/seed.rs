@@ -4,8 +4,8 @@
 use felix_controlplane::{CallRefused, ControlPlane, DevTokens};
 use felix_controlplane_client::{Api, CallFailed};
 use felix_meta::http::{DevTokenSpec, InitializeSpec};
-use felix_meta::record::{CacheSpec, Grouping, NamespaceSpec, Policy, StreamSpec};
-use felix_model::{CacheName, Namespace, StreamName, TenantId};
+use felix_meta::record::{CacheSpec, Consistency, Grouping, NamespaceSpec, Policy, StreamSpec};
+use felix_model::{BadName, Namespace, TenantId};
 
 /// The tenant.
 pub(super) const TENANT: &str = "dev";
@@ -41,7 +41,7 @@ pub(super) enum SeedFailed {
     Template(#[from] super::browsers::TemplateFailed),
     /// The names of the development content are good; this says that a rule for names changed.
     #[error("a name of the development content is refused: {0}")]
-    Name(#[from] felix_model::BadName),
+    Name(#[from] BadName),
 }
 
 /// The tokens of a development node.
@@ -69,6 +69,7 @@ impl std::fmt::Debug for Tokens {
 pub(super) async fn people(
     controlplane: &ControlPlane,
     issuer: &str,
+    brokers: u16,
 ) -> Result<Tokens, SeedFailed> {
     let tenant: TenantId = TENANT.parse()?;
     match controlplane.initialize(&tenant, initialize_spec()).await {
@@ -77,6 +78,18 @@ pub(super) async fn people(
         Err(refused) => return Err(refused.into()),
     }
     super::roles::give(controlplane, &tenant, issuer).await?;
+    // A standalone broker does not register, so it needs no such right.
+    for index in (0..brokers).filter(|_| brokers > 1) {
+        let policy = Policy {
+            subject: BROKER.to_owned(),
+            object: format!("node:{}", broker_name(index)),
+            action: "node.manage".to_owned(),
+        };
+        controlplane
+            .authority()
+            .submit(felix_meta::Command::AddPolicy(tenant.clone(), policy))
+            .await?;
+    }
     tokens(&controlplane.dev_tokens())
 }
 
@@ -139,7 +152,7 @@ pub(super) fn initialize_spec() -> InitializeSpec {
 ///
 /// # Errors
 /// When the control plane refuses for another reason.
-pub(super) async fn content(api: &Api) -> Result<(), SeedFailed> {
+pub(super) async fn content(api: &Api, copies: u32) -> Result<(), SeedFailed> {
     let tenant: TenantId = TENANT.parse()?;
     let namespace: Namespace = NAMESPACE.parse()?;
     let spec = NamespaceSpec {
@@ -147,16 +160,15 @@ pub(super) async fn content(api: &Api) -> Result<(), SeedFailed> {
         display_name: None,
     };
     there(api.create_namespace(&tenant, &spec).await)?;
-    let stream: StreamName = STREAM.parse()?;
     there(
-        api.create_stream(&tenant, &namespace, &StreamSpec::new(stream))
+        api.create_stream(&tenant, &namespace, &stream(STREAM, copies)?)
             .await,
     )?;
-    for cache in CACHES {
-        let spec = CacheSpec::new(cache.parse::<CacheName>()?);
+    for name in CACHES {
+        let spec = cache(name, copies)?;
         there(api.create_cache(&tenant, &namespace, &spec).await)?;
     }
-    super::browsers::template(api).await?;
+    super::browsers::template(api, copies).await?;
     Ok(())
 }
 
@@ -165,5 +177,41 @@ fn there<T>(made: Result<T, CallFailed>) -> Result<(), SeedFailed> {
     match made {
         Ok(_) | Err(CallFailed::Refused { status: 409, .. }) => Ok(()),
         Err(failed) => Err(failed.into()),
+    }
+}
+
+pub(super) fn stream(name: &str, copies: u32) -> Result<StreamSpec, BadName> {
+    Ok(StreamSpec {
+        replication_factor: copies,
+        consistency: consistency(copies),
+        ..StreamSpec::new(name.parse()?)
+    })
+}
+
+pub(super) fn cache(name: &str, copies: u32) -> Result<CacheSpec, BadName> {
+    Ok(CacheSpec {
+        replication_factor: copies,
+        consistency: consistency(copies),
+        ..CacheSpec::new(name.parse()?)
+    })
+}
+
+const fn consistency(copies: u32) -> Consistency {
+    if copies > 1 {
+        Consistency::Quorum
+    } else {
+        Consistency::Leader
+    }
+}
+
+pub(super) fn broker_name(index: u16) -> String {
+    numbered("dev", index)
+}
+
+/// `name`, `name-2`, `name-3`: the first broker keeps the name and directory of the single node.
+pub(super) fn numbered(name: &str, index: u16) -> String {
+    match index {
+        0 => name.to_owned(),
+        _ => format!("{name}-{}", index + 1),
     }
 }

@@ -59,6 +59,11 @@ impl Kept {
         }
     }
 
+    /// The tokens for clients, for the control plane and for nodes.
+    pub(super) fn all(&self) -> [Held; 3] {
+        [&self.client, &self.controlplane, &self.node].map(Held::clone)
+    }
+
     /// Renews them no more. The control plane may stop when this returns.
     pub(super) async fn end(mut self) {
         self.keeping.abort();

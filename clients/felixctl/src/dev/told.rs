@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use felix_controlplane_client::Held;
 
+use super::cluster::{POLL, read_json};
 use super::ready::Ready;
 
 /// Where the node's tokens were written down for others.
@@ -17,17 +18,29 @@ pub(super) struct Told {
 
 impl Told {
     /// Writes the tokens down anew whenever the node has others, as after the key that signed them was retired: the
-    /// context first, the ready file last, each whole or not at all. It ends when it is dropped.
+    /// context first, the ready file last, each whole or not at all. The same happens when a broker is restarted.
     pub(super) async fn keep(self, mut ready: Ready, (client, controlplane): (Held, Held)) {
         loop {
-            client.other_than(&ready.token).await;
-            let next = Ready {
+            tokio::select! {
+                () = client.other_than(&ready.token) => {}
+                () = tokio::time::sleep(POLL), if ready.nodes.len() > 1 => {}
+            }
+            let mut next = Ready {
                 token: client.token().to_string(),
                 controlplane_token: controlplane.token().to_string(),
                 ..ready.clone()
             };
-            self.write(&next, &ready);
-            ready = next;
+            for node in &mut next.nodes {
+                node.pid = node
+                    .pid_file
+                    .as_deref()
+                    .and_then(|file| read_json(file).ok())
+                    .unwrap_or(node.pid);
+            }
+            if next.token != ready.token || next.nodes != ready.nodes {
+                self.write(&next, &ready);
+                ready = next;
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 mod backup;
+mod cluster;
 mod golden;
 mod life;
 mod node;

@@ -95,13 +95,20 @@ struct Page {
 
 async fn list(app: &App, log: &Log, args: &AuditLs) -> Result<(), Failure> {
     let mut newest = VecDeque::new();
-    let mut after = Some(args.after);
-    while let Some(from) = after {
-        let page = log.page(from).await?;
-        newest.extend(page.items);
-        let surplus = newest.len().saturating_sub(args.limit);
-        newest.drain(..surplus);
-        after = page.next_after;
+    // Reads backwards in windows. Without a filter the first window is enough.
+    let mut end = log.page(u64::MAX).await?.head.seq;
+    let mut window = args.limit as u64;
+    while end > args.after && newest.len() < args.limit {
+        let start = end.saturating_sub(window).max(args.after);
+        let (mut found, mut after) = (VecDeque::new(), Some(start));
+        while let Some(from) = after.filter(|from| *from < end) {
+            let page = log.page(from).await?;
+            found.extend(page.items.into_iter().filter(|item| item.seq <= end));
+            found.drain(..found.len().saturating_sub(args.limit - newest.len()));
+            after = page.next_after;
+        }
+        found.append(&mut newest);
+        (newest, end, window) = (found, start, window.saturating_mul(8));
     }
     Ok(app
         .output

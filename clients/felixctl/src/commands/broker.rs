@@ -1,0 +1,93 @@
+//! `broker ls | info | adopt`: the brokers of a cluster.
+
+use serde_json::{Value, json};
+
+use super::App;
+use crate::api::quote;
+use crate::cli::BrokerCommand;
+use crate::confirm;
+use crate::exit::Failure;
+use crate::output::{Field, Report};
+
+const INFO_FIELDS: &[Field] = &[
+    Field::plain("name"),
+    Field::plain("id"),
+    Field::plain("state"),
+    Field::plain("address"),
+    Field::plain("zone"),
+    Field::plain("leaders"),
+    Field::plain("replicas"),
+    Field::plain("peer_address"),
+    Field::plain("kafka_address"),
+    Field::plain("disk_id"),
+    Field::plain("fingerprint"),
+];
+const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(7).0;
+
+pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
+    let api = app.controlplane(&app.settings()?).await?;
+    match command {
+        BrokerCommand::Ls => {
+            let brokers = api.list("/v1/nodes").await?;
+            app.output.report(&Report::list(
+                "felixctl.broker.ls/1",
+                LIST_FIELDS,
+                brokers.iter().map(row),
+            ))?;
+            if brokers.is_empty() {
+                app.output.say(
+                    "A standalone broker is not listed. `felixctl dev --nodes 3` starts a cluster.",
+                )?;
+            } else if brokers.iter().any(waits_for_data) {
+                app.output.say(
+                    "No shard is assigned until the broker that holds the existing streams joins. \
+                     If there is none, run `felixctl broker adopt NAME`.",
+                )?;
+            }
+        }
+        BrokerCommand::Info { name } => {
+            let broker = api.get(&format!("/v1/nodes/{}", quote(&name))).await?;
+            app.output.report(&Report::one(
+                "felixctl.broker.info/1",
+                INFO_FIELDS,
+                &row(&broker),
+            ))?;
+        }
+        BrokerCommand::Adopt { name, yes } => {
+            confirm::destroy(
+                &format!("every record that is not on broker {name}"),
+                &name,
+                yes.into(),
+            )?;
+            api.post(&format!("/v1/nodes/{}/adopt", quote(&name)), None)
+                .await?;
+            app.output.say(&format!(
+                "Broker {name} now holds the existing streams and caches."
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+fn waits_for_data(broker: &Value) -> bool {
+    let reasons = broker
+        .pointer("/placement/reasons")
+        .and_then(Value::as_array);
+    reasons.is_some_and(|reasons| reasons.iter().any(|reason| reason == "waiting_for_data"))
+}
+
+fn row(broker: &Value) -> Value {
+    json!({
+        "name": broker.pointer("/node/node_id"),
+        "id": broker.pointer("/node/broker_id"),
+        "state": broker.pointer("/node/status/lifecycle"),
+        "address": broker.pointer("/node/spec/client_addr"),
+        "zone": broker.pointer("/node/spec/zone"),
+        "leaders": broker.pointer("/placement/load/leaders"),
+        "replicas": broker.pointer("/placement/load/replicas"),
+        "peer_address": broker.pointer("/node/spec/advertise_addr"),
+        "kafka_address": broker.pointer("/node/spec/kafka_addr"),
+        "disk_id": broker.pointer("/node/spec/disk_id"),
+        "fingerprint": broker.pointer("/node/spec/fingerprint"),
+    })
+}

@@ -1,0 +1,249 @@
+//! Runs the brokers of `felixctl dev --nodes N` as separate processes.
+//!
+//! A broker may be started again by hand, so it cannot rely on being a child. The processes share a directory instead:
+//!
+//! | file | meaning |
+//! |---|---|
+//! | `parent.lock` | locked by `felixctl dev`; brokers stop when it is released, even by kill -9 |
+//! | `brokers.lock` | locked by every broker, so that `felixctl dev` can wait for all of them |
+//! | `tokens.json` | the current tokens |
+//! | `NAME.json`, `NAME.pid` | a broker's plan, and its process once it serves |
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use felix_controlplane::Authority;
+use felix_controlplane_client::Held;
+use felix_meta::{ClusterCommand, Command};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::broker::{Broker, BrokerPlan};
+use super::ready::{ReadyNode, program};
+use super::{seed, stop_signal};
+use crate::commands::App;
+use crate::contexts::write_private;
+use crate::exit::{Exit, Failure};
+
+const PARENT_LOCK: &str = "parent.lock";
+const BROKERS_LOCK: &str = "brokers.lock";
+const TOKENS: &str = "tokens.json";
+
+/// How often a process looks at the files of the others.
+pub(super) const POLL: Duration = Duration::from_millis(100);
+/// How long brokers get to stop cleanly.
+const STOP_TIME: Duration = Duration::from_secs(30);
+
+/// The broker processes. Dropping this kills those that it started.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    directory: PathBuf,
+    parent_lock: File,
+    tasks: JoinSet<()>,
+    /// Each says whether its broker stopped with an error.
+    children: JoinSet<bool>,
+}
+
+impl Cluster {
+    /// Starts the brokers, and returns when all of them serve.
+    pub(super) async fn start(
+        directory: PathBuf,
+        plans: &[BrokerPlan],
+        tokens: [Held; 3],
+        authority: &Authority,
+    ) -> Result<(Self, Vec<ReadyNode>), Failure> {
+        fs::create_dir_all(&directory)?;
+        // The brokers of a killed parent may still be stopping.
+        brokers_stopped(&directory).await?;
+        let parent_lock = File::create(directory.join(PARENT_LOCK))?;
+        parent_lock.lock()?;
+        let mut cluster = Self {
+            directory,
+            parent_lock,
+            tasks: JoinSet::new(),
+            children: JoinSet::new(),
+        };
+        cluster.share_tokens(tokens)?;
+        cluster.tasks.spawn(adopt(authority.clone()));
+        let mut nodes = Vec::new();
+        for plan in plans {
+            nodes.push(cluster.spawn(plan).await?);
+        }
+        drop(
+            authority
+                .watch()
+                .wait_for(|catalogue| catalogue.cluster().is_formed())
+                .await,
+        );
+        Ok((cluster, nodes))
+    }
+
+    pub(super) async fn stop(mut self) -> Result<(), Failure> {
+        // A broker that ended earlier has said why.
+        while self.children.try_join_next().is_some() {}
+        self.parent_lock.unlock()?;
+        brokers_stopped(&self.directory).await?;
+        if self.children.join_all().await.contains(&true) {
+            return Err(Failure::failed(
+                "a broker did not stop cleanly; its error is above",
+            ));
+        }
+        Ok(())
+    }
+
+    fn share_tokens(&mut self, tokens: [Held; 3]) -> Result<(), Failure> {
+        let (file, client) = (self.directory.join(TOKENS), tokens[0].clone());
+        let write = move || {
+            write_json(
+                &file,
+                &tokens.each_ref().map(|held| held.token().to_string()),
+            )
+        };
+        let mut written = client.token();
+        write()?;
+        self.tasks.spawn(async move {
+            loop {
+                client.other_than(&written).await;
+                written = client.token();
+                if let Err(error) = write() {
+                    tracing::warn!(
+                        error = error.message,
+                        "the brokers did not get their new tokens"
+                    );
+                }
+            }
+        });
+        Ok(())
+    }
+
+    async fn spawn(&mut self, plan: &BrokerPlan) -> Result<ReadyNode, Failure> {
+        let file = self.directory.join(format!("{}.json", plan.name));
+        write_json(&file, plan)?;
+        let mut command = program()?;
+        command.extend(["dev-broker".to_owned(), file.display().to_string()]);
+        let mut child = tokio::process::Command::new(std::env::current_exe()?)
+            .args(command.iter().skip(1))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            // Ctrl-C reaches only the parent, which stops the gateway first.
+            .process_group(0)
+            .kill_on_drop(true)
+            .spawn()?;
+        let mut line = String::new();
+        if let Some(output) = &mut child.stdout {
+            BufReader::new(output).read_line(&mut line).await?;
+        }
+        let Some(pid) = child.id().filter(|_| !line.is_empty()) else {
+            return Err(Failure::failed(format!(
+                "broker {} did not start; its error is above",
+                plan.name
+            )));
+        };
+        self.children.spawn(async move {
+            child
+                .wait()
+                .await
+                .is_ok_and(|status| status.code().is_some_and(|code| code != 0))
+        });
+        Ok(ReadyNode {
+            pid,
+            pid_file: Some(file.with_extension("pid")),
+            ..ReadyNode::new(plan, command)
+        })
+    }
+}
+
+/// `felixctl dev-broker PLAN`: serves until it is told to stop or `felixctl dev` ends.
+pub(crate) async fn run_broker(app: &App, plan_file: &Path) -> Result<(), Failure> {
+    let stop = stop_signal()?;
+    let plan: BrokerPlan = read_json(plan_file)?;
+    let running = File::open(plan_file.with_file_name(BROKERS_LOCK))?;
+    running.lock_shared()?;
+    let parent = File::open(plan_file.with_file_name(PARENT_LOCK))?;
+    if parent.try_lock_shared().is_ok() {
+        return Err(
+            Failure::new(Exit::Conflict, "this broker's cluster is not running")
+                .with_hint("start it with `felixctl dev`"),
+        );
+    }
+    let read_tokens = || read_json::<[String; 3]>(&plan_file.with_file_name(TOKENS));
+    let tokens = read_tokens()?.map(|token| Held::new(&token));
+    let follow_parent = async || {
+        while parent.try_lock_shared().is_err() {
+            for (held, token) in tokens.iter().zip(read_tokens().into_iter().flatten()) {
+                if *held.token() != *token {
+                    held.replace(&token);
+                }
+            }
+            sleep(POLL).await;
+        }
+    };
+    let broker = tokio::select! {
+        broker = Broker::start(&plan, tokens.clone()) => broker?,
+        () = follow_parent() => return Ok(()),
+    };
+    write_json(&plan_file.with_extension("pid"), &std::process::id())?;
+    app.output.text(&format!(
+        "Broker {} is ready at {}.\n",
+        plan.name, plan.ports.broker
+    ))?;
+    tokio::select! {
+        () = stop => {}
+        () = follow_parent() => {}
+    }
+    let late = |_| Failure::failed(format!("broker {} did not stop in time", plan.name));
+    timeout(STOP_TIME, broker.stop()).await.map_err(late)?
+}
+
+/// The first broker has the directory of the single node, so no other data is worth waiting for.
+async fn adopt(authority: Authority) {
+    let mut changes = authority.watch();
+    let first = seed::broker_name(0);
+    drop(
+        changes
+            .wait_for(|catalogue| catalogue.cluster().broker_named(&first).is_some())
+            .await,
+    );
+    if let Ok(name) = first.parse()
+        && let Err(error) = authority
+            .submit(Command::Cluster(ClusterCommand::Adopt(name)))
+            .await
+        && !authority.catalogue().cluster().is_formed()
+    {
+        tracing::error!(%error, "the existing streams have no broker");
+    }
+}
+
+async fn brokers_stopped(directory: &Path) -> Result<(), Failure> {
+    let lock = File::create(directory.join(BROKERS_LOCK))?;
+    let free = async {
+        while lock.try_lock().is_err() {
+            sleep(POLL).await;
+        }
+    };
+    timeout(STOP_TIME, free).await.map_err(|_| {
+        Failure::failed("a broker does not stop").with_hint(format!(
+            "it may be paused; the .pid files in {} name the processes",
+            directory.display()
+        ))
+    })
+}
+
+fn write_json(file: &Path, value: &impl Serialize) -> Result<(), Failure> {
+    let bytes = serde_json::to_vec(value).map_err(|error| in_file(file, &error))?;
+    write_private(file, &bytes).map_err(|error| in_file(file, &error))
+}
+
+pub(super) fn read_json<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
+    let bytes = fs::read(file).map_err(|error| in_file(file, &error))?;
+    serde_json::from_slice(&bytes).map_err(|error| in_file(file, &error))
+}
+
+fn in_file(file: &Path, error: &dyn std::fmt::Display) -> Failure {
+    Failure::failed(format!("{}: {error}", file.display()))
+}
