@@ -3,6 +3,10 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use serde_json::{Map, Value};
+
+use crate::output::{escape, escape_json, escape_line};
+
 /// The exit status of every command. A status never changes its meaning; scripts rely on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
@@ -66,8 +70,8 @@ pub struct Failure {
     pub code: Option<String>,
     /// What the person could do next.
     pub hint: Option<String>,
-    /// What a condition found instead, such as `current_version`, by its name in JSON.
-    pub number: Option<Box<(&'static str, Option<u64>)>>,
+    /// More fields of the JSON error, such as `current_version`.
+    pub details: Box<Map<String, Value>>,
     /// Names close to the one that was not found, best first.
     pub did_you_mean: Vec<String>,
 }
@@ -81,7 +85,7 @@ impl Failure {
             message: message.into(),
             code: None,
             hint: None,
-            number: None,
+            details: Box::default(),
             did_you_mean: Vec::new(),
         }
     }
@@ -118,10 +122,10 @@ impl Failure {
         self
     }
 
-    /// Adds what a condition found instead.
+    /// Adds a field to the JSON error.
     #[must_use]
-    pub fn with_number(mut self, name: &'static str, number: Option<u64>) -> Self {
-        self.number = Some(Box::new((name, number)));
+    pub fn with_detail(mut self, name: &str, value: impl Into<Value>) -> Self {
+        self.details.insert(name.to_owned(), value.into());
         self
     }
 
@@ -135,7 +139,7 @@ impl Failure {
     /// The lines shown on standard error for a person.
     #[must_use]
     pub fn for_people(&self) -> String {
-        let mut text = format!("error: {}", self.message);
+        let mut text = format!("error: {}", escape_line(self.message.as_bytes()));
         if let Some(code) = &self.code {
             text.push_str(&format!(" ({code})"));
         }
@@ -149,20 +153,17 @@ impl Failure {
         if let Some(hint) = &self.hint {
             text.push_str(&format!("\n  {hint}"));
         }
-        text
+        escape(text.as_bytes())
     }
 
     /// The one line shown on standard error when `--json` was asked for.
     #[must_use]
     pub fn for_machines(&self) -> String {
-        let mut object = serde_json::Map::new();
+        let mut object = Map::clone(&self.details);
         object.insert("error".into(), self.message.clone().into());
         object.insert("exit".into(), self.exit.number().into());
         if let Some(code) = &self.code {
             object.insert("code".into(), code.clone().into());
-        }
-        if let Some((name, number)) = self.number.as_deref() {
-            object.insert((*name).into(), (*number).into());
         }
         if let Some(hint) = &self.hint {
             object.insert("hint".into(), hint.clone().into());
@@ -170,7 +171,7 @@ impl Failure {
         if !self.did_you_mean.is_empty() {
             object.insert("did_you_mean".into(), self.did_you_mean.clone().into());
         }
-        serde_json::Value::Object(object).to_string()
+        escape_json(&Value::Object(object).to_string()).into_owned()
     }
 }
 
@@ -212,7 +213,7 @@ mod tests {
         let line = failure.for_machines();
         assert!(!line.contains('\n'));
         assert_eq!(
-            serde_json::from_str::<serde_json::Value>(&line).expect("json"),
+            serde_json::from_str::<Value>(&line).expect("json"),
             serde_json::json!({
                 "error": "no stream \"ordrs\"\nhere", "exit": 3, "did_you_mean": ["orders"],
             })

@@ -29,6 +29,7 @@ pub mod settings;
 pub mod sign_in;
 pub mod suggest;
 pub mod surroundings;
+mod text;
 pub mod trust;
 
 use std::ffi::OsString;
@@ -125,4 +126,13 @@ fn report_failure(failure: &Failure, json: bool) {
     };
     // When standard error is gone, the exit status is all that is left to say.
     let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// Makes a property test try the same inputs in every run.
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    proptest::test_runner::Config {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..Default::default()
+    }
 }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 pub struct Record {
     pub(crate) payload: Bytes,
     pub(crate) key: Option<Bytes>,
-    pub(crate) headers: Vec<(Bytes, Bytes)>,
+    pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
+    pub(crate) is_tombstone: bool,
     pub(crate) timestamp_ms: Option<i64>,
 }
 
@@ -19,6 +20,16 @@ impl Record {
     pub fn new(payload: impl Into<Bytes>) -> Self {
         Self {
             payload: payload.into(),
+            ..Self::default()
+        }
+    }
+
+    /// A record whose value is null. On a compacted stream it deletes its [`key`](Self::key). Needs a broker with
+    /// the `records` extension, and cannot be scheduled.
+    #[must_use]
+    pub fn tombstone() -> Self {
+        Self {
+            is_tombstone: true,
             ..Self::default()
         }
     }
@@ -33,7 +44,14 @@ impl Record {
     /// Adds a header. Needs a broker with the `records` extension.
     #[must_use]
     pub fn header(mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        self.headers.push((name.into(), value.into()));
+        self.headers.push((name.into(), Some(value.into())));
+        self
+    }
+
+    /// Adds a header whose value is null rather than empty. Needs a broker with the `records` extension.
+    #[must_use]
+    pub fn null_header(mut self, name: impl Into<Bytes>) -> Self {
+        self.headers.push((name.into(), None));
         self
     }
 
@@ -47,7 +65,7 @@ impl Record {
 
     /// Whether only the `records` extension can carry it.
     pub(crate) fn is_rich(&self) -> bool {
-        !self.headers.is_empty() || self.timestamp_ms.is_some()
+        !self.headers.is_empty() || self.timestamp_ms.is_some() || self.is_tombstone
     }
 }
 

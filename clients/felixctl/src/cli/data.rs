@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::output::Format;
-use crate::parse::Start;
+use crate::parse::{LineSet, Start};
 
 /// Publish to a stream.
 #[derive(Clone, Debug, Args)]
@@ -44,11 +44,28 @@ pub struct Pub {
     #[arg(long, num_args = 0..=1, default_missing_value = "365d", value_parser = crate::parse::duration, value_name = "TIME", require_equals = true)]
     pub wait: Option<Duration>,
     /// Let the records become visible at this time, such as 2026-11-30T09:15:00Z
-    #[arg(long, value_parser = crate::parse::rfc3339, value_name = "TIME", conflicts_with_all = ["idempotent", "after"])]
+    #[arg(long, value_parser = crate::parse::time, value_name = "TIME", conflicts_with_all = ["idempotent", "after"])]
     pub at: Option<i64>,
     /// Let the records become visible after this long
     #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", conflicts_with = "idempotent")]
     pub after: Option<Duration>,
+    /// Leave out these input lines, such as 1-5000, to resume after a failure
+    #[arg(long, value_name = "RANGES", conflicts_with_all = ["data", "file", "whole"])]
+    pub skip_lines: Option<LineSet>,
+    /// With --ndjson, write each record to the shard it was exported from
+    #[arg(long, requires = "ndjson", conflicts_with_all = ["at", "after"])]
+    pub keep_shards: bool,
+}
+
+impl Pub {
+    /// Whether each line of standard input is a record.
+    pub(crate) fn reads_lines(&self) -> bool {
+        self.data.is_none() && self.source.file.is_none() && !self.source.whole
+    }
+
+    pub(crate) fn is_scheduled(&self) -> bool {
+        self.at.is_some() || self.after.is_some()
+    }
 }
 
 /// Where published records come from.

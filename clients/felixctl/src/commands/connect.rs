@@ -91,7 +91,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         .and_then(|rest| rest.strip_prefix(": "));
     let failure = Failure::new(exit, said.unwrap_or(&text)).with_code(error.code());
     let failure = match standing_in_the_way(error) {
-        Some((name, number)) => failure.with_number(name, number),
+        Some((name, number)) => failure.with_detail(name, number),
         None => failure,
     };
     match (error.code(), exit) {

@@ -1,6 +1,6 @@
 //! `cache get | put | rm KEY | ls-keys | watch` and `counter add | get`.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 
 use bytes::Bytes;
 use felix_client::{
@@ -12,9 +12,10 @@ use super::App;
 use super::connect::{connect, failure, is_unknown_name};
 use crate::cli::{CacheKeys, CachePut, CacheWatch, CounterCommand, ValueSource};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, Shape, escape, json_text};
+use crate::output::{Field, Listing, Report, Shape, escape, escape_line, json_text};
 use crate::parse::show_time;
 use crate::settings::Settings;
+use crate::text::read_bytes;
 
 /// Largest value taken from a file or standard input. No record is larger.
 const VALUE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -135,6 +136,11 @@ pub(super) async fn put(app: &App, args: &CachePut) -> Result<(), Failure> {
     let stored = stored.map_err(|error| failure(&error.into()));
     let version = open.done(app, stored).await?;
     let report = json!({"key": key, "version": version});
+    if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
+        app.output
+            .warn("--ttl 0 expires the key at once; leave out --ttl to keep it");
+    }
+    let key = escape_line(key.as_bytes());
     written(app, &format!("{key} is set"), version, |app| {
         app.output
             .report(&Report::one("felixctl.cache.put/1", FIELDS, &report))
@@ -156,26 +162,19 @@ fn written(
 
 /// The value of an argument, a file, or all of standard input.
 pub(super) fn value_of(source: &ValueSource) -> Result<Bytes, Failure> {
-    let mut bytes = Vec::new();
-    match (&source.value, &source.file) {
+    let (name, read) = match (&source.value, &source.file) {
         (Some(value), _) => return Ok(value.clone().into()),
-        (None, Some(file)) => {
-            let name = |error: io::Error| Failure::usage(format!("{}: {error}", file.display()));
-            let opened = std::fs::File::open(file).map_err(name)?;
-            opened
-                .take(VALUE_BYTES_MAX + 1)
-                .read_to_end(&mut bytes)
-                .map_err(name)?;
-        }
-        (None, None) => {
-            let stdin = io::stdin().lock();
-            stdin.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-        }
-    }
-    if bytes.len() as u64 > VALUE_BYTES_MAX {
-        return Err(Failure::usage("the value is larger than 16 MiB"));
-    }
-    Ok(bytes.into())
+        (None, Some(file)) => (
+            file.display().to_string(),
+            std::fs::File::open(file).and_then(|file| read_bytes(file, VALUE_BYTES_MAX)),
+        ),
+        (None, None) => (
+            "standard input".into(),
+            read_bytes(io::stdin().lock(), VALUE_BYTES_MAX),
+        ),
+    };
+    read.map(Bytes::from)
+        .map_err(|error| Failure::usage(format!("{name}: {error}")))
 }
 
 pub(super) async fn remove(
@@ -201,6 +200,7 @@ pub(super) async fn remove(
         let report = Report::one("felixctl.cache.rm/1", FIELDS, &report);
         return Ok(app.output.report(&report)?);
     }
+    let key = escape_line(key.as_bytes());
     let said = if removed {
         format!("{key} is removed")
     } else {
@@ -211,41 +211,42 @@ pub(super) async fn remove(
 
 pub(super) async fn keys(app: &App, args: &CacheKeys) -> Result<(), Failure> {
     let open = open(app, &args.cache).await?;
-    let listed = list(&open.cache, args).await;
-    let rows = open.done(app, listed).await?;
+    let listed = list(app, &open.cache, args).await;
+    open.done(app, listed).await
+}
+
+async fn list(app: &App, cache: &Cache, args: &CacheKeys) -> Result<(), Failure> {
     let fields = if args.values {
         ENTRY_FIELDS
     } else {
         KEY_FIELDS
     };
-    let report = Report::list("felixctl.cache.keys/1", fields, rows);
-    Ok(app.output.report(&report)?)
-}
-
-async fn list(cache: &Cache, args: &CacheKeys) -> Result<Vec<Map<String, Value>>, Failure> {
-    let mut rows = Vec::new();
+    let mut listing = Listing::new(app.output, "felixctl.cache.keys/1", fields);
+    let mut left = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let mut after = args.after.clone();
-    loop {
-        let left = args.limit.saturating_sub(rows.len() as u64);
-        if left == 0 {
-            return Ok(rows);
-        }
+    let more = loop {
         let options = ListOptions {
             prefix: args.prefix.clone(),
             after,
-            limit: u32::try_from(left).unwrap_or(u32::MAX),
+            // One key beyond the limit shows that there are more.
+            limit: u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX),
             values: args.values,
         };
         let page = cache.list(options).await;
         let page = page.map_err(|error| failure(&error.into()))?;
-        let left = usize::try_from(left).unwrap_or(usize::MAX);
         let entries = page.entries.iter().take(left);
-        rows.extend(entries.map(|listed| object(&listed.key, &listed.entry)));
-        after = page.next;
-        if after.is_none() {
-            return Ok(rows);
+        listing.push(entries.map(|listed| object(&listed.key, &listed.entry)))?;
+        if page.entries.len() > left || page.next.is_none() {
+            break page.entries.len() > left;
         }
+        left -= page.entries.len();
+        after = page.next;
+    };
+    listing.finish()?;
+    if more {
+        app.output.warn_of_more(args.limit);
     }
+    Ok(())
 }
 
 pub(super) async fn watch(app: &App, args: &CacheWatch) -> Result<(), Failure> {
@@ -291,10 +292,10 @@ async fn follow(app: &App, cache: &Cache, args: &CacheWatch) -> Result<(), Failu
 
 fn change_line(app: &App, cache: &str, change: &Change) -> String {
     if !app.output.is_json() {
-        let key = crate::output::escape_line(change.key.as_bytes());
+        let key = escape_line(change.key.as_bytes());
         return match (&change.value, app.output.shape) {
-            (_, Shape::Name) => format!("{key}\n"),
-            (Some(value), _) => format!("{key}  {}\n", crate::output::escape_line(value)),
+            (_, Shape::Name) => app.output.name(&change.key) + "\n",
+            (Some(value), _) => format!("{key}  {}\n", escape_line(value)),
             (None, _) => format!("{key}  (gone)\n"),
         };
     }

@@ -10,7 +10,6 @@ mod context;
 mod credential;
 mod group;
 mod identity;
-mod input;
 mod keys;
 mod login;
 mod members;
@@ -23,6 +22,7 @@ mod restore;
 mod schedule;
 mod shard;
 mod stream;
+mod stream_stats;
 mod sub;
 mod template;
 mod tenant;
@@ -59,8 +59,7 @@ pub struct App {
 }
 
 impl App {
-    /// Carries out one command. Ctrl-C ends it where it stands, except for `dev`, which stops
-    /// its node first, `group consume`, which gives records back, and `bench`, which listens on its own runtime.
+    /// Runs one command. Ctrl-C ends it at once, unless the command handles the signal itself.
     ///
     /// # Errors
     /// The failure to show, with the exit status.
@@ -69,7 +68,7 @@ impl App {
         if listens
             || matches!(
                 command,
-                Command::Dev(_) | Command::DevBroker { .. } | Command::Bench(_)
+                Command::Dev(_) | Command::DevBroker { .. } | Command::Bench(_) | Command::Pub(_)
             )
         {
             return self.dispatch(command).await;
@@ -85,7 +84,7 @@ impl App {
             Command::Dev(command) => crate::dev::run(self, &command).await,
             Command::DevBroker { plan } => crate::dev::run_broker(self, &plan).await,
             Command::Install(command) => crate::dev::install(self, &command).await,
-            Command::Pub(command) => publish::run(self, &command).await,
+            Command::Pub(command) => Box::pin(publish::run(self, &command)).await,
             Command::Sub(command) => sub::follow(self, &command).await,
             Command::Read(command) => sub::read(self, &command).await,
             Command::Stream(command) => stream::run(self, command).await,

@@ -2,69 +2,66 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use felix_client::{Record, ScheduledRecord, Waiting};
+use felix_client::{ScheduledRecord, Waiting};
 use serde_json::{Value, json};
 
 use super::App;
 use super::connect::{connect, failure};
-use super::input::Inputs;
 use super::reading::named;
 use crate::cli::{Pub, ScheduleCommand};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, json_text};
-use crate::parse::show_time;
+use crate::output::{Field, Listing, Report, json_text};
+use crate::parse::{show_duration, show_time};
 
-/// Publishes for later. `None` when the records are to be visible now.
-pub(super) fn due(args: &Pub) -> Option<SystemTime> {
-    match (args.at, args.after) {
-        (Some(at_ms), _) => {
-            let at_ms = u64::try_from(at_ms).unwrap_or_default();
-            Some(UNIX_EPOCH + Duration::from_millis(at_ms))
+/// How far ahead a broker accepts a scheduled record.
+const AHEAD_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+/// When the records of `pub` are due; `None` when they are published now.
+pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> {
+    let now = SystemTime::now();
+    let (flag, due) = match (args.at, args.after) {
+        (Some(at_ms), _) => (
+            "--at",
+            UNIX_EPOCH + Duration::from_millis(at_ms.max(0).unsigned_abs()),
+        ),
+        (None, Some(after)) => ("--in", now + after),
+        (None, None) => return Ok(None),
+    };
+    match due.duration_since(now) {
+        Ok(ahead) if ahead > AHEAD_MAX => {
+            let message = format!(
+                "{flag} is {} ahead; the limit is 30 days",
+                show_duration(ahead)
+            );
+            return Err(Failure::new(Exit::Refused, message).with_code("limit_exceeded"));
         }
-        (None, after) => Some(SystemTime::now() + after?),
+        Ok(_) => {}
+        Err(past) => app.output.warn(&format!(
+            "--at is {} in the past, so the records are delivered now",
+            show_duration(past.duration())
+        )),
     }
+    Ok(Some(due))
 }
 
-pub(super) async fn publish(app: &App, args: &Pub, due: SystemTime) -> Result<(), Failure> {
+/// The list in which `pub` prints a [`row`] for each record that it schedules.
+pub(super) fn listing(app: &App) -> Listing {
     const FIELDS: &[Field] = &[
         Field::plain("id"),
         Field::plain("shard"),
         Field::plain("due"),
         Field::plain("due_ms"),
     ];
-    let settings = app.settings()?;
-    let mut inputs = Inputs::open(args)?;
-    let client = connect(app, &settings).await?;
-    let mut scheduled = Vec::new();
-    while let Some(input) = inputs.next().await {
-        let input = input?;
-        let attempt = || async {
-            let mut record = Record::new(input.value.clone());
-            if let Some(key) = &input.key {
-                record = record.key(key.clone());
-            }
-            for (name, value) in &input.headers {
-                record = record.header(name.clone(), value.clone());
-            }
-            let schedule = client
-                .schedule(&args.stream)
-                .map_err(|error| failure(&error.into()))?;
-            let added = schedule.add(due, record).await;
-            added.map_err(|error| failure(&error.into()))
-        };
-        scheduled.push(named(app, &settings, &args.stream, args.wait, attempt).await?);
-    }
-    client.close().await;
-    let rows = scheduled.iter().map(|scheduled: &ScheduledRecord| {
-        json!({
-            "id": scheduled.id,
-            "shard": scheduled.shard,
-            "due_ms": scheduled.due_ms,
-            "due": time(scheduled.due_ms),
-        })
-    });
-    let report = Report::list("felixctl.pub.scheduled/1", FIELDS, rows);
-    Ok(app.output.report(&report)?)
+    Listing::new(app.output, "felixctl.pub.scheduled/1", FIELDS)
+}
+
+pub(super) fn row(scheduled: &ScheduledRecord) -> Value {
+    json!({
+        "id": scheduled.id,
+        "shard": scheduled.shard,
+        "due_ms": scheduled.due_ms,
+        "due": time(scheduled.due_ms),
+    })
 }
 
 fn time(ms: u64) -> Value {
@@ -82,9 +79,9 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
         let schedule = schedule.map_err(|error| failure(&error.into()))?;
         match command {
             ScheduleCommand::Ls { limit, .. } => {
-                let waiting = schedule.list(*limit).await;
+                let waiting = schedule.list(limit.saturating_add(1)).await;
                 waiting
-                    .map(Done::Listed)
+                    .map(|waiting| Done::Listed(waiting, *limit))
                     .map_err(|error| failure(&error.into()))
             }
             ScheduleCommand::Cancel { id, .. } => {
@@ -98,7 +95,7 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
     let done = named(app, &settings, stream, None, attempt).await;
     client.close().await;
     match (done?, command) {
-        (Done::Listed(waiting), _) => list(app, &waiting),
+        (Done::Listed(waiting, limit), _) => list(app, &waiting, limit),
         (Done::Cancelled(true), ScheduleCommand::Cancel { id, .. }) => {
             const FIELDS: &[Field] = &[Field::plain("id"), Field::plain("cancelled")];
             if app.output.is_json() {
@@ -117,11 +114,12 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
 
 /// What a command came to.
 enum Done {
-    Listed(Vec<Waiting>),
+    /// With the limit; one record beyond it shows that there are more.
+    Listed(Vec<Waiting>, usize),
     Cancelled(bool),
 }
 
-fn list(app: &App, waiting: &[Waiting]) -> Result<(), Failure> {
+fn list(app: &App, waiting: &[Waiting], limit: usize) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("id"),
         Field::plain("due"),
@@ -132,7 +130,7 @@ fn list(app: &App, waiting: &[Waiting]) -> Result<(), Failure> {
         Field::plain("value"),
         Field::plain("value_encoding"),
     ];
-    let rows = waiting.iter().map(|record| {
+    let rows = waiting.iter().take(limit).map(|record| {
         let (key, key_encoding) = json_text(record.key.as_deref());
         let (value, value_encoding) = json_text(record.value.as_deref());
         json!({
@@ -147,5 +145,9 @@ fn list(app: &App, waiting: &[Waiting]) -> Result<(), Failure> {
         })
     });
     let report = Report::list("felixctl.schedule.ls/1", FIELDS, rows);
-    Ok(app.output.report(&report)?)
+    app.output.report(&report)?;
+    if waiting.len() > limit {
+        app.output.warn_of_more(limit as u64);
+    }
+    Ok(())
 }

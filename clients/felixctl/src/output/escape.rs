@@ -1,6 +1,7 @@
 //! Payload bytes made safe for a terminal. A record may hold anything: an escape sequence that
 //! retitles the window, a bell, half a character, or an override that shows text backwards.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Bytes as text in which nothing can act on a terminal. Line breaks and tabs stay; every other
@@ -17,11 +18,36 @@ pub fn escape_line(bytes: &[u8]) -> String {
     escape_where(bytes, |_| false)
 }
 
+/// The same JSON, with `\u` escapes for the characters that JSON allows and a terminal acts on.
+#[must_use]
+pub fn escape_json(json: &str) -> Cow<'_, str> {
+    let needs_escape = |c: char| c > '~' && is_dangerous(c);
+    if !json.contains(needs_escape) {
+        return json.into();
+    }
+    let mut text = String::with_capacity(json.len());
+    for c in json.chars() {
+        if needs_escape(c) {
+            text.extend(
+                c.encode_utf16(&mut [0; 2])
+                    .iter()
+                    .map(|unit| format!("\\u{unit:04x}")),
+            );
+        } else {
+            text.push(c);
+        }
+    }
+    text.into()
+}
+
 fn escape_where(bytes: &[u8], keeps: impl Fn(char) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            if keeps(c) || !is_dangerous(c) {
+            // Persian, Indic scripts and emoji need joiners. After ASCII they only hide a difference.
+            let joins = matches!(c, '\u{200c}' | '\u{200d}')
+                && text.ends_with(|last: char| !last.is_ascii() && !is_dangerous(last));
+            if keeps(c) || joins || !is_dangerous(c) {
                 text.push(c);
                 continue;
             }
@@ -75,6 +101,10 @@ mod tests {
 
     #[test]
     fn text_in_any_language_is_left_alone() {
+        for word in ["می\u{200c}خواهم", "👩\u{200d}💻"] {
+            assert_eq!(escape(word.as_bytes()), word);
+        }
+        assert_eq!(escape("ad\u{200d}min".as_bytes()), "ad\\u{200d}min");
         assert_eq!(escape("Grüße, 世界 🦀".as_bytes()), "Grüße, 世界 🦀");
         assert_eq!(escape(b"two\nlines\tand a tab"), "two\nlines\tand a tab");
     }
@@ -93,7 +123,7 @@ mod tests {
         #[test]
         fn no_bytes_at_all_get_a_control_character_through(bytes: Vec<u8>) {
             let line = escape_line(&bytes);
-            prop_assert!(line.chars().all(|c| !is_dangerous(c)));
+            prop_assert!(line.chars().all(|c| !c.is_control()));
         }
     }
 }

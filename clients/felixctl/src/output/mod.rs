@@ -2,12 +2,15 @@
 
 mod escape;
 mod format;
+mod listing;
 mod record;
 mod report;
 mod style;
+mod table;
 
-pub use escape::{escape, escape_line};
+pub use escape::{escape, escape_json, escape_line};
 pub use format::{BadFormat, Format, write_for_people};
+pub use listing::Listing;
 pub use record::{RECORD_SCHEMA, Seen, json_text};
 pub use report::{Field, Report};
 pub use style::Style;
@@ -46,10 +49,12 @@ impl Output {
     #[must_use]
     pub fn to_stdout(shape: Shape, no_color: bool) -> Self {
         let terminal = io::stdout().is_terminal();
+        let size = console::Term::stdout().size_checked().filter(|_| terminal);
+        let width = size.map(|(_, columns)| usize::from(columns));
         Self {
             shape,
             terminal,
-            style: Style::new(terminal && !no_color),
+            style: Style::new(terminal && !no_color).within(width),
         }
     }
 
@@ -64,13 +69,7 @@ impl Output {
     /// # Errors
     /// When standard output cannot be written.
     pub fn report(&self, report: &Report) -> io::Result<()> {
-        let text = match self.shape {
-            Shape::Table => report.table(self.style),
-            Shape::Json => report.json(),
-            Shape::Ndjson => report.ndjson(),
-            Shape::Name => report.names(),
-        };
-        self.text(&text)
+        Listing::of(*self, report.clone()).finish()
     }
 
     /// Prints a sentence for people; programs get nothing, their document says it.
@@ -81,7 +80,45 @@ impl Output {
         if self.is_json() || self.shape == Shape::Name {
             return Ok(());
         }
-        self.text(&format!("{text}\n"))
+        self.text(&format!("{}\n", escape(text.as_bytes())))
+    }
+
+    /// Warns on standard error; with JSON output, as an object with the field `warning`.
+    pub fn warn(&self, text: &str) {
+        if self.is_json() {
+            to_stderr(&escape_json(
+                &serde_json::json!({ "warning": text }).to_string(),
+            ));
+        } else {
+            self.note(&format!("warning: {text}"));
+        }
+    }
+
+    /// Tells a person on standard error what is going on. Silent with JSON output.
+    pub fn note(&self, text: &str) {
+        if !self.is_json() {
+            to_stderr(&escape_line(text.as_bytes()));
+        }
+    }
+
+    /// Warns that a list stopped at its limit.
+    pub fn warn_of_more(&self, shown: u64) {
+        self.warn(&format!(
+            "{} shown; use --limit for more",
+            indicatif::HumanCount(shown)
+        ));
+    }
+
+    /// A name for `-o name`: exact in a pipe, unless it would be taken for two names.
+    #[must_use]
+    pub fn name(&self, name: &str) -> String {
+        if !self.terminal {
+            if !name.contains('\n') {
+                return name.to_owned();
+            }
+            self.warn("a name with a line break is printed escaped; -o ndjson prints it exactly");
+        }
+        escape_line(name.as_bytes())
     }
 
     /// Prints text as it is.
@@ -89,6 +126,11 @@ impl Output {
     /// # Errors
     /// When standard output cannot be written.
     pub fn text(&self, text: &str) -> io::Result<()> {
+        let text = if self.is_json() {
+            escape_json(text)
+        } else {
+            text.into()
+        };
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             // Whoever reads the output and goes away (`| head`) has what he wanted.
@@ -96,4 +138,15 @@ impl Output {
             written => written,
         }
     }
+}
+
+/// A count with its noun: `1 record`, `2 records`.
+#[must_use]
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn to_stderr(line: &str) {
+    // A closed standard error must not stop the work.
+    let _ = writeln!(io::stderr(), "{line}");
 }

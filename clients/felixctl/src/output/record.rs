@@ -49,7 +49,10 @@ impl Seen {
         insert_bytes(&mut object, "value", self.value.as_deref());
         let headers = self.headers.iter().map(|(name, value)| {
             let mut header = Map::new();
-            header.insert("name".into(), String::from_utf8_lossy(name).into());
+            insert_bytes(&mut header, "name", Some(name));
+            if std::str::from_utf8(name).is_ok() {
+                header.remove("name_encoding");
+            }
             insert_bytes(&mut header, "value", value.as_deref());
             Value::Object(header)
         });

@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::Style;
+use super::table::Table;
 
 /// One column: the JSON field, and how a person reads it.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +39,7 @@ impl Field {
 pub struct Report {
     schema: &'static str,
     fields: &'static [Field],
-    rows: Vec<Map<String, Value>>,
+    pub(super) rows: Vec<Map<String, Value>>,
     one: bool,
 }
 
@@ -74,10 +75,19 @@ impl Report {
     /// Aligned columns with a head; one thing stands on its side, a field a line.
     #[must_use]
     pub fn table(&self, style: Style) -> String {
+        self.page(&mut Table::default(), style)
+    }
+
+    pub(super) fn extend<T: Serialize>(&mut self, items: impl IntoIterator<Item = T>) {
+        self.rows
+            .extend(items.into_iter().map(|item| row(self.fields, &item)));
+    }
+
+    pub(super) fn page(&self, table: &mut Table, style: Style) -> String {
         if self.one {
             self.sheet(style)
         } else {
-            self.columns(style)
+            self.columns(table, style)
         }
     }
 
@@ -114,7 +124,7 @@ impl Report {
         text
     }
 
-    fn columns(&self, style: Style) -> String {
+    fn columns(&self, table: &mut Table, style: Style) -> String {
         let head: Vec<String> = self
             .fields
             .iter()
@@ -125,19 +135,7 @@ impl Report {
             .iter()
             .map(|row| self.fields.iter().map(|field| cell(field, row)).collect())
             .collect();
-        let mut widths: Vec<usize> = head.iter().map(|name| name.chars().count()).collect();
-        for line in &body {
-            for (width, text) in widths.iter_mut().zip(line) {
-                *width = (*width).max(text.chars().count());
-            }
-        }
-        let mut text = style.bold(&line(&head, &widths));
-        text.push('\n');
-        for cells in &body {
-            text.push_str(&line(cells, &widths));
-            text.push('\n');
-        }
-        text
+        table.page(&head, &body, style)
     }
 
     /// One JSON document: `{schema, items: […]}` for a list, `{schema, …fields}` for one thing.
@@ -171,16 +169,12 @@ impl Report {
         text
     }
 
-    /// The first field of each thing, one a line: what a script loops over.
-    #[must_use]
-    pub fn names(&self) -> String {
-        let mut text = String::new();
-        if let Some(first) = self.fields.first() {
-            for row in &self.rows {
-                text.push_str(&format!("{}\n", cell(first, row)));
-            }
-        }
-        text
+    /// The first field of each row, not escaped.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        self.rows.iter().filter_map(|row| {
+            let first = self.fields.first()?;
+            Some((first.show)(row.get(first.name)?))
+        })
     }
 }
 
@@ -202,16 +196,6 @@ fn row<T: Serialize>(fields: &[Field], item: &T) -> Map<String, Value> {
 
 fn cell(field: &Field, row: &Map<String, Value>) -> String {
     super::escape_line((field.show)(row.get(field.name).unwrap_or(&Value::Null)).as_bytes())
-}
-
-fn line(cells: &[String], widths: &[usize]) -> String {
-    let mut text = String::new();
-    for (cell, width) in cells.iter().zip(widths) {
-        text.push_str(cell);
-        let gap = (width + 2).saturating_sub(cell.chars().count());
-        text.extend(std::iter::repeat_n(' ', gap));
-    }
-    text.trim_end().to_owned()
 }
 
 fn show_plain(value: &Value) -> String {
@@ -285,7 +269,7 @@ mod tests {
 
     #[test]
     fn names_are_the_first_field_alone() {
-        assert_eq!(report().names(), "orders\nx\\x1b\n");
+        assert_eq!(report().names().collect::<Vec<_>>(), ["orders", "x\x1b"]);
     }
 
     #[test]

@@ -4,13 +4,19 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
     on: bool,
+    /// Columns of the terminal; `None` in a pipe.
+    pub(super) width: Option<usize>,
 }
 
 impl Style {
     /// Decorates when `on`.
     #[must_use]
     pub fn new(on: bool) -> Self {
-        Self { on }
+        Self { on, width: None }
+    }
+
+    pub(super) fn within(self, width: Option<usize>) -> Self {
+        Self { width, ..self }
     }
 
     /// Important text.

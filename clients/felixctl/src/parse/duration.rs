@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 /// Why a text is no length of time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadDuration {
@@ -12,12 +14,12 @@ pub enum BadDuration {
         text: String,
     },
     /// The letters after a number are no unit of time, or there are none.
-    #[error("{unit:?} is no unit of time; use ms, s, m, h, d or w")]
+    #[error("{unit:?} is no unit of time; use ms, s, m, h, d, w or y")]
     UnknownUnit {
         /// The letters after the number.
         unit: String,
     },
-    /// Longer than 64 bits of milliseconds.
+    /// Longer than ten thousand years.
     #[error("{text:?} is too long a time")]
     TooLong {
         /// What was typed.
@@ -25,56 +27,63 @@ pub enum BadDuration {
     },
 }
 
-/// Reads a length of time made of whole numbers and units, the largest first by custom only.
+/// Ten thousand years: far enough from the end of any clock that a deadline cannot overflow.
+const MS_MAX: f64 = 10_000.0 * 365.0 * 86_400_000.0;
+
+/// Reads a duration such as `1h30m`, `1.5 h` or `7days`, to the millisecond. A bare number is
+/// seconds, a day is 24 hours and a year is 365 days.
 ///
 /// # Errors
-/// When a number or a unit is missing or unknown, or the sum does not fit 64 bits of milliseconds.
+/// When a number or a unit is missing or unknown, or the sum is over ten thousand years.
 pub fn duration(text: &str) -> Result<Duration, BadDuration> {
-    let no_number = || BadDuration::NoNumber {
-        text: text.to_owned(),
-    };
-    let too_long = || BadDuration::TooLong {
-        text: text.to_owned(),
-    };
+    let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.trim();
-    if rest == "0" {
-        return Ok(Duration::ZERO);
-    }
-    if rest.is_empty() {
-        return Err(no_number());
-    }
-    let mut total_ms: u64 = 0;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(rest.len());
-        let (number, after) = rest.split_at(digits);
-        let number: u64 = match number {
-            "" => return Err(no_number()),
-            digits => digits.parse().map_err(|_| too_long())?,
-        };
-        let letters = after
-            .find(|c: char| !c.is_ascii_alphabetic())
-            .unwrap_or(after.len());
-        let (unit, after) = after.split_at(letters);
-        let unit_ms: u64 = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 604_800_000,
-            _ => {
-                return Err(BadDuration::UnknownUnit {
-                    unit: unit.to_owned(),
+    let mut total_ms = 0.0;
+    loop {
+        let is_first = rest == text.trim();
+        let (number, after) = rest.split_at(rest.find(|c| !is_number(c)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
+        let number: f64 = number.parse().map_err(|_| BadDuration::NoNumber {
+            text: text.to_owned(),
+        })?;
+        let ms = match unit.trim() {
+            "" if is_first && after.is_empty() => Some(1_000.0),
+            "" => {
+                return Err(BadDuration::NoNumber {
+                    text: text.to_owned(),
                 });
             }
+            // Many tools read a capital M as months.
+            "M" if is_first => None,
+            unit => unit_ms(unit),
         };
-        let part_ms = number.checked_mul(unit_ms).ok_or_else(too_long)?;
-        total_ms = total_ms.checked_add(part_ms).ok_or_else(too_long)?;
-        rest = after.trim_start();
+        total_ms += number
+            * ms.ok_or_else(|| BadDuration::UnknownUnit {
+                unit: unit.trim().to_owned(),
+            })?;
+        if total_ms > MS_MAX {
+            return Err(BadDuration::TooLong {
+                text: text.to_owned(),
+            });
+        }
+        if after.is_empty() {
+            return Ok(Duration::from_millis(total_ms.round() as u64));
+        }
+        rest = after;
     }
-    Ok(Duration::from_millis(total_ms))
+}
+
+/// jiff knows the spellings of the units. It gets one at a time, because it accepts neither
+/// `1.5d` nor `30m1h`.
+fn unit_ms(unit: &str) -> Option<f64> {
+    let span: Span = format!("1{}", unit.to_lowercase()).parse().ok()?;
+    let span = if span.get_years() == 1 {
+        Span::new().days(365)
+    } else {
+        span
+    };
+    let length = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    Some(length.as_millis_f64()).filter(|ms| *ms >= 1.0)
 }
 
 /// Shows a length of time in its two largest units, so that `1h30m` reads back as it was typed.
@@ -111,6 +120,15 @@ mod tests {
     fn durations_are_read_in_every_unit() {
         let table = [
             ("0", 0),
+            ("60", 60_000),
+            ("1.5h", 5_400_000),
+            ("1.5d", 129_600_000),
+            ("30m1h", 5_400_000),
+            ("1H", 3_600_000),
+            ("2 h", 7_200_000),
+            ("30sec", 30_000),
+            ("7days", 604_800_000),
+            ("1y", 31_536_000_000),
             ("250ms", 250),
             ("90s", 90_000),
             ("15m", 900_000),
@@ -129,7 +147,7 @@ mod tests {
         assert!(matches!(duration(""), Err(BadDuration::NoNumber { .. })));
         assert!(matches!(duration("m"), Err(BadDuration::NoNumber { .. })));
         assert!(matches!(
-            duration("10"),
+            duration("1M"),
             Err(BadDuration::UnknownUnit { .. })
         ));
         assert!(matches!(

@@ -15,6 +15,12 @@ pub enum BadSize {
         /// The letters after the number.
         unit: String,
     },
+    /// A part of a byte, or a point that may separate thousands.
+    #[error("{text:?} is not a whole number of bytes; leave out the point or add a unit")]
+    Fraction {
+        /// What was typed.
+        text: String,
+    },
     /// More bytes than 64 bits can count.
     #[error("{text:?} is more than 2^64 bytes")]
     TooLarge {
@@ -36,10 +42,10 @@ pub fn size(text: &str) -> Result<u64, BadSize> {
     let unit = unit.trim();
     let factor: u64 = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
         "kb" => 1_000,
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
@@ -60,6 +66,11 @@ pub fn size(text: &str) -> Result<u64, BadSize> {
         text: text.to_owned(),
     })?;
     let bytes = fraction * factor as f64;
+    if factor == 1 && (bytes.fract() > 0.0 || number.ends_with(".000")) {
+        return Err(BadSize::Fraction {
+            text: text.to_owned(),
+        });
+    }
     if bytes >= u64::MAX as f64 {
         return Err(too_large());
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use felix_client::{BadPosition, LogPosition};
 
-use super::{BadDuration, BadTime, duration, rfc3339};
+use super::{BadDuration, BadTime, duration, time};
 
 /// Where a subscription or a read begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,12 +52,14 @@ impl FromStr for Start {
 
     fn from_str(text: &str) -> Result<Self, BadStart> {
         let text = text.trim();
-        match text {
+        match text.to_lowercase().as_str() {
             "latest" | "end" => return Ok(Self::Latest),
             "earliest" | "start" => return Ok(Self::Earliest),
             _ => {}
         }
-        if let Some(ago) = text.strip_prefix('-') {
+        if let Some(ago) = text.strip_prefix('-')
+            && (ago == "0" || ago.parse::<f64>().is_err())
+        {
             return Ok(Self::Ago(duration(ago)?));
         }
         if let Ok(offset) = text.parse() {
@@ -67,9 +69,9 @@ impl FromStr for Start {
             return Ok(Self::Position(text.parse()?));
         }
         if text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('-') {
-            return Ok(Self::At(rfc3339(text)?));
+            return Ok(Self::At(time(text)?));
         }
-        Err(BadStart::Unknown {
+        time(text).map(Self::At).map_err(|_| BadStart::Unknown {
             text: text.to_owned(),
         })
     }
@@ -98,6 +100,7 @@ mod tests {
         let table = [
             ("latest", Start::Latest),
             ("earliest", Start::Earliest),
+            ("Earliest", Start::Earliest),
             ("0", Start::Offset(0)),
             ("18446744073709551615", Start::Offset(u64::MAX)),
             ("-10m", Start::Ago(Duration::from_secs(600))),
@@ -110,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_bad_position_says_what_is_wrong_with_it() {
-        assert!(matches!("-10".parse::<Start>(), Err(BadStart::Ago(_))));
+        assert!(matches!("-10x".parse::<Start>(), Err(BadStart::Ago(_))));
         assert!(matches!(
             "2026-11-31".parse::<Start>(),
             Err(BadStart::Time(_))

@@ -8,5 +8,7 @@ mod golden;
 mod life;
 mod node;
 mod people;
+mod publishing;
 mod readings;
 mod records;
+mod shell;

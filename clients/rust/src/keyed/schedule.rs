@@ -94,10 +94,15 @@ impl Schedule {
         record: impl Into<Record>,
     ) -> Result<ScheduledRecord, CallFailed> {
         let record = record.into();
-        let headers = record.headers.into_iter().map(|(key, value)| Header {
-            key,
-            value: Some(value),
-        });
+        if record.is_tombstone {
+            return Err(CallFailed::Unsupported {
+                feature: "scheduled tombstones",
+            });
+        }
+        let headers = record
+            .headers
+            .into_iter()
+            .map(|(key, value)| Header { key, value });
         let ask = ScheduleAdd {
             due_ms: unix_ms(due),
             key: record.key,

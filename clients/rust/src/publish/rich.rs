@@ -19,13 +19,13 @@ pub(crate) fn batch(records: &[Record]) -> Result<Bytes, PublishFailed> {
         let headers: Vec<(&[u8], Option<&[u8]>)> = record
             .headers
             .iter()
-            .map(|(name, value)| (&**name, Some(&**value)))
+            .map(|(name, value)| (&**name, value.as_deref()))
             .collect();
         builder
             .push(
                 record.timestamp_ms.unwrap_or(now_ms),
                 record.key.as_deref(),
-                Some(&record.payload),
+                (!record.is_tombstone).then_some(&*record.payload),
                 &headers,
             )
             .map_err(refused)?;

@@ -97,22 +97,28 @@ async fn list(app: &App, log: &Log, args: &AuditLs) -> Result<(), Failure> {
     let mut newest = VecDeque::new();
     // Reads backwards in windows. Without a filter the first window is enough.
     let mut end = log.page(u64::MAX).await?.head.seq;
-    let mut window = args.limit as u64;
-    while end > args.after && newest.len() < args.limit {
+    // One event beyond the limit shows that there are more.
+    let wanted = args.limit.saturating_add(1);
+    let mut window = wanted as u64;
+    while end > args.after && newest.len() < wanted {
         let start = end.saturating_sub(window).max(args.after);
         let (mut found, mut after) = (VecDeque::new(), Some(start));
         while let Some(from) = after.filter(|from| *from < end) {
             let page = log.page(from).await?;
             found.extend(page.items.into_iter().filter(|item| item.seq <= end));
-            found.drain(..found.len().saturating_sub(args.limit - newest.len()));
+            found.drain(..found.len().saturating_sub(wanted - newest.len()));
             after = page.next_after;
         }
         found.append(&mut newest);
         (newest, end, window) = (found, start, window.saturating_mul(8));
     }
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.audit.ls/1", FIELDS, newest))?)
+    let more = newest.len() > args.limit && newest.pop_front().is_some();
+    app.output
+        .report(&Report::list("felixctl.audit.ls/1", FIELDS, newest))?;
+    if more {
+        app.output.warn_of_more(args.limit as u64);
+    }
+    Ok(())
 }
 
 /// Follows from the end on. In JSON each line is a document of its own, whatever the shape: a list

@@ -1,0 +1,299 @@
+//! `pub`: publishes its input in rounds, and always knows which lines are stored.
+//!
+//! A round takes the records that have been read so far and waits for every answer before the next
+//! one starts. So a refused batch can be sent again without being overtaken, and a failure or
+//! Ctrl-C leaves nothing in flight.
+
+mod input;
+mod record;
+mod sender;
+mod tally;
+
+use std::time::Duration;
+
+use felix_client::{CallFailed, Client, Error, PublishFailed, Retry};
+use indicatif::ProgressBar;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::Instant;
+
+use self::input::{Input, Line};
+use self::sender::{Batch, Router, Sender, Stored};
+use self::tally::Tally;
+use super::connect::{connect, failure};
+use super::reading::named;
+use super::{App, schedule, stream_stats};
+use crate::cli::Pub;
+use crate::exit::Failure;
+use crate::output::Listing;
+use crate::parse::LineSet;
+use crate::progress::{self, Unit};
+use crate::settings::Settings;
+
+/// Bounds of a round, and so of what a lost connection leaves unknown.
+const ROUND_RECORDS_MAX: usize = 1024;
+const ROUND_BYTES_MAX: usize = 1 << 20;
+/// The shortest pause before a refused batch is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
+    if args.idempotent && !args.headers.is_empty() {
+        return Err(Failure::usage("--idempotent cannot carry headers"));
+    }
+    let due = schedule::due(app, args)?;
+    let settings = app.settings()?;
+    let mut input = Input::open(args, app.output)?;
+    let mut stop = Stop::listen()?;
+    let client = stop.or(connect(app, &settings)).await??;
+    let open = || async {
+        let layout = layout(&client, &settings, args).await?;
+        let sender = Sender::open(&client, args, due).await;
+        Ok((layout, sender.map_err(|error| failure(&error))?))
+    };
+    let opened = named(app, &settings, &args.stream, args.wait, open);
+    let ((router, record_bytes_max), sender) = stop.or(opened).await??;
+    let mut rounds = Rounds {
+        app,
+        args,
+        sender,
+        router,
+        record_bytes_max,
+        window: 1,
+        stop,
+        tally: Tally::new(args),
+        ids: schedule::listing(app),
+        progress: progress_bar(app, args),
+    };
+    let published = rounds.publish(&mut input).await;
+    let Rounds {
+        tally,
+        ids,
+        progress,
+        mut stop,
+        ..
+    } = rounds;
+    progress.finish_and_clear();
+    if tally.unknown.is_empty() {
+        // Ctrl-C only cuts the goodbye short: the outcome is already known.
+        let _ = stop.or(client.close()).await;
+    }
+    let listed = args.is_scheduled() && (published.is_ok() || tally.records > 0);
+    let printed = if listed { ids.finish() } else { Ok(()) };
+    let published = named(app, &settings, &args.stream, None, || async {
+        published.clone()
+    })
+    .await;
+    published
+        .and(printed.map_err(Failure::from))
+        .map_err(|failure| tally.explain(failure))?;
+    if listed {
+        Ok(())
+    } else {
+        tally.report(app.output)
+    }
+}
+
+/// Asks for the stream's shards and its largest record. A single record needs neither.
+async fn layout(
+    client: &Client,
+    settings: &Settings,
+    args: &Pub,
+) -> Result<(Router, usize), Failure> {
+    let mut router = Router {
+        width: None,
+        keep_shards: args.keep_shards,
+    };
+    if !args.reads_lines() && args.count == 1 && args.wait.is_none() {
+        return Ok((router, 0));
+    }
+    let (width, limit) = tokio::join!(
+        client.stream_shards(&args.stream),
+        stream_stats::record_bytes_max(client, settings.namespace(), &args.stream),
+    );
+    router.width = Some(width.map_err(|error| failure(&error.into()))?);
+    // If the broker does not tell its limit, every record is sent alone.
+    Ok((router, limit.unwrap_or(0)))
+}
+
+fn progress_bar(app: &App, args: &Pub) -> ProgressBar {
+    let typed = std::io::IsTerminal::is_terminal(&std::io::stdin());
+    match (args.reads_lines(), args.count) {
+        _ if args.is_scheduled() && app.output.terminal => ProgressBar::hidden(),
+        (true, _) if !typed => progress::bar("publishing", None, Unit::Things),
+        (false, count @ 2..) => progress::bar("publishing", Some(count), Unit::Things),
+        _ => ProgressBar::hidden(),
+    }
+}
+
+struct Rounds<'a> {
+    app: &'a App,
+    args: &'a Pub,
+    sender: Sender,
+    router: Router,
+    /// A record that may be over this limit gets a round of its own, so that only it is refused.
+    record_bytes_max: usize,
+    /// Records in the next round. It shrinks under a quota, so that one large batch does not use
+    /// up the rate that other publishers share.
+    window: usize,
+    stop: Stop,
+    tally: Tally<'a>,
+    ids: Listing,
+    progress: ProgressBar,
+}
+
+impl Rounds<'_> {
+    async fn publish(&mut self, input: &mut Input) -> Result<(), Failure> {
+        let mut warned = false;
+        while let Some(first) = self.stop.or(input.next()).await?? {
+            let lines = self.fill(first, input);
+            let moves = |line: &Line| {
+                line.record
+                    .shard
+                    .is_some_and(|shard| shard != self.router.shard(&line.record))
+            };
+            if !warned && lines.iter().any(moves) {
+                warned = true;
+                self.app.output.warn(
+                    "some records go to other shards than they were exported from; --keep-shards prevents this",
+                );
+            }
+            self.round(self.sender.batches(lines, self.router)).await?;
+            self.progress.set_position(self.tally.records);
+            self.window = (self.window * 2).clamp(1, ROUND_RECORDS_MAX);
+        }
+        Ok(())
+    }
+
+    fn fill(&self, first: Line, input: &mut Input) -> Vec<Line> {
+        let mut room = match first.record.bytes() {
+            bytes if bytes > self.record_bytes_max => 0,
+            bytes => ROUND_BYTES_MAX.saturating_sub(bytes),
+        };
+        let mut lines = vec![first];
+        while lines.len() < self.window
+            && let Some(line) = input.next_if(|it| it.bytes() <= room.min(self.record_bytes_max))
+        {
+            room -= line.record.bytes();
+            lines.push(line);
+        }
+        lines
+    }
+
+    /// Sends batches until all are stored. Gives up when none gets through for `--timeout` beyond
+    /// the pause that the broker first asked for.
+    async fn round(&mut self, mut batches: Vec<Batch>) -> Result<(), Failure> {
+        let mut deadline = None;
+        loop {
+            let sent = batches.len();
+            let refused = self.attempt(batches).await?;
+            if refused.len() < sent {
+                deadline = None;
+            }
+            let expired = deadline.is_some_and(|deadline| Instant::now() > deadline);
+            let mut pause = RETRY_PAUSE;
+            for (batch, error) in &refused {
+                match self.pause_after(error) {
+                    Some(asked) if !expired => pause = pause.max(asked),
+                    _ => return Err(self.failure(batch, error)),
+                }
+            }
+            if refused.is_empty() {
+                return Ok(());
+            }
+            self.progress
+                .set_message("publishing, slowed down by the broker");
+            self.window /= if pause > 2 * RETRY_PAUSE { 4 } else { 1 };
+            self.stop.or(tokio::time::sleep(pause)).await?;
+            deadline = deadline.or_else(|| Instant::now().checked_add(self.app.timeout()));
+            batches = refused.into_iter().map(|(batch, _)| batch).collect();
+        }
+    }
+
+    /// Sends batches once, counts the answers, and returns the batches that failed.
+    async fn attempt(&mut self, batches: Vec<Batch>) -> Result<Vec<(Batch, Error)>, Failure> {
+        batches
+            .iter()
+            .for_each(|batch| self.tally.add_unknown(batch));
+        let mut sending = Box::pin(self.sender.send(&batches));
+        // The first Ctrl-C waits for the answers; a second one does not.
+        let (answers, interrupted) = match self.stop.or(&mut sending).await {
+            Ok(answers) => (answers, None),
+            Err(interrupted) => (self.stop.or(&mut sending).await?, Some(interrupted)),
+        };
+        drop(sending);
+        self.tally.unknown = LineSet::default();
+        let (mut refused, mut ids) = (Vec::new(), Vec::new());
+        for (batch, answer) in batches.into_iter().zip(answers) {
+            match answer {
+                Ok(Stored::Appended(offset)) => self.tally.add_stored(&batch, offset),
+                Ok(Stored::Scheduled(record)) => {
+                    self.tally.add_stored(&batch, None);
+                    ids.push(schedule::row(&record));
+                }
+                Err(error) => {
+                    if error.retry() == Retry::OutcomeUnknown {
+                        self.tally.add_unknown(&batch);
+                    }
+                    refused.push((batch, error));
+                }
+            }
+        }
+        self.ids.push(ids)?;
+        interrupted.map_or(Ok(refused), Err)
+    }
+
+    /// How long to wait before sending again; `None` if that is unsafe or will not help.
+    fn pause_after(&self, error: &Error) -> Option<Duration> {
+        let (Error::Call(CallFailed::Refused(refused))
+        | Error::Publish(PublishFailed::Call(CallFailed::Refused(refused)))) = error
+        else {
+            return None;
+        };
+        let passes = match refused.code.as_str() {
+            "overloaded" => refused.reason.as_deref() != Some("storage_full"),
+            "shard_unavailable" | "not_leader" | "draining" => self.tally.records > 0,
+            _ => false,
+        };
+        let asked = if let Retry::RetryAfter(after) = refused.retry {
+            after
+        } else {
+            Duration::ZERO
+        };
+        (passes && refused.retry.is_safe()).then_some(asked)
+    }
+
+    fn failure(&self, batch: &Batch, error: &Error) -> Failure {
+        let mut failure = failure(error);
+        if let Some(line) = batch.lines.first().filter(|_| self.args.reads_lines()) {
+            failure.message = format!("line {}: {}", line.numbers.end(), failure.message);
+        }
+        failure
+    }
+}
+
+/// Ctrl-C and SIGTERM.
+struct Stop {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Stop {
+    fn listen() -> std::io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Does the work, unless a signal comes first.
+    fn or<T>(&mut self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, Failure>> {
+        let work = Box::pin(work);
+        async {
+            tokio::select! {
+                biased;
+                _ = self.interrupt.recv() => Err(Failure::interrupted()),
+                _ = self.terminate.recv() => Err(Failure::interrupted()),
+                done = work => Ok(done),
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Groups records into batches and sends them: plainly, idempotently, or to the schedule.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::SystemTime;
+
+use felix_client::{
+    Ack, Client, Error, IdempotentProducer, Publisher, Receipt, Schedule, ScheduledRecord, Width,
+};
+
+use super::input::Line;
+use super::record::Record;
+use crate::cli::{AckWord, Pub};
+
+/// Records for one shard. The broker stores all of them or none.
+pub(super) struct Batch {
+    pub(super) shard: u32,
+    /// Whether the shard must be named, because one key does not lead to it.
+    explicit: bool,
+    pub(super) lines: Vec<Line>,
+}
+
+/// The broker's answer to a batch that it accepted.
+pub(super) enum Stored {
+    /// With the offset of the first record, if the stream has offsets.
+    Appended(Option<u64>),
+    Scheduled(ScheduledRecord),
+}
+
+/// The three ways to publish.
+pub(super) enum Sender {
+    Plain(Publisher),
+    Idempotent(IdempotentProducer),
+    Scheduled(Schedule, SystemTime),
+}
+
+/// Chooses each record's shard.
+#[derive(Clone, Copy)]
+pub(super) struct Router {
+    /// `None` when there is only one record, which the broker routes.
+    pub(super) width: Option<Width>,
+    pub(super) keep_shards: bool,
+}
+
+impl Router {
+    /// A key decides the shard, so that the key's later records follow the imported ones. A record
+    /// without a key returns to the shard it was exported from.
+    pub(super) fn shard(self, record: &Record) -> u32 {
+        match (record.shard, self.width) {
+            (Some(shard), _) if self.keep_shards => shard,
+            (Some(shard), Some(width)) if record.key.is_none() && shard < width.shards => shard,
+            _ => self.by_key(record),
+        }
+    }
+
+    fn by_key(self, record: &Record) -> u32 {
+        self.width.map_or(0, |width| {
+            width.routing.shard(record.key.as_deref(), width.shards).0
+        })
+    }
+}
+
+impl Sender {
+    pub(super) async fn open(
+        client: &Client,
+        args: &Pub,
+        due: Option<SystemTime>,
+    ) -> Result<Self, Error> {
+        let ack = match args.ack {
+            AckWord::Message => Ack::Message,
+            AckWord::Batch => Ack::Batch,
+            AckWord::None => Ack::None,
+        };
+        Ok(match due {
+            Some(due) => Self::Scheduled(client.schedule(&args.stream)?, due),
+            None if args.idempotent => {
+                Self::Idempotent(client.idempotent_producer(&args.stream).await?)
+            }
+            None => Self::Plain(client.publisher(&args.stream)?.ack(ack)),
+        })
+    }
+
+    /// Makes one batch per shard, so that a batch that is sent again cannot be overtaken. An
+    /// idempotent producer keeps the order itself, and takes only one key per batch.
+    pub(super) fn batches(&self, lines: Vec<Line>, router: Router) -> Vec<Batch> {
+        let mut batches: Vec<Batch> = Vec::new();
+        let mut newest: BTreeMap<u32, usize> = BTreeMap::new();
+        for line in lines {
+            let shard = router.shard(&line.record);
+            if let Some(batch) = newest.get(&shard).and_then(|at| batches.get_mut(*at)) {
+                let same_key = batch
+                    .lines
+                    .last()
+                    .is_some_and(|last| last.record.key == line.record.key);
+                if matches!(
+                    (self, same_key),
+                    (Self::Plain(_), _) | (Self::Idempotent(_), true)
+                ) {
+                    batch.explicit |= !same_key;
+                    batch.lines.push(line);
+                    continue;
+                }
+            }
+            newest.insert(shard, batches.len());
+            let explicit = shard != router.by_key(&line.record);
+            batches.push(Batch {
+                shard,
+                explicit,
+                lines: vec![line],
+            });
+        }
+        batches
+    }
+
+    /// Sends the batches in order without waiting in between, and returns one answer for each.
+    pub(super) async fn send(&self, batches: &[Batch]) -> Vec<Result<Stored, Error>> {
+        let mut receipts: Vec<Result<Receipt, _>> = Vec::new();
+        let mut schedules = Vec::new();
+        for batch in batches {
+            let records = batch.lines.iter().map(|line| &line.record);
+            // After one batch could not be sent, a later one would leave a gap.
+            if let Some(Err(error)) = receipts.last() {
+                receipts.push(Err(felix_client::PublishFailed::clone(error)));
+                continue;
+            }
+            receipts.push(match (self, batch.explicit) {
+                (Self::Plain(to), false) => to.send_batch(records).await,
+                (Self::Plain(to), true) => to.clone().shard(batch.shard).send_batch(records).await,
+                (Self::Idempotent(to), false) => to.send_batch(records).await,
+                (Self::Idempotent(to), true) => {
+                    to.clone().shard(batch.shard).send_batch(records).await
+                }
+                (Self::Scheduled(to, due), _) => {
+                    schedules.extend(records.map(|record| to.add(*due, record)));
+                    continue;
+                }
+            });
+        }
+        let mut answers = Vec::new();
+        for added in join_in_order(schedules).await {
+            answers.push(added.map(Stored::Scheduled).map_err(Error::from));
+        }
+        for receipt in receipts {
+            answers.push(async { Ok(Stored::Appended(receipt?.await?.offset)) }.await);
+        }
+        answers
+    }
+}
+
+/// Runs requests together. They are always polled first to last, so they are sent in that order.
+async fn join_in_order<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    let mut slots: Vec<_> = requests
+        .into_iter()
+        .map(|it| (Box::pin(it), None))
+        .collect();
+    std::future::poll_fn(|cx| {
+        let mut all = Poll::Ready(());
+        for (request, answer) in slots.iter_mut().filter(|(_, answer)| answer.is_none()) {
+            match request.as_mut().poll(cx) {
+                Poll::Ready(ready) => *answer = Some(ready),
+                Poll::Pending => all = Poll::Pending,
+            }
+        }
+        all
+    })
+    .await;
+    slots.into_iter().filter_map(|(_, answer)| answer).collect()
+}

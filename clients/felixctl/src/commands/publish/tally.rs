@@ -1,0 +1,149 @@
+//! Tracks which input lines are stored, and reports it when `pub` ends or fails.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::sender::Batch;
+use crate::cli::{AckWord, Pub};
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Output, Report, counted};
+use crate::parse::LineSet;
+
+pub(super) struct Tally<'a> {
+    args: &'a Pub,
+    pub(super) records: u64,
+    stored: LineSet,
+    /// The stored lines and those of `--skip-lines`: what the next run must skip.
+    done: LineSet,
+    /// Lines that were sent and not answered.
+    pub(super) unknown: LineSet,
+    shards: BTreeSet<u32>,
+    first_offset: Option<u64>,
+    last_offset: Option<u64>,
+}
+
+impl<'a> Tally<'a> {
+    pub(super) fn new(args: &'a Pub) -> Self {
+        Self {
+            args,
+            records: 0,
+            stored: LineSet::default(),
+            done: args.skip_lines.clone().unwrap_or_default(),
+            unknown: LineSet::default(),
+            shards: BTreeSet::new(),
+            first_offset: None,
+            last_offset: None,
+        }
+    }
+
+    pub(super) fn add_stored(&mut self, batch: &Batch, offset: Option<u64>) {
+        for line in &batch.lines {
+            self.stored.insert(line.numbers.clone());
+            self.done.insert(line.numbers.clone());
+        }
+        let records = batch.lines.len() as u64;
+        self.records += records;
+        self.shards.insert(batch.shard);
+        self.first_offset = self.first_offset.or(offset);
+        self.last_offset = offset.map(|first| first.saturating_add(records - 1));
+    }
+
+    pub(super) fn add_unknown(&mut self, batch: &Batch) {
+        for line in &batch.lines {
+            self.unknown.insert(line.numbers.clone());
+        }
+    }
+
+    /// Reports a run that published all its input.
+    pub(super) fn report(&self, output: Output) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[
+            Field::plain("stream"),
+            Field::plain("published"),
+            Field::plain("acknowledged"),
+            Field::plain("first_offset"),
+            Field::plain("last_offset"),
+        ];
+        if output.is_json() {
+            let report = json!({
+                "stream": self.args.stream,
+                "published": self.records,
+                "acknowledged": if self.is_acknowledged() { self.records } else { 0 },
+                "first_offset": self.first_offset,
+                "last_offset": self.last_offset,
+            });
+            return Ok(output.report(&Report::one("felixctl.pub/1", FIELDS, &report))?);
+        }
+        if self.records == 0 {
+            return Ok(output.say("No input; nothing was published.")?);
+        }
+        Ok(output.say(&self.summary())?)
+    }
+
+    /// Adds to a failure what was stored before it, and how to resume.
+    pub(super) fn explain(&self, mut failure: Failure) -> Failure {
+        if self.records == 0 && self.unknown.is_empty() {
+            return failure;
+        }
+        if failure.exit != Exit::Interrupted && !self.unknown.is_empty() {
+            failure.exit = Exit::OutcomeUnknown;
+        } else if failure.exit == Exit::Usage {
+            // Status 2 promises that nothing was sent.
+            failure.exit = Exit::Failed;
+        }
+        let mut notes: Vec<_> = failure.hint.take().into_iter().collect();
+        notes.push(self.summary());
+        let noun = if self.args.reads_lines() {
+            "lines"
+        } else {
+            "records"
+        };
+        if !self.unknown.is_empty() {
+            notes.push(format!(
+                "{noun} {} got no answer and may or may not be stored",
+                self.unknown
+            ));
+        }
+        if self.args.reads_lines() && self.is_acknowledged() {
+            if self.records > 0 {
+                notes.push(format!("lines {} are stored", self.stored));
+                notes.push(format!(
+                    "to resume, give the same input with --skip-lines {}",
+                    self.done
+                ));
+            }
+            failure = failure
+                .with_detail("stored_lines", self.stored.to_string())
+                .with_detail("unknown_lines", self.unknown.to_string())
+                .with_detail("skip_lines", self.done.to_string());
+        }
+        failure
+            .with_hint(notes.join("\n  "))
+            .with_detail("published", self.records)
+            .with_detail("last_offset", self.last_offset)
+    }
+
+    fn is_acknowledged(&self) -> bool {
+        self.args.ack != AckWord::None || self.args.idempotent || self.args.is_scheduled()
+    }
+
+    fn summary(&self) -> String {
+        let what = format!(
+            "{} to {}",
+            counted(self.records, "record"),
+            self.args.stream
+        );
+        match (self.first_offset, self.last_offset) {
+            _ if self.args.is_scheduled() => format!("scheduled {what}"),
+            _ if !self.is_acknowledged() => format!("sent {what}, without waiting for an answer"),
+            _ if self.shards.len() > 1 => {
+                format!("published {what} on {} shards", self.shards.len())
+            }
+            (Some(first), Some(last)) if first == last => {
+                format!("published {what} at offset {first}")
+            }
+            (Some(first), Some(last)) => format!("published {what} at offsets {first} to {last}"),
+            _ => format!("published {what}"),
+        }
+    }
+}

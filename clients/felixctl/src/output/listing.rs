@@ -1,0 +1,72 @@
+//! Prints a list page by page, so that a long one appears at once and takes little memory.
+
+use std::io;
+
+use serde::Serialize;
+
+use super::table::Table;
+use super::{Field, Output, Report, Shape};
+
+/// A list that is being printed. One JSON document is the only shape that waits for the end.
+#[derive(Debug)]
+pub struct Listing {
+    output: Output,
+    unprinted: Report,
+    table: Table,
+}
+
+impl Listing {
+    /// Starts a list; nothing is printed yet.
+    #[must_use]
+    pub fn new(output: Output, schema: &'static str, fields: &'static [Field]) -> Self {
+        Self::of(output, Report::list::<()>(schema, fields, []))
+    }
+
+    pub(super) fn of(output: Output, unprinted: Report) -> Self {
+        Self {
+            output,
+            unprinted,
+            table: Table::default(),
+        }
+    }
+
+    /// Adds a page.
+    ///
+    /// # Errors
+    /// When standard output cannot be written.
+    pub fn push<T: Serialize>(&mut self, items: impl IntoIterator<Item = T>) -> io::Result<()> {
+        self.unprinted.extend(items);
+        if self.output.shape == Shape::Json || self.unprinted.rows.is_empty() {
+            return Ok(());
+        }
+        self.print()
+    }
+
+    /// Ends the list.
+    ///
+    /// # Errors
+    /// When standard output cannot be written.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.print()?;
+        if self.table.is_cut {
+            self.output
+                .note("Cut to fit the terminal; --json or a pipe shows everything.");
+        }
+        Ok(())
+    }
+
+    fn print(&mut self) -> io::Result<()> {
+        let report = &self.unprinted;
+        let text = match self.output.shape {
+            Shape::Table => report.page(&mut self.table, self.output.style),
+            Shape::Json => report.json(),
+            Shape::Ndjson => report.ndjson(),
+            Shape::Name => report
+                .names()
+                .map(|name| self.output.name(&name) + "\n")
+                .collect(),
+        };
+        self.unprinted.rows.clear();
+        self.output.text(&text)
+    }
+}

@@ -1,0 +1,206 @@
+//! `pub` and the lists report what really happened, and an export imports unchanged.
+
+use std::io::Write as _;
+use std::process::Stdio;
+
+use felixctl::parse::LineSet;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use super::node::Node;
+use super::shell::{Ran, numbers};
+
+#[test]
+fn under_a_rate_quota_every_line_is_stored_once_and_in_order() {
+    let node = Node::ephemeral();
+    node.sh("quota set --publish-records-per-second 500").ok();
+    // A broker that knows this stream also knows the quota.
+    node.sh("stream create s").ok();
+    node.feed("pub s", numbers(1..=2000)).ok();
+    assert_eq!(node.sh("read s").ok(), numbers(1..=2000));
+}
+
+#[test]
+fn nothing_is_stored_after_a_refused_line_and_the_rest_can_be_resumed() {
+    let node = Node::ephemeral();
+    let input = numbers(1..=100) + &"x".repeat(5000) + "\n" + &numbers(101..=200);
+    for (stream, flag) in [("a", ""), ("b", "--idempotent")] {
+        node.sh(&format!("stream create {stream} --max-record-size 1KiB"))
+            .ok();
+        node.feed(&format!("pub {stream} {flag}"), &input).says(
+            4,
+            &["line 101:", "lines 1-100 are stored", "--skip-lines 1-100"],
+        );
+        assert_eq!(node.ok(&["read", stream]), numbers(1..=100));
+        node.feed(&format!("pub {stream} {flag} --skip-lines 1-101"), &input)
+            .ok();
+        assert_eq!(node.ok(&["read", stream]), numbers(1..=200));
+    }
+}
+
+#[test]
+fn a_bad_line_is_named_and_every_line_before_it_is_stored() {
+    let node = Node::ephemeral();
+    node.sh("stream create s --shards 4").ok();
+    let good: String = (1..=2500)
+        .map(|n| format!("{{\"key\":\"{n}\",\"value\":\"v\"}}\n\n"))
+        .collect();
+    node.feed("pub s --ndjson", good + "{oops\n").says(
+        1,
+        &[
+            "line 5001:",
+            "published 2500 records",
+            "lines 1-4999 are stored",
+        ],
+    );
+    assert_eq!(node.sh("read s").ok().lines().count(), 2500);
+    node.feed("pub s --ndjson", "{oops\n").says(2, &["line 1:"]);
+}
+
+#[test]
+fn when_one_shard_refuses_the_stored_lines_are_listed_exactly() {
+    let node = Node::ephemeral();
+    let line =
+        |n: u64| json!({"value": n.to_string(), "shard": u8::from(n > 900 && n.is_multiple_of(7))});
+    let input: String = (1..=3000).map(|n| format!("{}\n", line(n))).collect();
+    let error = node
+        .feed("pub orders --ndjson --keep-shards --json", input)
+        .error();
+    let stored: LineSet = error["stored_lines"].as_str().unwrap().parse().unwrap();
+    let listed: String = (1..=3000)
+        .filter(|n| stored.contains(*n))
+        .map(|n| format!("{n}\n"))
+        .collect();
+    assert_eq!(node.sh("read orders").ok(), listed);
+    assert!(stored.contains(902) && !stored.contains(903), "{stored}");
+}
+
+#[test]
+fn an_interrupted_import_says_where_to_resume() {
+    let node = Node::ephemeral();
+    for (stream, signal) in [("a", Signal::INT), ("b", Signal::TERM)] {
+        node.ok(&["stream", "create", stream]);
+        let mut child = node.spawn(&format!("pub {stream} --json"), Stdio::piped());
+        let mut stdin = child.stdin.take().unwrap();
+        stdin.write_all(numbers(1..=30_000).as_bytes()).unwrap();
+        node.sh(&format!("sub {stream} --from earliest --count 1"))
+            .ok();
+        kill_process(Pid::from_child(&child), signal).unwrap();
+        let error = Ran::from(child).error();
+        assert_eq!(error["exit"], 130);
+        assert_eq!(
+            error["last_offset"],
+            error["published"].as_u64().unwrap() - 1
+        );
+        let skip = error["skip_lines"].as_str().unwrap();
+        node.feed(
+            &format!("pub {stream} --skip-lines {skip}"),
+            numbers(1..=30_000),
+        )
+        .ok();
+        assert!(node.ok(&["read", stream]) == numbers(1..=30_000));
+    }
+}
+
+#[test]
+fn an_export_imports_with_its_nulls_headers_timestamps_and_shards() {
+    let node = Node::ephemeral();
+    let headers = json!([
+        {"name": "h", "value": null, "value_encoding": null},
+        {"name": "h", "value": "", "value_encoding": "utf-8"},
+        {"name": "/w==", "name_encoding": "base64", "value": "/g==", "value_encoding": "base64"},
+    ]);
+    let records = [
+        json!({"key": "k", "value": null, "timestamp_ms": 1_700_000_000_000_u64}),
+        json!({"key": "", "value": "", "timestamp_ms": 0, "headers": headers}),
+        json!({"key": null, "value": "\u{feff}a\r\n", "timestamp_ms": 5, "shard": 2}),
+        json!({"key": "/wA=", "key_encoding": "base64", "value": "v", "timestamp_ms": 4}),
+    ];
+    let copy = |stream: &str, input: &str| {
+        node.ok(&["stream", "create", stream, "--shards", "3"]);
+        assert_eq!(
+            node.feed(&format!("pub {stream} --ndjson"), input).stderr,
+            ""
+        );
+        node.ok(&["read", stream, "--json"])
+    };
+    let input: String = records.iter().map(|record| format!("{record}\n")).collect();
+    let export = copy("first", &input.repeat(50));
+    for record in &records {
+        let same = |line: &&str| {
+            let read: Value = serde_json::from_str(line).unwrap();
+            record
+                .as_object()
+                .unwrap()
+                .iter()
+                .all(|(name, value)| read[name] == *value)
+        };
+        assert_eq!(export.lines().filter(same).count(), 50, "{record}");
+    }
+    assert_eq!(
+        copy("second", &export),
+        export.replace("\"first\"", "\"second\"")
+    );
+}
+
+#[test]
+fn lines_saved_on_windows_become_the_same_records() {
+    let node = Node::ephemeral();
+    let saved = "\u{feff}one\r\n\r\nGrüße 🦀";
+    let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    node.feed("pub orders", saved).ok();
+    node.feed("pub orders", utf16).ok();
+    assert_eq!(node.sh("read orders").ok(), "one\n\nGrüße 🦀\n".repeat(2));
+    node.feed("pub orders", b"\xff\x01\n").ok();
+    assert_eq!(
+        node.run(&["read", "orders", "--from", "6"]).stdout,
+        b"\xff\x01\n"
+    );
+}
+
+#[test]
+fn nothing_is_dropped_or_cut_in_silence() {
+    let node = Node::ephemeral();
+    node.feed(
+        "pub orders --ndjson",
+        r#"{"Key":"t1","value":"21.5","unit":"C"}"#,
+    )
+    .says(0, &["\"Key\"", "\"unit\"", "leave out --ndjson"]);
+    node.feed("pub orders", "a\rb\r").says(0, &["CR alone"]);
+    node.feed("pub orders", "a\0\n\0").says(0, &["UTF-16"]);
+    node.sh("pub orders x --at 2020-01-01")
+        .says(0, &["in the past"]);
+    node.sh("pub orders x --in 150d")
+        .says(4, &["--in", "30 days"]);
+    node.sh("cache put config k v --ttl 0")
+        .says(0, &["expires the key at once"]);
+    node.sh("stream create s --retention-size 1.000")
+        .says(2, &["whole number"]);
+    assert_eq!(
+        node.sh("pub orders").ok(),
+        "No input; nothing was published.\n"
+    );
+}
+
+#[test]
+fn a_list_says_when_there_is_more() {
+    let node = Node::ephemeral();
+    for key in ["a", "b", "c"] {
+        node.ok(&["cache", "put", "config", key, "v"]);
+    }
+    node.sh("pub orders x --count 3 --in 1h").ok();
+    for list in ["cache ls-keys config", "schedule ls orders"] {
+        let cut = node.sh(&format!("{list} --limit 2 -o name"));
+        cut.says(0, &["2 shown; use --limit for more"]);
+        assert_eq!(cut.stdout.lines().count(), 2);
+        assert_eq!(node.sh(&format!("{list} --limit 3")).stderr, "");
+    }
+}
+
+#[test]
+fn every_scheduled_record_has_its_id_printed_even_when_the_schedule_fills_up() {
+    let node = Node::ephemeral();
+    let ran = node.feed("pub orders --in 1h -o name", numbers(1..=10_001));
+    ran.says(4, &["scheduled 10000 records", "lines 1-10000 are stored"]);
+    assert!(node.sh("schedule ls orders --limit 20000 -o name").ok() == ran.stdout);
+}
