@@ -53,6 +53,8 @@ pub enum Created {
 struct Refusal {
     code: String,
     message: String,
+    /// The principal that a token exchange found no permissions for.
+    principal_id: Option<String>,
 }
 
 impl Api {
@@ -324,7 +326,7 @@ impl Api {
                 Exit::Unavailable,
                 format!("{} at {} cannot be reached: {why}", self.who, self.url),
             )
-            .with_hint("is it running? `felixctl dev` starts one; `felixctl context show` says where this command looks");
+            .with_hint(UNREACHABLE_HINT);
         }
         if error.is_builder() {
             return Failure::usage(format!(
@@ -371,6 +373,9 @@ impl Api {
         if !refusal.code.is_empty() {
             failure = failure.with_code(refusal.code.clone());
         }
+        if let Some(principal) = &refusal.principal_id {
+            failure = failure.with_detail("principal_id", principal.as_str());
+        }
         if status == StatusCode::UNAUTHORIZED {
             // The control plane looks at the credential before it looks for the tenant, so a
             // tenant that does not exist says the same as a bad token.
@@ -382,6 +387,9 @@ impl Api {
         failure
     }
 }
+
+/// What to do when no server answers.
+pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts a node; `felixctl context show` lists the addresses in use";
 
 /// What to do when a server wants another certificate.
 pub(crate) const CERTIFICATE_HINT: &str = "--client-cert-file and --client-key-file present a certificate; one of an authority that the server trusts is needed";
@@ -462,6 +470,7 @@ mod tests {
             let refusal = Refusal {
                 code: code.into(),
                 message: "no".into(),
+                principal_id: None,
             };
             let status = StatusCode::from_u16(status).expect("a status");
             let failure = api().refused(status, &refusal, writes);

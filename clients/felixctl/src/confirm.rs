@@ -29,10 +29,9 @@ pub fn destroy(what: &str, name: &str, asking: Asking) -> Result<(), Failure> {
         return Ok(());
     }
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!(
-            "{what} would be destroyed, and nobody can be asked"
-        ))
-        .with_hint("--yes does it without asking"));
+        return Err(
+            Failure::usage(format!("This removes {what}.")).with_hint("Add --yes to confirm.")
+        );
     }
     ask(what, name, &mut io::stdin().lock(), &mut io::stderr())
 }
@@ -43,7 +42,7 @@ fn ask(
     from: &mut impl BufRead,
     to: &mut impl Write,
 ) -> Result<(), Failure> {
-    write!(to, "{what} will be destroyed. Type its name to go on: ")?;
+    write!(to, "This removes {what}. Type {name} to confirm: ")?;
     to.flush()?;
     let mut answer = String::new();
     from.read_line(&mut answer)?;

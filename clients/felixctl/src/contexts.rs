@@ -12,6 +12,9 @@ use crate::cli::Connection;
 use crate::exit::{Exit, Failure};
 use crate::suggest::close_matches;
 
+/// Room for a hundred contexts with two of the largest tokens each.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
 /// All contexts, and which one is selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -89,7 +92,7 @@ impl Contexts {
     /// # Errors
     /// When the file cannot be read or understood.
     pub fn load(file: &Path) -> Result<Self, ContextsRefused> {
-        let text = match fs::read_to_string(file) {
+        let text = match crate::text::read(file, FILE_BYTES_MAX) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(source) => {
@@ -101,8 +104,39 @@ impl Contexts {
         };
         toml::from_str(&text).map_err(|error| ContextsRefused::Malformed {
             file: file.to_owned(),
-            why: error.to_string().trim_end().to_owned(),
+            why: describe(&error, &text),
         })
+    }
+
+    /// Expands `~` in every path, and starts relative paths at the directory of the contexts
+    /// `file`. A relative path that exists only from the working directory stays as it is.
+    #[must_use]
+    pub fn with_full_paths(mut self, file: &Path) -> Self {
+        for context in self.contexts.values_mut() {
+            let paths = [
+                &mut context.token_file,
+                &mut context.service_account_key_file,
+                &mut context.controlplane_token_file,
+                &mut context.controlplane_ca_file,
+                &mut context.ca_file,
+                &mut context.client_cert_file,
+                &mut context.client_key_file,
+            ];
+            let secret = context
+                .sign_in
+                .as_mut()
+                .map(|it| &mut it.client_secret_file);
+            for path in paths.into_iter().chain(secret).flatten() {
+                let full = match (path.strip_prefix("~"), std::env::home_dir()) {
+                    (Ok(rest), Some(home)) => home.join(rest),
+                    _ => file.with_file_name(&path),
+                };
+                if full.exists() || !path.exists() {
+                    *path = full;
+                }
+            }
+        }
+        self
     }
 
     /// Writes the file in one step, readable by its owner only.
@@ -183,6 +217,23 @@ impl Contexts {
         }
         Ok(())
     }
+}
+
+/// Says where a file is wrong without quoting its values, which may be tokens.
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    const KEY_BYTES_MAX: usize = 32;
+    let span = error.span().unwrap_or_default();
+    let before = text.get(..span.start).unwrap_or_default();
+    let line = before.split('\n').count();
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    let why = match error.message().rsplit_once(", expected ") {
+        Some((found, _)) if found.starts_with("unknown field") && span.len() <= KEY_BYTES_MAX => {
+            error.message().to_owned()
+        }
+        Some((found, expected)) if found.contains(['"', '`']) => format!("expected {expected}"),
+        _ => error.message().to_owned(),
+    };
+    format!("line {line}, column {column}: {why}")
 }
 
 /// What to do when a name is taken.

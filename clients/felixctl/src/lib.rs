@@ -36,7 +36,8 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::pin::Pin;
 
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::FromArgMatches as _;
+use clap::error::ErrorKind;
 
 use cli::Cli;
 use exit::{Exit, Failure};
@@ -82,6 +83,7 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     match app.run(cli.command).await {
         Ok(()) => Exit::Ok,
         Err(failure) => {
+            let failure = app.explain_expiry(failure);
             report_failure(&failure, output.is_json());
             failure.exit
         }
@@ -93,7 +95,17 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
 /// # Errors
 /// clap's own error, which is also how `--help` and `--version` come back.
 pub fn parse(args: Vec<OsString>) -> Result<(Cli, Given), clap::Error> {
-    let matches = Cli::command().try_get_matches_from(args)?;
+    let matches = match cli::command().try_get_matches_from(&args) {
+        Ok(matches) => matches,
+        Err(error) if error.kind() == ErrorKind::UnknownArgument => {
+            return Err(cli::suggest_option(error, &cli::command(), &args));
+        }
+        // Help is only put together for a command line that may need it.
+        Err(error) => {
+            let with_help = cli::with_short_help(cli::command());
+            return Err(with_help.try_get_matches_from(args).err().unwrap_or(error));
+        }
+    };
     let given = Given::from_matches(&matches);
     Ok((Cli::from_arg_matches(&matches)?, given))
 }

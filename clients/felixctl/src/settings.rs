@@ -2,7 +2,6 @@
 //! where each one came from.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
@@ -12,10 +11,13 @@ use serde::Serialize;
 
 use crate::cli::Connection;
 use crate::contexts::Contexts;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::sign_in::SignIn;
 use crate::trust::{Identity, Tls};
+
+/// No server accepts a larger token.
+pub(crate) const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 
 /// Where a setting came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -352,6 +354,13 @@ impl Settings {
     /// # Errors
     /// When nobody said anything.
     pub fn credential(&self, audience: Audience) -> Result<Credential<'_>, Failure> {
+        Ok(self.credential_with_origin(audience)?.1)
+    }
+
+    pub(crate) fn credential_with_origin(
+        &self,
+        audience: Audience,
+    ) -> Result<(Origin, Credential<'_>), Failure> {
         let own = &self.connection;
         let (text, file, flag) = match audience {
             Audience::Broker => (&own.token, &own.token_file, ["token", "token_file"]),
@@ -377,7 +386,6 @@ impl Settings {
         said.into_iter()
             .filter_map(|(credential, name)| Some((self.origin(name), credential?)))
             .max_by_key(|(origin, _)| *origin)
-            .map(|(_, credential)| credential)
             .ok_or_else(|| {
                 let flag = file_name.replace('_', "-");
                 unset("which token to use", &format!("--{flag}, `felixctl login`"))
@@ -498,23 +506,47 @@ fn fill<T>(
 /// # Errors
 /// When it cannot be read, or is empty.
 pub fn read_token(file: &Path) -> Result<Secret, Failure> {
-    let text = fs::read_to_string(file).map_err(|error| {
-        Failure::usage(format!(
+    let not_a_token =
+        |why: &str| Failure::usage(format!("{} is not a token: {why}", file.display()));
+    // Room for UTF-16 and for what surrounds the token.
+    match crate::text::read(file, 4 * TOKEN_BYTES_MAX) {
+        Ok(text) => bare_token(&text).map_err(not_a_token),
+        Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => {
+            Err(not_a_token(TOO_LARGE))
+        }
+        Err(error) => Err(Failure::usage(format!(
             "the token file {} cannot be read: {error}",
             file.display()
-        ))
-    })?;
-    trimmed(&text)
+        ))),
+    }
 }
 
-/// A token without the spaces and line ends around it.
+/// A token without what gets copied along with it: spaces, quotes, `Bearer` or a byte-order mark.
 ///
 /// # Errors
-/// When nothing is left.
+/// When the rest cannot be a token.
 pub fn trimmed(text: &str) -> Result<Secret, Failure> {
-    match text.trim() {
-        "" => Err(Failure::new(Exit::Usage, "the token is empty")),
-        token => Ok(token.into()),
+    bare_token(text).map_err(|why| Failure::usage(format!("this is not a token: {why}")))
+}
+
+const TOO_LARGE: &str = "it is too large (16 KiB at most)";
+
+fn bare_token(text: &str) -> Result<Secret, &'static str> {
+    let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}');
+    let is_prefix = |word: &&str| {
+        ["authorization:", "bearer"]
+            .iter()
+            .any(|it| word.eq_ignore_ascii_case(it))
+    };
+    let mut words = text
+        .split(is_padding)
+        .filter(|word| !word.is_empty())
+        .skip_while(is_prefix);
+    match (words.next(), words.next()) {
+        (None, _) => Err("it is empty"),
+        (_, Some(_)) => Err("it has more than one word or line"),
+        (Some(token), None) if token.len() as u64 > TOKEN_BYTES_MAX => Err(TOO_LARGE),
+        (Some(token), None) => Ok(token.into()),
     }
 }
 

@@ -4,11 +4,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::exit::Failure;
+use crate::text;
+
+/// Twenty times the bundle of all public authorities.
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Files for connections to an `https` listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +38,7 @@ pub struct Identity {
 pub(crate) fn client_config(url: &str, tls: &Tls) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
     match tls.ca_file.as_deref() {
-        Some(file) => named(file, &mut roots)?,
+        Some(file) => drop(read_authorities(file, &mut roots)?),
         None if url.starts_with("https://") => {
             let found = rustls_native_certs::load_native_certs();
             // Some machines have one odd certificate among two hundred good ones.
@@ -63,9 +69,27 @@ pub(crate) fn client_config(url: &str, tls: &Tls) -> Result<ClientConfig, Failur
 }
 
 impl Identity {
+    /// Presents this certificate to brokers. Files that the client can read itself are handed
+    /// over by name, so that it picks up a renewed certificate.
+    pub(crate) fn present(
+        self,
+        client: felix_client::Builder,
+    ) -> Result<felix_client::Builder, Failure> {
+        let (chain, key) = (read_pem(&self.cert_file)?, read_pem(&self.key_file)?);
+        let plain = CertificateDer::from_pem_file(&self.cert_file).ok()
+            == CertificateDer::from_pem_slice(&chain).ok()
+            && PrivateKeyDer::from_pem_file(&self.key_file).ok()
+                == PrivateKeyDer::from_pem_slice(&key).ok();
+        Ok(if plain {
+            client.client_identity_files(self.cert_file, self.key_file)
+        } else {
+            client.client_identity_pem(chain, key)
+        })
+    }
+
     fn read(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Failure> {
-        let chain = CertificateDer::pem_file_iter(&self.cert_file)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        let chain = CertificateDer::pem_slice_iter(&read_pem(&self.cert_file)?)
+            .collect::<Result<Vec<_>, _>>()
             .map_err(|error| Self::unusable(&self.cert_file, &error))?;
         if chain.is_empty() {
             return Err(Self::unusable(
@@ -73,7 +97,7 @@ impl Identity {
                 &"there is no certificate in it",
             ));
         }
-        let key = PrivateKeyDer::from_pem_file(&self.key_file)
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(&self.key_file)?)
             .map_err(|error| Self::unusable(&self.key_file, &error))?;
         Ok((chain, key))
     }
@@ -86,11 +110,37 @@ impl Identity {
     }
 }
 
-fn named(file: &Path, roots: &mut RootCertStore) -> Result<(), Failure> {
+/// Reads a file as plain PEM. It may be indented, in any text encoding, or a DER certificate.
+pub(crate) fn read_pem(file: &Path) -> Result<Vec<u8>, Failure> {
+    let read = || {
+        let bytes = text::read_bytes(std::fs::File::open(file)?, FILE_BYTES_MAX)?;
+        // DER begins with a sequence and its length, which no UTF-8 text does.
+        if let [0x30, 0x81..=0x83, ..] = bytes.as_slice() {
+            let base64 = STANDARD.encode(&bytes);
+            return Ok(format!(
+                "-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n"
+            ));
+        }
+        // Comments between certificates may be in any encoding, and joined files keep their marks.
+        let text = text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
+        Ok(text
+            .lines()
+            .flat_map(|line| [line.trim_matches([' ', '\t', '\u{feff}']), "\n"])
+            .collect())
+    };
+    read()
+        .map(String::into_bytes)
+        .map_err(|error: std::io::Error| {
+            Failure::usage(format!("{} cannot be read: {error}", file.display()))
+        })
+}
+
+/// Adds the authorities in a file to `roots`, and returns them as PEM.
+pub(crate) fn read_authorities(file: &Path, roots: &mut RootCertStore) -> Result<Vec<u8>, Failure> {
     let unusable =
         |why: String| Failure::usage(format!("{} cannot be trusted: {why}", file.display()));
-    let found = CertificateDer::pem_file_iter(file).map_err(|error| unusable(error.to_string()))?;
-    for certificate in found {
+    let pem = read_pem(file)?;
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
         let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
         roots
             .add(certificate)
@@ -99,7 +149,7 @@ fn named(file: &Path, roots: &mut RootCertStore) -> Result<(), Failure> {
     if roots.is_empty() {
         return Err(unusable("there is no certificate in it".to_owned()));
     }
-    Ok(())
+    Ok(pem)
 }
 
 #[cfg(test)]

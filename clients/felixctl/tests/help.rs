@@ -1,11 +1,11 @@
 //! What `--help` says, and that every command and flag says something.
 
-use clap::{Command, CommandFactory as _};
-use felixctl::cli::Cli;
+use clap::Command;
+use felixctl::cli::{self, with_short_help};
 
 /// Every command with its full name, the deepest first in no particular order.
 fn every_command() -> Vec<(String, Command)> {
-    let mut root = Cli::command();
+    let mut root = with_short_help(cli::command());
     root.build();
     let mut found = Vec::new();
     let mut waiting = vec![("felixctl".to_owned(), root)];
@@ -20,12 +20,48 @@ fn every_command() -> Vec<(String, Command)> {
 }
 
 #[test]
-fn the_help_of_every_command_is_as_it_was_reviewed() {
-    let mut text = String::new();
-    for (name, mut command) in every_command() {
-        text.push_str(&format!("# {name}\n\n{}\n", command.render_help()));
+fn the_help_of_a_command_is_short_and_leaves_out_the_global_options() {
+    for (name, _) in every_command().into_iter().skip(1) {
+        let args = name.split(' ').chain(["--help"]).map(Into::into).collect();
+        let help = felixctl::parse(args).expect_err("help").to_string();
+        assert!(help.contains(&format!("Usage: {name}")), "{help}");
+        assert!(
+            help.lines().count() <= 70 && !help.contains("--verbose"),
+            "{help}"
+        );
     }
-    insta::assert_snapshot!(text);
+}
+
+#[test]
+fn every_example_is_a_valid_command_line() {
+    let mut examples = 0;
+    for (_, command) in every_command() {
+        let help = command
+            .get_after_help()
+            .map(ToString::to_string)
+            .unwrap_or_default()
+            .replace("\\\n", "");
+        let lines = help.lines().filter(|line| line.starts_with("  "));
+        for line in lines
+            .flat_map(|line| line.split(" | "))
+            .filter(|line| line.trim().starts_with("felixctl "))
+        {
+            // Every second part is inside quotes.
+            let parts = line.split('\'').enumerate();
+            let words = parts.flat_map(|(at, part)| {
+                if at % 2 == 1 {
+                    vec![part]
+                } else {
+                    part.split_whitespace().collect()
+                }
+            });
+            let words = words.take_while(|word| !word.starts_with(['<', '>', '#', '&']));
+            let parsed = felixctl::parse(words.map(Into::into).collect());
+            assert_eq!(parsed.err().map(|error| error.to_string()), None, "{line}");
+            examples += 1;
+        }
+    }
+    assert!(examples > 100, "{examples}");
 }
 
 #[test]
@@ -69,5 +105,5 @@ fn every_command_that_destroys_takes_yes() {
 
 #[test]
 fn the_definition_of_the_command_line_is_sound() {
-    Cli::command().debug_assert();
+    cli::command().debug_assert();
 }

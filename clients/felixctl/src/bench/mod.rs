@@ -53,6 +53,16 @@ pub fn run(app: &App, args: &cli::Bench) -> Result<(), Failure> {
         BenchCommand::Watch(args) => &args.common,
     };
     check(common)?;
+    if common.stream.is_some()
+        && matches!(
+            args.command,
+            BenchCommand::Cache(_) | BenchCommand::Counter(_) | BenchCommand::Watch(_)
+        )
+    {
+        return Err(Failure::usage(
+            "this benchmark measures a new cache; leave out --stream",
+        ));
+    }
     let report = tokio::task::block_in_place(|| {
         runtime(common.threads)?.block_on(async {
             tokio::select! {

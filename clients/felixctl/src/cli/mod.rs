@@ -6,9 +6,11 @@ mod catalogue;
 mod cluster;
 mod data;
 mod group;
+mod help;
 mod identity;
 mod operate;
 mod readings;
+mod spelling;
 mod template;
 
 pub use bench::{
@@ -35,15 +37,17 @@ pub use operate::{
     MembersCommand, Restore, TokenCommand, TokenMint,
 };
 
+pub use help::with_short_help;
 pub use readings::{
     CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, ScheduleCommand, StateCommand,
     ValueSource,
 };
+pub(crate) use spelling::{same_word, suggest_option};
 pub use template::{TemplateCommand, TemplateSet};
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +75,12 @@ pub struct Cli {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// The definition of the whole command line.
+#[must_use]
+pub fn command() -> clap::Command {
+    spelling::lenient(Cli::command())
 }
 
 /// Flags every command has.
@@ -317,6 +327,9 @@ pub enum Command {
     Completions {
         /// The shell
         shell: Shell,
+        /// Print the names that can follow these words; the scripts call this
+        #[arg(last = true, hide = true)]
+        words: Vec<String>,
     },
     /// Print the version of this program
     Version,

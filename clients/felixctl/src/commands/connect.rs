@@ -6,29 +6,64 @@ use std::time::Duration;
 
 use felix_auth::Audience;
 use felix_client::{CacheFailed, Client, CommitFailed, Error, PublishFailed, ReadFailed, Retry};
-use tokio::time::Instant;
+use rustls::RootCertStore;
+use tokio::net::{UdpSocket, lookup_host};
+use tokio::time::{Instant, sleep};
 
 use super::App;
 use super::credential::Tokens;
-use crate::api::CERTIFICATE_HINT;
+use crate::api::{CERTIFICATE_HINT, UNREACHABLE_HINT};
 use crate::exit::{Exit, Failure};
 use crate::settings::{Settings, read_token, trimmed};
+use crate::trust::read_authorities;
 
 /// First pause between two attempts of `--wait`; each is twice the one before.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// How long connecting may take before the reason is looked for.
+const SLOW_CONNECT: Duration = Duration::from_millis(300);
+
 /// Connects to the brokers of these settings.
 ///
 /// # Errors
 /// When the settings are incomplete, or no broker accepts the token.
 pub(crate) async fn connect(app: &App, settings: &Settings) -> Result<Client, Failure> {
-    builder(app, settings)
-        .await?
-        .connect()
-        .await
-        .map_err(|error| failure(&error.into()))
+    let connecting = Box::pin(builder(app, settings).await?.connect());
+    tokio::select! {
+        connected = connecting => connected.map_err(|error| failure(&error.into())),
+        Some(failure) = diagnose(app, settings.brokers()?) => Err(failure),
+    }
+}
+
+/// Fails if all brokers are on this machine and none listens. QUIC alone would wait for its timeout.
+async fn diagnose(app: &App, brokers: &[String]) -> Option<Failure> {
+    sleep(SLOW_CONNECT).await;
+    let list = brokers.join(", ");
+    for broker in brokers {
+        for address in lookup_host(broker).await.ok()? {
+            if !address.ip().is_loopback() {
+                app.output.note(&format!("connecting to {list}"));
+                return None;
+            }
+            let socket = UdpSocket::bind((address.ip(), 0)).await.ok()?;
+            socket.connect(address).await.ok()?;
+            // A broker ignores this byte. A closed port answers it with an error.
+            socket.send(&[0]).await.ok()?;
+            sleep(Duration::from_millis(10)).await;
+            socket
+                .take_error()
+                .ok()?
+                .filter(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)?;
+        }
+    }
+    let message = format!("no broker answered (nothing listens at {list})");
+    Some(
+        Failure::new(Exit::Unavailable, message)
+            .with_code("unreachable")
+            .with_hint(UNREACHABLE_HINT),
+    )
 }
 
 /// A client's builder with everything the settings say.
@@ -46,11 +81,13 @@ pub(crate) async fn builder(
         .server_name(settings.server_name())
         .connect_timeout(app.timeout())
         .request_timeout(app.timeout());
+    let invalid = |failure: Failure| failure.with_code("invalid_config");
     if let Some(file) = settings.ca_file() {
-        builder = builder.ca_file(file);
+        builder =
+            builder.ca_pem(read_authorities(file, &mut RootCertStore::empty()).map_err(invalid)?);
     }
     if let Some(identity) = settings.client_identity()? {
-        builder = builder.client_identity_files(identity.cert_file, identity.key_file);
+        builder = identity.present(builder).map_err(invalid)?;
     }
     Ok(match app.tokens(settings, Audience::Broker)? {
         // A file is read again whenever a token is due: whoever renews it need not restart us.
@@ -98,15 +135,11 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ("invalid_request", _) if failure.message.contains("not_durable") => {
             failure.with_hint("`felixctl sub --from earliest` shows what is still in memory")
         }
-        ("unreachable", _) => failure.with_hint(
-            "is it running? `felixctl dev` starts one; `felixctl context show` says where this command looks",
-        ),
+        ("unreachable", _) => failure.with_hint(UNREACHABLE_HINT),
         ("certificate_required" | "certificate_refused", _) => failure.with_hint(CERTIFICATE_HINT),
-        ("unauthenticated" | "revoked", _) => {
-            failure.with_hint(
-                "`felixctl whoami` shows what the token says, `felixctl login` signs you in again",
-            )
-        }
+        ("unauthenticated" | "revoked", _) => failure.with_hint(
+            "`felixctl whoami` shows what the token says, `felixctl login` signs you in again",
+        ),
         ("forbidden", _) => failure
             .with_hint("`felixctl auth explain ACTION OBJECT` says which permission is missing"),
         (_, Exit::OutcomeUnknown) => {
@@ -206,7 +239,7 @@ pub(crate) async fn waiting<T, F: Future<Output = Result<T, Failure>>>(
         if pause == PAUSE {
             eprintln!("waiting for {what} to exist");
         }
-        tokio::time::sleep(pause.min(left)).await;
+        sleep(pause.min(left)).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }

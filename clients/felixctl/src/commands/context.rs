@@ -7,10 +7,18 @@ use crate::cli::{ContextAdd, ContextCommand};
 use crate::confirm;
 use crate::contexts::{Contexts, Taken};
 use crate::credentials::Store;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 
 pub(super) fn run(app: &App, command: ContextCommand) -> Result<(), Failure> {
+    if let Some(file) = &app.global.config
+        && !file.exists()
+        && !matches!(command, ContextCommand::Add(_) | ContextCommand::Show)
+    {
+        let message = format!("the contexts file {} does not exist", file.display());
+        return Err(Failure::new(Exit::NotFound, message)
+            .with_hint("check the name, or create it with `felixctl context add`"));
+    }
     match command {
         ContextCommand::Add(add) => add_context(app, &add),
         ContextCommand::Ls => list(app),

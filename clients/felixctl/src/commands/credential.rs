@@ -6,8 +6,9 @@ use std::time::Duration;
 use felix_auth::Audience;
 
 use super::App;
+use super::token::Claims;
 use crate::api::Api;
-use crate::credentials::{Exchange, Holder, ServiceKey, Source, Store};
+use crate::credentials::{Exchange, Holder, ServiceKey, Source, Store, now_seconds};
 use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::settings::{Credential, Settings, read_token, trimmed};
@@ -70,6 +71,29 @@ impl App {
         let exchange = self.exchange(settings)?;
         let source = Source::new(holder, audience, exchange, store);
         Ok(Tokens::Renewed(Arc::new(source)))
+    }
+
+    /// Says when the token expired, if a server refused one that has. The server judges first,
+    /// because this machine's clock may be wrong.
+    pub(crate) fn explain_expiry(&self, failure: Failure) -> Failure {
+        let expired = || {
+            let audience = match failure.code.as_deref()? {
+                "unauthenticated" => Audience::Broker,
+                "unauthorized" => Audience::ControlPlane,
+                _ => return None,
+            };
+            let token = match self.tokens(&self.settings().ok()?, audience).ok()? {
+                Tokens::Given(token) => token,
+                Tokens::File(file) => read_token(&file).ok()?,
+                Tokens::Renewed(_) => return None,
+            };
+            let expires = Claims::decode(token.reveal()).ok()?.claim("exp").as_u64()?;
+            now_seconds().checked_sub(expires).map(Duration::from_secs)
+        };
+        let Some(ago) = expired() else { return failure };
+        let message = format!("the token expired {} ago", indicatif::HumanDuration(ago));
+        Failure { message, ..failure }
+            .with_hint("get a new token, or sign in with `felixctl login`")
     }
 
     /// The token routes of the control plane.

@@ -14,7 +14,9 @@ use crate::sign_in::{Chosen, CodeFlow, DeviceFlow, Provider, SignIn, open_browse
 
 /// Name of the context that a first sign-in makes when nobody names one.
 const FIRST_CONTEXT: &str = "default";
-/// Both doors of an installation; a token is good at one of them.
+/// Signing in from a context with its own credential creates a copy with this suffix.
+const LOGIN_SUFFIX: &str = "-login";
+/// A token is valid either for brokers or for the control plane.
 const AUDIENCES: [Audience; 2] = [Audience::Broker, Audience::ControlPlane];
 
 /// What a sign-in is about to do.
@@ -60,7 +62,7 @@ pub(super) async fn login(app: &App, args: Login) -> Result<(), Failure> {
         .or(kept.person.subject.as_deref());
     app.output.say(&format!(
         "You are signed in as {}.",
-        name.unwrap_or("somebody")
+        crate::output::escape_line(name.unwrap_or("an unnamed user").as_bytes())
     ))?;
     whoami::show(app, &plan.settings).await
 }
@@ -76,8 +78,18 @@ impl Plan {
             .context
             .clone()
             .or_else(|| contexts.current.clone());
-        let name = named.unwrap_or_else(|| FIRST_CONTEXT.to_owned());
+        let mut name = named.unwrap_or_else(|| FIRST_CONTEXT.to_owned());
         let mut connection = contexts.contexts.get(&name).cloned().unwrap_or_default();
+        if app.global.context.is_none()
+            && connection.sign_in.is_none()
+            && has_own_credential(&connection)
+        {
+            name.push_str(LOGIN_SUFFIX);
+            let earlier = contexts.contexts.get(&name).cloned().unwrap_or_default();
+            let addresses = std::mem::replace(&mut connection, earlier);
+            remember(&mut connection, addresses);
+            contexts.current = Some(name.clone());
+        }
         let sign_in = remembered(connection.sign_in.take(), args)?;
         remember(
             &mut connection,
@@ -88,9 +100,10 @@ impl Plan {
         let settings = Settings::resolve(
             &app.given,
             app.global.connection.clone(),
-            &contexts,
+            &contexts.clone().with_full_paths(&file),
             Some(&name),
         )?;
+        let sign_in = settings.sign_in().cloned().unwrap_or(sign_in);
         let store = Store::beside(&file, &name);
         Ok(Self {
             file,
@@ -200,6 +213,10 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
                 flow.url()
             );
         }
+        eprintln!(
+            "If the provider rejects the redirect address, register {} there.",
+            flow.redirect_uri()
+        );
         flow.tokens(sign_in).await?
     };
     tokens.choose(sign_in.upstream())
@@ -212,16 +229,28 @@ fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failu
         return failure
             .with_hint("`felixctl idp ls` shows whom the tenant trusts, and for which audiences");
     }
-    let principal = chosen
-        .claims
-        .text("sub")
-        .map(|subject| whoami::principal_id(&sign_in.issuer, subject));
+    // Only the control plane knows which claim names the user; `sub` is the default.
+    let named = failure
+        .details
+        .get("principal_id")
+        .and_then(|it| it.as_str());
+    let caveat = if named.is_some() {
+        ""
+    } else {
+        "\n  (the id differs if the provider was added with --subject-claim)"
+    };
+    let principal = named.map(str::to_owned).or_else(|| {
+        Some(whoami::principal_id(
+            &sign_in.issuer,
+            chosen.claims.text("sub")?,
+        ))
+    });
     Failure {
         message: "you are known, and no role gives you any right yet".to_owned(),
         ..failure
     }
     .with_hint(format!(
-        "an administrator can give you a role: felixctl rbac grouping add {} ROLE",
+        "an administrator can give you a role: felixctl rbac grouping add {} ROLE{caveat}",
         principal.as_deref().unwrap_or("PRINCIPAL")
     ))
 }
@@ -233,6 +262,7 @@ pub(super) async fn logout(app: &App) -> Result<(), Failure> {
     // What cannot be understood is forgotten all the same; that is what was asked for.
     let kept = store.load().ok().flatten();
     let there = store.remove()?;
+    restore_context(app, settings.context.as_deref().unwrap_or_default())?;
     let Some(kept) = kept else {
         return Ok(app.output.say(if there {
             "the tokens are forgotten"
@@ -255,4 +285,32 @@ pub(super) async fn logout(app: &App) -> Result<(), Failure> {
     Ok(app
         .output
         .say("you are signed out, and your session has ended")?)
+}
+
+fn has_own_credential(context: &Connection) -> bool {
+    context.token.is_some()
+        || context.token_file.is_some()
+        || context.controlplane_token.is_some()
+        || context.controlplane_token_file.is_some()
+        || context.service_account_key_file.is_some()
+}
+
+/// Goes back to the credential that was in use before `login`.
+fn restore_context(app: &App, name: &str) -> Result<(), Failure> {
+    let file = app.config_file()?;
+    let mut contexts = Contexts::load(&file)?;
+    if let Some(context) = contexts.contexts.get_mut(name)
+        && has_own_credential(context)
+        && context.sign_in.take().is_some()
+    {
+        contexts.save(&file)?;
+    } else if let Some(before) = name.strip_suffix(LOGIN_SUFFIX)
+        && contexts.current.as_deref() == Some(name)
+        && contexts.select(before).is_ok()
+    {
+        contexts.save(&file)?;
+        app.output
+            .say(&format!("switched back to context {before}"))?;
+    }
+    Ok(())
 }

@@ -5,6 +5,7 @@ mod backup;
 mod broker;
 mod cache;
 mod commit;
+mod completions;
 mod connect;
 mod context;
 mod credential;
@@ -13,7 +14,6 @@ mod identity;
 mod keys;
 mod login;
 mod members;
-mod misc;
 mod namespace;
 mod publish;
 mod reading;
@@ -25,8 +25,10 @@ mod stream;
 mod stream_stats;
 mod sub;
 mod template;
+mod template_file;
 mod tenant;
 mod token;
+mod version;
 mod whoami;
 
 pub(crate) use connect::{builder as client_builder, failure as client_failure};
@@ -115,8 +117,11 @@ impl App {
             Command::Quota(command) => identity::quota(self, command).await,
             Command::Backup(command) => backup::run(self, &command).await,
             Command::Restore(command) => restore::run(self, &command),
-            Command::Completions { shell } => misc::completions(self, shell),
-            Command::Version => misc::version(self),
+            Command::Completions { shell, words } if words.is_empty() => {
+                completions::script(self, shell)
+            }
+            Command::Completions { words, .. } => completions::names(self, &words).await,
+            Command::Version => version::version(self),
             Command::Bench(command) => crate::bench::run(self, &command),
         }
     }
@@ -138,11 +143,17 @@ impl App {
     /// When the contexts cannot be read, or the context that was named does not exist.
     pub fn settings(&self) -> Result<Settings, Failure> {
         let contexts = match self.config_file() {
-            Ok(file) => Contexts::load(&file)?,
+            Ok(file) => Contexts::load(&file)?.with_full_paths(&file),
             // Without a home there are no contexts; flags and environment may be enough.
             Err(_) => Contexts::default(),
         };
         let named = self.global.context.as_deref();
+        if let Some(file) = self.global.config.as_ref().filter(|file| !file.exists()) {
+            self.output.note(&format!(
+                "warning: the contexts file {} does not exist",
+                file.display()
+            ));
+        }
         Settings::resolve(
             &self.given,
             self.global.connection.clone(),

@@ -14,7 +14,7 @@ use super::backup::now_ms;
 use super::connect::{is_unknown_name, waiting};
 use crate::cli::Presentation;
 use crate::exit::Failure;
-use crate::output::{Format, Seen, Shape, write_for_people};
+use crate::output::{Format, Seen, Shape, escape_json, write_for_people};
 use crate::parse::Start;
 use crate::settings::Settings;
 
@@ -98,7 +98,7 @@ impl Printer {
                     };
                     fields.insert("position".into(), next.to_string().into());
                 }
-                self.line.extend_from_slice(json.to_string().as_bytes());
+                self.line.extend_from_slice(escape_json(&json.to_string()).as_bytes());
                 self.line.push(b'\n');
             }
             (None, _) if self.terminal => write_for_people(&seen, &mut self.line),

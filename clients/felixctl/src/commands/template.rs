@@ -1,9 +1,5 @@
 //! `namespace template ls | show | set | open | rm`.
 
-use std::fs::File;
-use std::io::Read as _;
-use std::path::Path;
-
 use felix_meta::{CacheSpec, StreamSpec, TemplateSpec};
 use serde_json::{Value, json};
 
@@ -26,8 +22,6 @@ const ROOM_FIELDS: &[Field] = &[
     Field::plain("name"),
     Field::plain("status"),
 ];
-/// Bytes of a file with a template. The control plane takes no more.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failure> {
     let settings = app.settings()?;
@@ -60,7 +54,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
         }
         TemplateCommand::Set(set) => {
             let body = match &set.file {
-                Some(file) => read(file)?,
+                Some(file) => super::template_file::read(file)?,
                 None => spec(&set)?,
             };
             let body = json!(body);
@@ -146,14 +140,4 @@ fn spec(set: &TemplateSet) -> Result<TemplateSpec, Failure> {
         caches,
         rooms_max: set.rooms_max,
     })
-}
-
-fn read(file: &Path) -> Result<TemplateSpec, Failure> {
-    let failed =
-        |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
-    let mut text = String::new();
-    File::open(file)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text))
-        .map_err(|error| failed(&error))?;
-    serde_json::from_str(&text).map_err(|error| failed(&error))
 }

@@ -1,6 +1,5 @@
 //! `token show | decode | mint`.
 
-use std::fs;
 use std::path::PathBuf;
 
 use base64::Engine as _;
@@ -15,6 +14,8 @@ use crate::credentials::now_seconds;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
 use crate::parse::show_time;
+use crate::settings::{TOKEN_BYTES_MAX, trimmed};
+use crate::text;
 use crate::trust::Tls;
 
 /// How long a minted token lives, in seconds: a day, so that it outlives a working day and no
@@ -29,6 +30,15 @@ pub(super) async fn run(app: &App, command: TokenCommand) -> Result<(), Failure>
                 false => Audience::Broker,
             };
             let token = app.tokens(&app.settings()?, audience)?.token().await?;
+            if app.output.is_json() {
+                const FIELDS: &[Field] = &[Field::plain("token"), Field::plain("audience")];
+                let shown = json!({"token": token.reveal(), "audience": audience.name()});
+                return Ok(app.output.report(&Report::one(
+                    "felixctl.token.show/1",
+                    FIELDS,
+                    &shown,
+                ))?);
+            }
             Ok(app.output.text(&format!("{}\n", token.reveal()))?)
         }
         TokenCommand::Decode { jwt } => {
@@ -56,7 +66,8 @@ pub(super) struct Claims {
 impl Claims {
     /// Reads the two parts of a token that are no secret.
     pub(super) fn decode(token: &str) -> Result<Self, Failure> {
-        let mut parts = token.trim().split('.');
+        let token = trimmed(token)?;
+        let mut parts = token.reveal().split('.');
         let mut part = |name: &str| {
             let text = parts.next().unwrap_or_default();
             let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
@@ -153,7 +164,7 @@ fn show(app: &App, claims: &Claims) -> Result<(), Failure> {
 async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
     let settings = app.settings()?;
     let node = DevNode::find(app, mint)?;
-    let secret = fs::read_to_string(&node.secret_file).map_err(|error| {
+    let secret = text::read(&node.secret_file, TOKEN_BYTES_MAX).map_err(|error| {
         Failure::usage(format!(
             "the bootstrap secret {} cannot be read: {error}",
             node.secret_file.display()
@@ -216,7 +227,7 @@ impl DevNode {
         let file = directory.join(crate::dev::BOOTSTRAP_URL_FILE);
         let url = match &mint.bootstrap_url {
             Some(url) => url.clone(),
-            None => fs::read_to_string(&file)
+            None => text::read(&file, TOKEN_BYTES_MAX)
                 .map_err(|error| {
                     Failure::usage(format!("{} cannot be read: {error}", file.display()))
                         .with_hint("is `felixctl dev` running? name its directory with --data-dir")

@@ -35,7 +35,16 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
     ];
     let mut claims = Vec::new();
     let mut refused = None;
-    for audience in [Audience::Broker, Audience::ControlPlane] {
+    // A token on the command line has none of the rights of the context's other token.
+    let audiences = [Audience::Broker, Audience::ControlPlane];
+    let origin = |audience| {
+        settings
+            .credential_with_origin(audience)
+            .ok()
+            .map(|it| it.0)
+    };
+    let nearest = audiences.into_iter().filter_map(origin).max();
+    for audience in audiences.into_iter().filter(|it| origin(*it) == nearest) {
         let token = match app.tokens(settings, audience) {
             Ok(tokens) => tokens.token().await,
             Err(failure) => Err(failure),

@@ -77,7 +77,7 @@ impl ServiceKey {
         };
         let metadata = fs::metadata(file).map_err(unreadable)?;
         check_private(file, &metadata)?;
-        let text = fs::read_to_string(file).map_err(unreadable)?;
+        let text = crate::text::read(file, 4 * KEY_BYTES_MAX as u64).map_err(unreadable)?;
         Self::parse(text.trim()).ok_or_else(|| BadServiceKey::Malformed {
             file: file.to_owned(),
         })

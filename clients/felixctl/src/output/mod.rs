@@ -80,7 +80,7 @@ impl Output {
         if self.is_json() || self.shape == Shape::Name {
             return Ok(());
         }
-        self.text(&format!("{}\n", escape(text.as_bytes())))
+        self.text(&format!("{text}\n"))
     }
 
     /// Warns on standard error; with JSON output, as an object with the field `warning`.

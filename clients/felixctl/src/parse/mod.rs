@@ -2,12 +2,14 @@
 
 mod duration;
 mod lines;
+mod setting;
 mod size;
 mod start;
 mod time;
 
 pub use duration::{BadDuration, duration, show_duration};
 pub use lines::LineSet;
+pub use setting::{name, record_size, retention_age};
 pub use size::{BadSize, show_size, size};
 pub use start::{BadStart, Start};
 pub use time::{BadTime, show_time, time};

@@ -33,13 +33,14 @@ impl<'a> CodeFlow<'a> {
         let listener = Listener::bind(redirect).await?;
         let words = Words::random()?;
         let redirect_uri = listener.redirect_uri();
+        let scope = provider.scope(sign_in.scope());
         let challenge = words.challenge();
         let mut url = provider.authorization_endpoint()?;
         let mut fields = vec![
             ("response_type", "code"),
             ("client_id", provider.client_id()),
             ("redirect_uri", redirect_uri.as_str()),
-            ("scope", sign_in.scope()),
+            ("scope", scope.as_str()),
             ("state", words.state.reveal()),
             ("nonce", words.nonce.reveal()),
             ("code_challenge", challenge.as_str()),
@@ -62,6 +63,12 @@ impl<'a> CodeFlow<'a> {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// The address that must be registered at the provider.
+    #[must_use]
+    pub fn redirect_uri(&self) -> String {
+        self.listener.redirect_uri()
     }
 
     /// Waits for the browser and redeems the code.

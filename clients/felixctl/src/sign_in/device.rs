@@ -25,12 +25,22 @@ const GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
 pub struct Device {
     device_code: Secret,
     user_code: String,
-    verification_uri: String,
+    #[serde(flatten)]
+    page: Page,
     #[serde(default)]
     verification_uri_complete: Option<String>,
     expires_in: u64,
     #[serde(default)]
     interval: Option<u64>,
+}
+
+/// The page to open. A provider may send it under both names.
+#[derive(Clone, Debug, Deserialize)]
+enum Page {
+    #[serde(rename = "verification_uri")]
+    Standard(String),
+    #[serde(rename = "verification_url")]
+    Google(String),
 }
 
 impl Device {
@@ -43,7 +53,8 @@ impl Device {
     /// The page to open, safe for a terminal.
     #[must_use]
     pub fn page(&self) -> String {
-        said(&self.verification_uri)
+        let (Page::Standard(page) | Page::Google(page)) = &self.page;
+        said(page)
     }
 
     /// The page with the code already in it, safe for a terminal.
@@ -67,7 +78,8 @@ impl<'a> DeviceFlow<'a> {
     /// # Errors
     /// When the provider cannot be reached, has no device flow, or refuses this client.
     pub async fn begin(provider: &'a Provider, sign_in: &SignIn) -> Result<Self, Failure> {
-        let mut fields = vec![("scope", sign_in.scope())];
+        let scope = provider.scope(sign_in.scope());
+        let mut fields = vec![("scope", scope.as_str())];
         if let Some(audience) = &sign_in.audience {
             fields.extend([("resource", audience.as_str()), ("audience", audience)]);
         }

@@ -17,7 +17,10 @@ use super::provider::is_loopback;
 use crate::exit::Failure;
 use crate::secret::Secret;
 
-/// Where the browser comes back to when nobody says otherwise; the port is any free one.
+/// Tried in order for an address without a port, because some providers match the port exactly.
+/// The last resort is any free port.
+const PORTS: [u16; 4] = [8250, 8251, 8252, 0];
+/// The default redirect address.
 const REDIRECT: &str = "http://127.0.0.1/callback";
 /// Largest head of a request that is read. A code is far shorter.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
@@ -35,7 +38,7 @@ const DONE: &str = "/done";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
     host: String,
-    /// `0` for any free one.
+    /// `0` for the first free one of [`PORTS`].
     port: u16,
     path: String,
 }
@@ -93,7 +96,16 @@ impl Listener {
         let cannot = |error: std::io::Error| {
             Failure::failed(format!("nothing can listen for the browser: {error}"))
         };
-        let socket = TcpListener::bind(SocketAddr::new(address, redirect.port))
+        let ports = if redirect.port == 0 {
+            &PORTS[..]
+        } else {
+            &[redirect.port]
+        };
+        let addresses: Vec<_> = ports
+            .iter()
+            .map(|port| SocketAddr::new(address, *port))
+            .collect();
+        let socket = TcpListener::bind(addresses.as_slice())
             .await
             .map_err(cannot)?;
         redirect.port = socket.local_addr().map_err(cannot)?.port();

@@ -41,6 +41,14 @@ struct Metadata {
     authorization_response_iss_parameter_supported: bool,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
     code_challenge_methods_supported: Option<Vec<String>>,
+    scopes_supported: Option<Vec<String>>,
+}
+
+/// Where a request carries the client's id and secret. Okta refuses one that uses both places.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientAuth {
+    Header,
+    Body,
 }
 
 /// A refusal as RFC 6749 section 5.2 writes it.
@@ -137,6 +145,18 @@ impl Provider {
         &self.client_id
     }
 
+    /// The scopes to ask for, without `offline_access` where it is not offered: Google refuses it,
+    /// and a Felix session is renewed without the provider.
+    pub(super) fn scope(&self, wanted: &str) -> String {
+        const OFFLINE: &str = "offline_access";
+        let offered = self.metadata.scopes_supported.as_ref();
+        let offline = offered.is_none_or(|scopes| scopes.iter().any(|it| it == OFFLINE));
+        let scopes = wanted
+            .split_whitespace()
+            .filter(|it| offline || *it != OFFLINE);
+        scopes.collect::<Vec<_>>().join(" ")
+    }
+
     /// Whether an answer without `iss` must be refused (RFC 9207).
     pub(super) fn names_itself_in_answers(&self) -> bool {
         self.metadata.authorization_response_iss_parameter_supported
@@ -157,7 +177,16 @@ impl Provider {
     ) -> Result<Answer<T>, Failure> {
         let named = self.metadata.device_authorization_endpoint.as_deref();
         let url = endpoint("device authorization endpoint", named)?;
-        self.post(url, fields).await
+        let auth = self.client_auth();
+        let answer = self.post(url.clone(), fields, auth).await?;
+        // Google documents its device endpoint with the client's id in the body only.
+        if matches!(answer, Answer::No(_))
+            && auth == ClientAuth::Header
+            && let Ok(Answer::Yes(device)) = self.post(url, fields, ClientAuth::Body).await
+        {
+            return Ok(Answer::Yes(device));
+        }
+        Ok(answer)
     }
 
     /// Asks the token endpoint.
@@ -166,25 +195,24 @@ impl Provider {
         fields: &[(&str, &str)],
     ) -> Result<Answer<T>, Failure> {
         let url = endpoint("token endpoint", self.metadata.token_endpoint.as_deref())?;
-        self.post(url, fields).await
+        self.post(url, fields, self.client_auth()).await
     }
 
     async fn post<T: DeserializeOwned>(
         &self,
         url: Url,
         fields: &[(&str, &str)],
+        auth: ClientAuth,
     ) -> Result<Answer<T>, Failure> {
         let mut fields = fields.to_vec();
-        fields.push(("client_id", &self.client_id));
         let mut request = self.http.post(url);
-        if let Some(secret) = &self.client_secret {
-            if self.takes_secret_in_body() {
-                fields.push(("client_secret", secret.reveal()));
-            } else {
-                // RFC 6749 section 2.3.1: both halves are form-encoded before they are joined.
-                let (name, password) = (quote(&self.client_id), quote(secret.reveal()));
-                request = request.basic_auth(name, Some(password));
-            }
+        let secret = self.client_secret.as_ref().map(Secret::reveal);
+        if auth == ClientAuth::Header {
+            // RFC 6749 section 2.3.1: both halves are form-encoded before they are joined.
+            request = request.basic_auth(quote(&self.client_id), secret.map(quote));
+        } else {
+            fields.push(("client_id", &self.client_id));
+            fields.extend(secret.map(|secret| ("client_secret", secret)));
         }
         let request = request
             .header("content-type", "application/x-www-form-urlencoded")
@@ -195,11 +223,15 @@ impl Provider {
 
     /// The header is what every provider must understand unless it says otherwise (OpenID Connect
     /// Discovery 1.0 section 3).
-    fn takes_secret_in_body(&self) -> bool {
-        self.metadata
-            .token_endpoint_auth_methods_supported
-            .as_ref()
-            .is_some_and(|methods| !methods.iter().any(|method| method == "client_secret_basic"))
+    fn client_auth(&self) -> ClientAuth {
+        let methods = self.metadata.token_endpoint_auth_methods_supported.as_ref();
+        let basic =
+            methods.is_none_or(|methods| methods.iter().any(|it| it == "client_secret_basic"));
+        if basic && self.client_secret.is_some() {
+            ClientAuth::Header
+        } else {
+            ClientAuth::Body
+        }
     }
 }
 
@@ -210,7 +242,21 @@ impl Refused {
         if !self.error_description.is_empty() {
             message.push_str(&format!(" ({})", said(&self.error_description)));
         }
-        Failure::new(Exit::Refused, message)
+        let failure = Failure::new(Exit::Refused, message);
+        let hint = match self.error.as_str() {
+            "interaction_required" | "login_required" | "consent_required" | "invalid_grant" => {
+                "sign in again with `felixctl login`, and complete every step in the browser"
+            }
+            "invalid_client" => {
+                "check --client-id; register felixctl as a public (native) client, or give --client-secret-file"
+            }
+            "unauthorized_client" | "unsupported_grant_type" => {
+                "allow this client the authorization code grant, or the device grant for --device"
+            }
+            "invalid_scope" => "allow this client the scopes at the provider, or change --scope",
+            _ => return failure,
+        };
+        failure.with_hint(hint)
     }
 
     pub(super) fn new(error: &str, description: &str) -> Self {
@@ -271,7 +317,7 @@ fn endpoint(what: &str, named: Option<&str>) -> Result<Url, Failure> {
 }
 
 fn read_secret(file: &Path) -> Result<Secret, Failure> {
-    let text = std::fs::read_to_string(file)
+    let text = crate::text::read(file, crate::settings::TOKEN_BYTES_MAX)
         .map_err(|error| Failure::usage(format!("{} cannot be read: {error}", file.display())))?;
     Ok(text.trim().into())
 }

@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod files;
 mod golden;
 mod life;
 mod node;
@@ -12,3 +13,5 @@ mod publishing;
 mod readings;
 mod records;
 mod shell;
+mod sign_in;
+mod usability;

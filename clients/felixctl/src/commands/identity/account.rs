@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use super::grant_check::check_role;
 use super::{show_ms, tenant, text};
-use crate::api::{Api, quote};
+use crate::api::{Api, Created, quote};
 use crate::cli::{AccountCommand, AccountCreate, NewKey, ServiceKeyCommand};
 use crate::commands::App;
 use crate::confirm;
@@ -79,7 +80,7 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
                 .say(&format!("service account {name} is removed"))?)
         }
         AccountCommand::Key(ServiceKeyCommand::Add { name, key }) => {
-            let issued = new_key(&api, &one(&name), &key).await?;
+            let issued = save_key(&key, ask_key(&api, &one(&name), key.expires_in)).await?;
             show_key(app, &name, &key, &issued)
         }
         AccountCommand::Key(ServiceKeyCommand::Rm { name, key_id, yes }) => {
@@ -96,15 +97,32 @@ async fn make(app: &App, api: &Api, path: &str, create: &AccountCreate) -> Resul
     let name = &create.name;
     let display_name = create.display_name.as_deref().unwrap_or(name);
     let body = json!({ "name": name, "display_name": display_name });
-    api.create(&format!("{path}/service-accounts"), &body)
-        .await?;
-    for role in &create.roles {
-        let body = json!({ "user": principal(name), "role": role });
-        api.post(&format!("{path}/rbac/groupings"), Some(&body))
-            .await?;
-    }
     let account = format!("{path}/service-accounts/{}", quote(name));
-    let issued = new_key(api, &account, &create.key).await?;
+    let grouping = |role| json!({ "user": principal(name), "role": role });
+    let groupings = format!("{path}/rbac/groupings");
+    let mut created = Created::Unchanged;
+    let issued = save_key(&create.key, async {
+        created = api
+            .create(&format!("{path}/service-accounts"), &body)
+            .await?
+            .0;
+        for role in &create.roles {
+            api.post(&groupings, Some(&grouping(role))).await?;
+            check_role(app.output, api, path, role).await;
+        }
+        ask_key(api, &account, create.key.expires_in).await
+    })
+    .await;
+    if issued.is_err() && created == Created::New {
+        for role in &create.roles {
+            // This fails for the roles that were never given.
+            let _ = api.delete_this(&groupings, &grouping(role)).await;
+        }
+        if api.delete(&account).await.is_err() {
+            app.output.warn(&format!("service account {name} is incomplete; remove it with `felixctl service-account rm {name}`"));
+        }
+    }
+    let issued = issued?;
     app.output.say(&format!(
         "service account {name} is created; its principal is {}",
         principal(name)
@@ -124,11 +142,13 @@ struct IssuedKey {
     expires_at_ms: Value,
 }
 
-/// Makes a key. Where it shall be written is made sure of first: a key that was issued and then
-/// lost would be one more to clean up.
-async fn new_key(api: &Api, account: &str, wanted: &NewKey) -> Result<IssuedKey, Failure> {
+/// Creates the file of `--out` first, so that nothing is issued when it cannot be saved.
+async fn save_key(
+    wanted: &NewKey,
+    issue: impl Future<Output = Result<IssuedKey, Failure>>,
+) -> Result<IssuedKey, Failure> {
     let file = wanted.out.as_deref().map(reserve).transpose()?;
-    let issued = ask_key(api, account, wanted.expires_in).await;
+    let issued = issue.await;
     match (file, &wanted.out, &issued) {
         (Some(mut file), Some(_), Ok(issued)) => {
             file.write_all(format!("{}\n", issued.key.reveal()).as_bytes())?;

@@ -4,6 +4,7 @@
 
 mod account;
 mod audit;
+mod grant_check;
 mod idp;
 mod quota;
 mod rbac;

@@ -3,6 +3,7 @@
 use felix_auth::{Action, Object, Permission};
 use serde_json::{Value, json};
 
+use super::grant_check::check_role;
 use super::{tenant, text};
 use crate::cli::{GroupingCommand, GroupingRule, PolicyCommand, PolicyRule, RbacCommand};
 use crate::commands::App;
@@ -40,6 +41,7 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
             let (api, path) = tenant(app).await?;
             api.post(&format!("{path}/rbac/policies"), Some(&policy_body(&rule)))
                 .await?;
+            check_role(app.output, &api, &path, &rule.subject).await;
             let PolicyRule {
                 subject,
                 object,
@@ -56,7 +58,7 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
             api.delete_this(&format!("{path}/rbac/policies"), &policy_body(&rule))
                 .await?;
             Ok(app.output.say(&format!(
-                "{what} is removed; tokens that carry it are refused within seconds"
+                "removed {what}; tokens that carry it are refused within seconds"
             ))?)
         }
     }
@@ -83,6 +85,7 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
                 Some(&grouping_body(&rule)),
             )
             .await?;
+            check_role(app.output, &api, &path, &rule.role).await;
             let GroupingRule { user, role } = rule;
             Ok(app
                 .output
@@ -90,12 +93,12 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
         }
         GroupingCommand::Rm { rule, yes } => {
             let (api, path) = tenant(app).await?;
-            let what = format!("the gift of {} to {}", rule.role, rule.user);
+            let what = format!("{} from {}", rule.role, rule.user);
             confirm::destroy(&what, &rule.role, yes.into())?;
             api.delete_this(&format!("{path}/rbac/groupings"), &grouping_body(&rule))
                 .await?;
             Ok(app.output.say(&format!(
-                "{what} is removed; tokens that came from it are refused within seconds"
+                "removed {what}; tokens that carry it are refused within seconds"
             ))?)
         }
     }

@@ -1,0 +1,55 @@
+//! Keeps the help of a command short: what it does, its own options and examples.
+
+use clap::{Arg, ArgAction, Command};
+
+/// Examples for the commands that have none in their definition.
+const EXAMPLES: &str = include_str!("examples.txt");
+const FOOTER: &str = "See `felixctl --help` for --json, --context and the connection options.";
+
+/// The command line as help shows it. Only `felixctl --help` lists the global options.
+#[must_use]
+pub fn with_short_help(root: Command) -> Command {
+    // clap does not copy a global option into a command that already has one of that name.
+    let hidden: Vec<Arg> = root
+        .get_arguments()
+        .map(|arg| arg.clone().hide(true))
+        .collect();
+    let help = Arg::new("help")
+        .short('h')
+        .long("help")
+        .help("Print help")
+        .global(true)
+        .display_order(999);
+    let help = help.action(ArgAction::HelpShort);
+    root.mut_subcommands(|command| {
+        with_examples(command, "felixctl ")
+            .args(&hidden)
+            .disable_help_flag(true)
+            .arg(&help)
+    })
+}
+
+fn with_examples(command: Command, parent: &str) -> Command {
+    let path = format!("{parent}{} ", command.get_name());
+    if command.has_subcommands() {
+        return command.mut_subcommands(|below| with_examples(below, &path));
+    }
+    let own = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let examples = EXAMPLES
+        .lines()
+        .filter(|line| format!("{line} ").starts_with(&path));
+    let examples: String = examples.map(|line| format!("  {line}\n")).collect();
+    let text = if examples.is_empty() || own.contains("Examples:") {
+        own
+    } else {
+        format!("Examples:\n{examples}\n{own}")
+    };
+    command.after_help(
+        format!("{}\n\n{FOOTER}", text.trim_end())
+            .trim_start()
+            .to_owned(),
+    )
+}

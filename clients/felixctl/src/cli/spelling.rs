@@ -1,0 +1,83 @@
+//! Accepts every common spelling of an option's value, and suggests options that were mistyped.
+
+use std::any::TypeId;
+use std::ffi::{OsStr, OsString};
+
+use clap::builder::{BoolishValueParser, PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::error::{ContextKind, ContextValue};
+use clap::{Arg, Command, Error};
+
+use crate::suggest::close_matches;
+
+/// Makes all choices ignore case, `-` and `_`, and all booleans accept yes, no, on and off.
+pub(super) fn lenient(command: Command) -> Command {
+    command.mut_subcommands(lenient).mut_args(|arg| {
+        let parser = arg.get_value_parser();
+        let choices: Vec<_> = parser.possible_values().into_iter().flatten().collect();
+        if choices.is_empty() || !arg.get_action().takes_values() {
+            arg
+        } else if parser.type_id() == TypeId::of::<bool>() {
+            arg.value_parser(BoolishValueParser::new())
+        } else if parser.type_id() == TypeId::of::<String>() {
+            arg.value_parser(Choice(choices.into()))
+        } else {
+            arg.ignore_case(true)
+        }
+    })
+}
+
+/// Whether two words differ only in case, `-` and `_`.
+pub(crate) fn same_word(one: &str, other: &str) -> bool {
+    one.replace(['-', '_'], "")
+        .eq_ignore_ascii_case(&other.replace(['-', '_'], ""))
+}
+
+#[derive(Clone)]
+struct Choice(PossibleValuesParser);
+
+impl TypedValueParser for Choice {
+    type Value = String;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<String, Error> {
+        let mut choices = self.possible_values().into_iter().flatten();
+        match choices.find(|choice| same_word(choice.get_name(), &value.to_string_lossy())) {
+            Some(choice) => Ok(choice.get_name().to_owned()),
+            None => self.0.parse_ref(command, arg, value),
+        }
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        self.0.possible_values()
+    }
+}
+
+/// Adds the closest option to an "unexpected argument" error. clap misses swaps in short names.
+pub(crate) fn suggest_option(mut error: Error, root: &Command, args: &[OsString]) -> Error {
+    let typed = error
+        .get(ContextKind::InvalidArg)
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let command = args.iter().fold(root, |command, word| {
+        command.find_subcommand(word).unwrap_or(command)
+    });
+    let options = command
+        .get_arguments()
+        .chain(root.get_arguments())
+        .filter_map(Arg::get_long);
+    if let Some(typed) = typed.strip_prefix("--")
+        && let Some(option) = close_matches(typed, options).first()
+    {
+        let tip = format!("did you mean --{option}?");
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
+    }
+    error
+}

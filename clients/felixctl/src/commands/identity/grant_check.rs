@@ -1,0 +1,90 @@
+//! Warns about grants that the control plane accepts but that will not work as intended.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::text;
+use crate::api::Api;
+use crate::output::Output;
+use crate::parse::show_size;
+use crate::settings::TOKEN_BYTES_MAX;
+use crate::suggest::close_matches;
+
+/// About what a token takes besides its permissions: header, signature and the other claims.
+const TOKEN_BASE_BYTES: usize = 600;
+
+/// Checks a role that was just given or extended. The change itself has succeeded, so a caller who
+/// may not list the rules gets no warning and no error.
+pub(super) async fn check_role(output: Output, api: &Api, tenant: &str, role: &str) {
+    let groupings = api
+        .list(&format!("{tenant}/rbac/groupings"))
+        .await
+        .unwrap_or_default();
+    let holders: Vec<&str> = select(&groupings, "role", role)
+        .filter_map(|it| text(it, "user"))
+        .collect();
+    if holders.is_empty() {
+        return;
+    }
+    let Ok(rules) = api.list(&format!("{tenant}/rbac/policies")).await else {
+        return;
+    };
+    if permissions(role, &groupings, &rules).is_empty() {
+        let close = close_matches(role, rules.iter().filter_map(|it| text(it, "subject")));
+        let advice = close.first().map_or_else(
+            || "add some with `felixctl rbac policy add`".to_owned(),
+            |close| format!("did you mean {close}?"),
+        );
+        output.warn(&format!(
+            "{role} has no rules, so it allows nothing; {advice}"
+        ));
+    }
+    for holder in holders {
+        // Each permission is `"action:object",` in JSON, which is then encoded as base64.
+        let permissions = permissions(holder, &groupings, &rules);
+        let json: usize = permissions
+            .iter()
+            .map(|(action, object)| action.len() + object.len() + 4)
+            .sum();
+        let bytes = (TOKEN_BASE_BYTES + json * 4 / 3) as u64;
+        if bytes > TOKEN_BYTES_MAX {
+            return output.warn(&format!(
+                "{holder} may be unable to sign in: its {} rules need a token of about {}, and the limit is {}; \
+                 combine rules with a wildcard such as orders.*",
+                permissions.len(), show_size(bytes), show_size(TOKEN_BYTES_MAX),
+            ));
+        }
+    }
+}
+
+/// Each action and object that a subject gets, directly or through roles.
+fn permissions<'a>(
+    subject: &'a str,
+    groupings: &'a [Value],
+    rules: &'a [Value],
+) -> BTreeSet<(&'a str, &'a str)> {
+    let mut subjects = BTreeSet::new();
+    let mut pending = vec![subject];
+    while let Some(next) = pending.pop() {
+        if subjects.insert(next) {
+            pending.extend(select(groupings, "user", next).filter_map(|it| text(it, "role")));
+        }
+    }
+    let rules = subjects
+        .into_iter()
+        .flat_map(|subject| select(rules, "subject", subject));
+    rules
+        .filter_map(|rule| text(rule, "action").zip(text(rule, "object")))
+        .collect()
+}
+
+fn select<'a>(
+    items: &'a [Value],
+    field: &'a str,
+    value: &'a str,
+) -> impl Iterator<Item = &'a Value> {
+    items
+        .iter()
+        .filter(move |item| text(item, field) == Some(value))
+}

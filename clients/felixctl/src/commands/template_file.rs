@@ -1,0 +1,77 @@
+//! Reads a template file, with the defaults and spellings of `stream create` and `cache create`.
+
+use std::error::Error;
+use std::path::Path;
+
+use felix_meta::{StreamSpec, TemplateSpec};
+use serde_json::{Map, Value};
+
+use crate::cli::same_word;
+use crate::exit::Failure;
+use crate::parse::{retention_age, size};
+
+/// The control plane accepts no larger request.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The control plane's spelling of each choice.
+const CHOICES: [(&str, &[&str]); 7] = [
+    ("consistency", &["Leader", "Quorum"]),
+    ("delivery", &["AtLeastOnce", "AtMostOnce"]),
+    ("sync", &["on_commit", "periodic", "none"]),
+    ("overflow", &["drop_new", "drop_old", "block"]),
+    ("cleanup", &["delete", "compact"]),
+    ("timestamps", &["create", "append"]),
+    ("routing", &["modulo", "jump_hash", "murmur2"]),
+];
+
+pub(super) fn read(file: &Path) -> Result<TemplateSpec, Failure> {
+    parse(file).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+}
+
+fn parse(file: &Path) -> Result<TemplateSpec, Box<dyn Error>> {
+    let mut template: Value = serde_json::from_str(&crate::text::read(file, FILE_BYTES_MAX)?)?;
+    let stream = serde_json::to_value(StreamSpec::new("unnamed".parse()?))?;
+    let mut stream: Map<String, Value> = serde_json::from_value(stream)?;
+    stream.remove("stream");
+    for (list, defaults) in [("streams", stream), ("caches", Map::new())] {
+        let parts = template.get_mut(list).and_then(Value::as_array_mut);
+        for part in parts.into_iter().flatten().filter_map(Value::as_object_mut) {
+            for (name, value) in std::mem::replace(part, defaults.clone()) {
+                set(part, &name.replace('-', "_"), value)
+                    .map_err(|why| format!("{name}: {why}"))?;
+            }
+        }
+    }
+    Ok(serde_json::from_value(template)?)
+}
+
+/// Stores one setting under the control plane's name for it.
+fn set(part: &mut Map<String, Value>, name: &str, value: Value) -> Result<(), Box<dyn Error>> {
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    let (field, value) = match name {
+        "retention_age" => ("max_age_seconds", retention_age(&text)?.as_secs().into()),
+        "retention_size" => ("max_size_bytes", size(&text)?.into()),
+        "max_record_size" => ("max_record_bytes", size(&text)?.into()),
+        "memory_size" => ("memory_bytes", size(&text)?.into()),
+        "replication" => ("replication_factor", value),
+        _ => {
+            let mut words = CHOICES
+                .iter()
+                .filter(|(of, _)| *of == name)
+                .flat_map(|(_, words)| *words);
+            (
+                name,
+                words
+                    .find(|word| same_word(word, &text))
+                    .map_or(value, |word| (*word).into()),
+            )
+        }
+    };
+    match part.get_mut("retention").and_then(Value::as_object_mut) {
+        Some(retention) if name.starts_with("retention_") => retention.insert(field.into(), value),
+        _ => part.insert(field.into(), value),
+    };
+    Ok(())
+}
