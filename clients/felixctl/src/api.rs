@@ -72,7 +72,7 @@ impl Api {
     ) -> Result<Self, Failure> {
         if !url.starts_with("http://") && !url.starts_with("https://") {
             return Err(Failure::usage(format!(
-                "{url:?} is no address of {who}; write it as http://127.0.0.1:8443"
+                "{url:?} is not a valid address for {who}; write it as http://127.0.0.1:8443"
             )));
         }
         let http = Client::builder()
@@ -156,7 +156,7 @@ impl Api {
         };
         let Value::Array(items) = items else {
             return Err(Failure::failed(format!(
-                "{} answered with no list",
+                "{} did not answer with a list",
                 self.who
             )));
         };
@@ -281,7 +281,7 @@ impl Api {
                 Value::Null
             } else {
                 serde_json::from_slice(&bytes).map_err(|error| {
-                    Failure::failed(format!("{} answered with no JSON: {error}", self.who))
+                    Failure::failed(format!("{} answered with invalid JSON: {error}", self.who))
                 })?
             };
             return Ok((status, value));
@@ -300,7 +300,7 @@ impl Api {
             };
             if bytes.len().saturating_add(chunk.len()) > ANSWER_BYTES_MAX {
                 return Err(Failure::failed(format!(
-                    "{} answered with more than {ANSWER_BYTES_MAX} bytes, which none of ours does",
+                    "{} answered with more than {ANSWER_BYTES_MAX} bytes; check its address",
                     self.who
                 )));
             }
@@ -330,7 +330,7 @@ impl Api {
         }
         if error.is_builder() {
             return Failure::usage(format!(
-                "{} cannot be asked at {}: {why}",
+                "cannot send a request to {} at {}: {why}",
                 self.who, self.url
             ));
         }
@@ -392,7 +392,8 @@ impl Api {
 pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts a node; `felixctl context show` lists the addresses in use";
 
 /// What to do when a server wants another certificate.
-pub(crate) const CERTIFICATE_HINT: &str = "--client-cert-file and --client-key-file present a certificate; one of an authority that the server trusts is needed";
+pub(crate) const CERTIFICATE_HINT: &str =
+    "give --client-cert-file and --client-key-file, signed by an authority that the server trusts";
 
 /// The code for an alert with which a server refuses a client's certificate, or the lack of one, by the words that rustls
 /// has for alerts it received.

@@ -31,7 +31,7 @@ pub struct Contexts {
 #[derive(Debug, thiserror::Error)]
 pub enum ContextsRefused {
     /// The file is no TOML, or has a key that means nothing.
-    #[error("{file} is not understood: {why}", file = file.display())]
+    #[error("{file} is invalid: {why}", file = file.display())]
     Malformed {
         /// The file.
         file: PathBuf,
@@ -47,13 +47,13 @@ pub enum ContextsRefused {
         matches: Vec<String>,
     },
     /// A context of this name exists and was not to be replaced.
-    #[error("there is a context {name} already")]
+    #[error("context {name} already exists")]
     Exists {
         /// The name.
         name: String,
     },
     /// A name that would be awkward in a file and in a shell.
-    #[error("{name:?} is no good name for a context; use letters, digits, - _ and .")]
+    #[error("{name:?} is not a valid context name; use letters, digits, - _ and .")]
     BadName {
         /// The name.
         name: String,
@@ -79,7 +79,7 @@ impl From<ContextsRefused> for Failure {
                 .with_matches(matches)
                 .with_hint("`felixctl context ls` lists them"),
             ContextsRefused::Exists { .. } => {
-                Self::new(Exit::Conflict, message).with_hint("--replace replaces it")
+                Self::new(Exit::Conflict, message).with_hint("add --replace to overwrite it")
             }
             ContextsRefused::Io { .. } => Self::failed(message),
         }

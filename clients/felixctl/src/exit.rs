@@ -35,13 +35,13 @@ pub enum Exit {
 pub const EXIT_TABLE: &str = "\
 Exit status:
   0    done
-  1    failed, for a reason no other status names
-  2    the arguments, the settings or the input could not be understood; nothing was sent
-  3    what was named does not exist (the close matches are printed)
+  1    failed for another reason
+  2    invalid arguments, settings or input; nothing was sent
+  3    not found (similar names are suggested)
   4    refused: credential, permission or a limit
-  5    unreachable, unavailable or timed out; trying again is safe
+  5    unreachable, unavailable or timed out; retrying is safe (pub says where to resume)
   6    outcome unknown: a write may or may not have been made
-  7    conflict with what exists
+  7    conflict with the current state
   130  interrupted by Ctrl-C";
 
 impl Exit {
@@ -198,11 +198,11 @@ mod tests {
         let failure = Failure::new(Exit::NotFound, "no stream ordrs in dev/default")
             .with_code("not_found")
             .with_matches(vec!["orders".into(), "orders-old".into()])
-            .with_hint("--wait waits until it exists");
+            .with_hint("add --wait to wait until it exists");
         insta::assert_snapshot!(failure.for_people(), @r"
         error: no stream ordrs in dev/default (not_found)
           did you mean orders or orders-old?
-          --wait waits until it exists
+          add --wait to wait until it exists
         ");
     }
 

@@ -271,7 +271,7 @@ impl Settings {
     pub fn brokers(&self) -> Result<&[String], Failure> {
         match self.connection.brokers.as_deref() {
             Some(brokers) if !brokers.is_empty() => Ok(brokers),
-            _ => Err(unset("which broker to connect to", "--brokers")),
+            _ => Err(unset("broker", "--brokers")),
         }
     }
 
@@ -283,7 +283,7 @@ impl Settings {
         self.connection
             .tenant
             .as_deref()
-            .ok_or_else(|| unset("which tenant to act in", "--tenant"))
+            .ok_or_else(|| unset("tenant", "--tenant"))
     }
 
     /// The namespace to act in; `default` unless somebody said otherwise.
@@ -388,7 +388,7 @@ impl Settings {
             .max_by_key(|(origin, _)| *origin)
             .ok_or_else(|| {
                 let flag = file_name.replace('_', "-");
-                unset("which token to use", &format!("--{flag}, `felixctl login`"))
+                unset("token", &format!("--{flag}, `felixctl login`"))
             })
     }
 
@@ -407,7 +407,7 @@ impl Settings {
             .controlplane_url
             .as_deref()
             .map(|url| url.trim_end_matches('/'))
-            .ok_or_else(|| unset("where the control plane is", "--controlplane-url"))
+            .ok_or_else(|| unset("control plane address", "--controlplane-url"))
     }
 
     /// Address of the broker's metrics and administration listener.
@@ -419,7 +419,7 @@ impl Settings {
             .broker_admin_url
             .as_deref()
             .map(|url| url.trim_end_matches('/'))
-            .ok_or_else(|| unset("where the broker's admin listener is", "--broker-admin-url"))
+            .ok_or_else(|| unset("broker admin address", "--broker-admin-url"))
     }
 
     /// Every setting with its origin, tokens redacted.
@@ -551,12 +551,12 @@ fn bare_token(text: &str) -> Result<Secret, &'static str> {
 }
 
 fn half(what: &str, missing: &str) -> Failure {
-    Failure::usage(format!("{what} was named alone; both files are needed"))
+    Failure::usage(format!("{what} was given alone; both files are needed"))
         .with_hint(format!("give {missing} too"))
 }
 
 fn unset(what: &str, flag: &str) -> Failure {
-    Failure::usage(format!("nothing says {what}")).with_hint(format!(
+    Failure::usage(format!("no {what} is configured")).with_hint(format!(
         "give {flag}, select a context, or start a node with `felixctl dev`"
     ))
 }

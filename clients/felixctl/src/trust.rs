@@ -104,7 +104,7 @@ impl Identity {
 
     fn unusable(file: &Path, why: &dyn std::fmt::Display) -> Failure {
         let file = file.display();
-        Failure::usage(format!("{file} is no client certificate and key: {why}")).with_hint(
+        Failure::usage(format!("{file} is not a usable client certificate or key: {why}")).with_hint(
             "--client-cert-file names the certificate chain and --client-key-file its private key, both PEM",
         )
     }

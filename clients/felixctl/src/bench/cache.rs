@@ -1,4 +1,4 @@
-//! Gets and puts of a cache on disk: clients that have one call under way each.
+//! Gets and puts of a cache on disk: clients that have one call in flight each.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -44,7 +44,7 @@ pub(super) async fn run(
 ) -> Result<Report, Failure> {
     if args.clients == 0 || args.connections == 0 || args.keys == 0 {
         return Err(Failure::usage(
-            "--clients, --connections and --keys are at least 1",
+            "--clients, --connections and --keys must be at least 1",
         ));
     }
     let held = Stream::cache(app, settings).await?;

@@ -39,7 +39,7 @@ pub(super) async fn run(
 ) -> Result<Report, Failure> {
     if args.clients == 0 || args.connections == 0 || args.in_flight == 0 || args.keys == 0 {
         return Err(Failure::usage(
-            "--clients, --connections, --in-flight and --keys are at least 1",
+            "--clients, --connections, --in-flight and --keys must be at least 1",
         ));
     }
     let held = Stream::cache(app, settings).await?;

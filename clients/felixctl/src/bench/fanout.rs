@@ -70,7 +70,7 @@ struct Received {
 pub(super) async fn run(app: &App, settings: &Settings, args: &Fanout) -> Result<Report, Failure> {
     if args.fanout == 0 || args.batch == 0 || args.sub_connections == 0 {
         return Err(Failure::usage(
-            "--fanout, --batch and --sub-connections are at least 1",
+            "--fanout, --batch and --sub-connections must be at least 1",
         ));
     }
     let kind = Kind {

@@ -44,7 +44,7 @@ pub(super) async fn run(
 ) -> Result<Report, Failure> {
     if args.workers == 0 || args.connections == 0 || args.poll == 0 || args.records == 0 {
         return Err(Failure::usage(
-            "--workers, --connections, --poll and --records are at least 1",
+            "--workers, --connections, --poll and --records must be at least 1",
         ));
     }
     let kind = Kind {

@@ -58,7 +58,7 @@ struct Shared {
 pub(super) async fn run(app: &App, settings: &Settings, args: &Ingest) -> Result<Report, Failure> {
     if args.publishers == 0 || args.in_flight == 0 || args.batch == 0 || args.connections == 0 {
         return Err(Failure::usage(
-            "--publishers, --connections, --in-flight and --batch are at least 1",
+            "--publishers, --connections, --in-flight and --batch must be at least 1",
         ));
     }
     let sync = (!args.memory).then_some(args.sync.as_str());

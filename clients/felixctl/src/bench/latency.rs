@@ -62,7 +62,7 @@ struct Shared {
 pub(super) async fn run(app: &App, settings: &Settings, args: &Latency) -> Result<Report, Failure> {
     if args.fanout == 0 || args.sub_connections == 0 {
         return Err(Failure::usage(
-            "--fanout and --sub-connections are at least 1",
+            "--fanout and --sub-connections must be at least 1",
         ));
     }
     let kind = Kind {

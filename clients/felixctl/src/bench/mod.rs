@@ -103,14 +103,14 @@ async fn measure(app: &App, command: &BenchCommand) -> Result<Report, Failure> {
 fn check(common: &Common) -> Result<(), Failure> {
     if common.payload_bytes < PAYLOAD_BYTES_MIN {
         return Err(Failure::usage(format!(
-            "a payload has at least {PAYLOAD_BYTES_MIN} bytes"
+            "--payload-bytes must be at least {PAYLOAD_BYTES_MIN}"
         )));
     }
     if common.duration < Duration::from_millis(100) {
-        return Err(Failure::usage("less than 100 ms measures nothing"));
+        return Err(Failure::usage("--duration must be at least 100ms"));
     }
     if common.threads == 0 {
-        return Err(Failure::usage("--threads is at least 1"));
+        return Err(Failure::usage("--threads must be at least 1"));
     }
     Ok(())
 }

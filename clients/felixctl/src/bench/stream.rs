@@ -74,7 +74,7 @@ impl Stream {
         if let Some((api, path)) = self.own
             && let Err(failure) = api.delete(&path).await
         {
-            eprintln!("{} is left behind: {}", self.name, failure.message);
+            eprintln!("{} could not be removed: {}", self.name, failure.message);
         }
     }
 }

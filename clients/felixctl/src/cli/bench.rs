@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 #[command(
     arg_required_else_help = true,
     after_help = "\
-Client and broker usually share one machine here: a figure is that of the whole system, encryption
-and client included. Absolute figures drift with the machine; compare runs made next to each other."
+Each figure measures the whole system, with encryption and the client
+included. Figures vary between machines, so compare runs made back to back."
 )]
 pub struct Bench {
     /// What to measure
@@ -21,7 +21,7 @@ pub struct Bench {
 /// What to measure.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Publish acked -> delivered to every subscriber, one record in flight
+    /// Time from publish to delivery at every subscriber, one record at a time
     Latency(Latency),
     /// Deliveries a second to many subscribers, published in batches
     Fanout(Fanout),
@@ -33,14 +33,14 @@ pub enum BenchCommand {
     Counter(CounterBench),
     /// Records a second that the workers of a group take and acknowledge
     Group(GroupBench),
-    /// How long a watch takes to hand over every current value, and then the first change
+    /// How long a watch takes to deliver every current value, and then the first change
     Watch(WatchBench),
 }
 
-/// What every measurement can be told.
+/// Options that all benchmarks share.
 #[derive(Clone, Debug, Args)]
 pub struct Common {
-    /// Payload of a record
+    /// Size of each record
     #[arg(long, default_value = "256", value_parser = crate::parse::size, value_name = "SIZE")]
     pub payload_bytes: u64,
     /// How long to measure
@@ -57,10 +57,10 @@ pub struct Common {
     pub threads: usize,
 }
 
-/// Publish acked -> delivered to every subscriber, one record in flight.
+/// Time from publish to delivery at every subscriber, one record at a time.
 #[derive(Clone, Debug, Args)]
 pub struct Latency {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
     /// Number of subscribers; a sample ends when the last of them has the record
@@ -81,7 +81,7 @@ pub struct Latency {
 /// Deliveries a second to many subscribers, published in batches.
 #[derive(Clone, Debug, Args)]
 pub struct Fanout {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
     /// Number of subscribers
@@ -105,7 +105,7 @@ pub struct Fanout {
 /// Acknowledged records a second into a durable stream.
 #[derive(Clone, Debug, Args)]
 pub struct Ingest {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
     /// Publishers
@@ -134,19 +134,19 @@ pub struct Ingest {
 /// Gets or puts a second of a cache on disk, and how long one takes.
 #[derive(Clone, Debug, Args)]
 pub struct CacheBench {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
     /// What to do
     #[arg(long, default_value = "get", value_parser = ["get", "put"], value_name = "OPERATION")]
     pub operation: String,
-    /// Clients, each with one call under way
+    /// Clients, each with one call in flight
     #[arg(long, default_value_t = 50, value_name = "N")]
     pub clients: usize,
     /// Connections the clients share
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub connections: usize,
-    /// Keys, of which each call takes one at random
+    /// Number of keys; each call picks one at random
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     pub keys: u64,
 }
@@ -154,7 +154,7 @@ pub struct CacheBench {
 /// Additions a second to the counters of a cache on disk.
 #[derive(Clone, Debug, Args)]
 pub struct CounterBench {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
     /// Clients
@@ -163,10 +163,10 @@ pub struct CounterBench {
     /// Connections the clients share
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub connections: usize,
-    /// Additions each client has under way
+    /// Additions each client has in flight
     #[arg(long, default_value_t = 16, value_name = "N")]
     pub in_flight: usize,
-    /// Counters, of which each addition takes one at random
+    /// Number of counters; each addition picks one at random
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     pub keys: u64,
 }
@@ -174,10 +174,10 @@ pub struct CounterBench {
 /// Records a second that the workers of a group take and acknowledge.
 #[derive(Clone, Debug, Args)]
 pub struct GroupBench {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
-    /// Workers, each with one poll or acknowledgement under way
+    /// Workers, each with one poll or acknowledgement in flight
     #[arg(long, default_value_t = 8, value_name = "N")]
     pub workers: usize,
     /// Connections the workers share
@@ -191,10 +191,10 @@ pub struct GroupBench {
     pub records: u64,
 }
 
-/// How long a watch takes to hand over every current value, and then the first change.
+/// How long a watch takes to deliver every current value, and then the first change.
 #[derive(Clone, Debug, Args)]
 pub struct WatchBench {
-    /// What every measurement can be told.
+    /// Options that all benchmarks share.
     #[command(flatten)]
     pub common: Common,
     /// Keys the cache holds

@@ -20,7 +20,7 @@ Examples:
 pub struct Pub {
     /// Stream to publish to
     pub stream: String,
-    /// What to publish; without it standard input is read, a record a line
+    /// The record's value [default: one record per line of standard input]
     pub data: Option<String>,
     /// Where the records come from.
     #[command(flatten)]
@@ -28,25 +28,25 @@ pub struct Pub {
     /// Key of every record; records of one key keep their order
     #[arg(short = 'k', long, value_name = "KEY")]
     pub key: Option<String>,
-    /// Header of every record; may be given again
+    /// Header of every record (repeatable)
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     pub headers: Vec<String>,
     /// Publish the data this many times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub count: u64,
-    /// When the broker answers
+    /// Wait for acknowledgements; with none, lost records go unnoticed
     #[arg(long, value_enum, default_value_t = AckWord::Message, value_name = "WHEN")]
     pub ack: AckWord,
-    /// Let the broker drop repeats, so that trying again is safe
+    /// Resend after a lost connection without creating duplicates
     #[arg(long)]
     pub idempotent: bool,
-    /// Wait for the stream to exist, at most this long when a time is given
+    /// Wait for the stream to be created, for at most TIME if given
     #[arg(long, num_args = 0..=1, default_missing_value = "365d", value_parser = crate::parse::duration, value_name = "TIME", require_equals = true)]
     pub wait: Option<Duration>,
-    /// Let the records become visible at this time, such as 2026-11-30T09:15:00Z
+    /// Deliver at this time, such as 2026-11-30T09:15Z or 'tomorrow 9:00'
     #[arg(long, value_parser = crate::parse::time, value_name = "TIME", conflicts_with_all = ["idempotent", "after"])]
     pub at: Option<i64>,
-    /// Let the records become visible after this long
+    /// Deliver after this delay, such as 2h
     #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", conflicts_with = "idempotent")]
     pub after: Option<Duration>,
     /// Leave out these input lines, such as 1-5000, to resume after a failure
@@ -78,10 +78,10 @@ pub struct Source {
     /// Publish standard input as one record
     #[arg(long, conflicts_with = "data")]
     pub whole: bool,
-    /// Publish a record a line of standard input (what happens without data anyway)
+    /// Publish each line of standard input as a record (the default)
     #[arg(long, conflicts_with = "data")]
     pub lines: bool,
-    /// Publish a record a line of standard input, each in the JSON that sub and read print
+    /// Import the output of `read --json`, with keys, headers and timestamps
     #[arg(long, conflicts_with = "data")]
     pub ndjson: bool,
 }
@@ -103,13 +103,13 @@ pub struct Presentation {
     /// Print each record like this: %o offset, %k key, %v value, %h headers, %T time, %p shard..
     #[arg(short = 'f', long, value_name = "FORMAT")]
     pub format: Option<Format>,
-    /// Only this shard (all of them otherwise)
+    /// Only this shard [default: all]
     #[arg(long, value_name = "N")]
     pub shard: Option<u32>,
     /// Stop after this many records
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
-    /// Wait for the stream to exist, at most this long when a time is given
+    /// Wait for the stream to be created, for at most TIME if given
     #[arg(long, num_args = 0..=1, default_missing_value = "365d", value_parser = crate::parse::duration, value_name = "TIME", require_equals = true)]
     pub wait: Option<Duration>,
 }
@@ -139,7 +139,7 @@ pub struct Sub {
     pub show: Presentation,
 }
 
-/// Read what a stream holds now, then stop.
+/// Print the records that are in a stream now, then exit.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -157,7 +157,7 @@ pub struct Read {
         value_name = "POSITION"
     )]
     pub from: Start,
-    /// Stop before this offset (what is there when the command starts otherwise)
+    /// Stop before this offset [default: the current end]
     #[arg(long, value_name = "OFFSET")]
     pub until: Option<u64>,
     /// How records are printed.

@@ -1,4 +1,4 @@
-//! Who somebody is and what he may: signing in, roles, identity providers, keys, service accounts,
+//! Arguments for identity and access: signing in, roles, identity providers, keys, service accounts,
 //! sessions, the audit log and quotas.
 
 use std::path::PathBuf;
@@ -22,13 +22,13 @@ Examples:
 How you signed in is remembered in the context, so the next time `felixctl login` is enough. The
 tokens are kept beside the contexts in a file that only you may read, and renewed as needed.")]
 pub struct Login {
-    /// The identity provider, exactly as it calls itself [default: the one of the last time]
+    /// The identity provider's exact issuer URL [default: as last time]
     #[arg(long, value_name = "URL")]
     pub issuer: Option<String>,
-    /// Name of felixctl at the provider [default: the one of the last time]
+    /// Client id registered at the provider [default: as last time]
     #[arg(long, value_name = "ID")]
     pub client_id: Option<String>,
-    /// File with the client's password, for providers that give one to desktop programs
+    /// File with the client secret, if the provider requires one
     #[arg(long, value_name = "FILE")]
     pub client_secret_file: Option<PathBuf>,
     /// Scopes to ask for, separated by spaces [default: openid profile email]
@@ -40,7 +40,7 @@ pub struct Login {
     /// Which token is exchanged [default: access-token with --audience, else id-token]
     #[arg(long, value_enum, value_name = "WHICH")]
     pub exchange: Option<Upstream>,
-    /// Where the browser comes back to [default: http://127.0.0.1/callback on any free port]
+    /// Redirect address [default: http://127.0.0.1:8250/callback, then ports 8251 and 8252]
     #[arg(long, value_name = "URL")]
     pub redirect: Option<String>,
     /// Show a code to type in the browser of any machine
@@ -57,7 +57,7 @@ pub enum RbacCommand {
     /// Rules: which role may do what
     #[command(subcommand)]
     Policy(PolicyCommand),
-    /// Who has which role
+    /// Role assignments
     #[command(subcommand)]
     Grouping(GroupingCommand),
 }
@@ -67,9 +67,9 @@ pub enum RbacCommand {
 pub struct PolicyRule {
     /// The role, as in role:writers
     pub subject: String,
-    /// What it is about, as in stream:dev/default/orders or stream:dev/default/room.*
+    /// The resource, as in stream:dev/default/orders or stream:dev/default/room.*
     pub object: String,
-    /// What it allows, as in stream.publish
+    /// The allowed action, as in stream.publish
     pub action: String,
 }
 
@@ -90,7 +90,7 @@ pub enum PolicyCommand {
         /// Which rule.
         #[command(flatten)]
         rule: PolicyRule,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -108,7 +108,7 @@ pub struct GroupingRule {
 /// Commands on who has which role.
 #[derive(Debug, Subcommand)]
 pub enum GroupingCommand {
-    /// List who has which role
+    /// List role assignments
     #[command(visible_alias = "list")]
     Ls {
         /// Only roles of this user
@@ -118,14 +118,14 @@ pub enum GroupingCommand {
         #[arg(long, value_name = "ROLE")]
         role: Option<String>,
     },
-    /// Give a role
+    /// Assign a role to a user, group or service account
     Add(GroupingRule),
-    /// Take a role back
+    /// Remove a role assignment
     Rm {
         /// Which role of whom.
         #[command(flatten)]
         rule: GroupingRule,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -143,7 +143,7 @@ pub enum IdpCommand {
     Rm {
         /// The issuer
         issuer: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -152,21 +152,21 @@ pub enum IdpCommand {
 /// Trust an identity provider.
 #[derive(Clone, Debug, Args)]
 pub struct IdpAdd {
-    /// The issuer, exactly as it calls itself
+    /// The identity provider's exact issuer URL
     pub issuer: String,
-    /// Accept tokens for this audience; may be given again
+    /// Accept tokens for this audience (repeatable)
     #[arg(long = "audience", required = true, value_name = "AUDIENCE")]
     pub audiences: Vec<String>,
-    /// Where it describes itself [default: ISSUER/.well-known/openid-configuration]
+    /// URL of its discovery document [default: ISSUER/.well-known/openid-configuration]
     #[arg(long, value_name = "URL")]
     pub discovery_url: Option<String>,
-    /// Where its keys are [default: where it says]
+    /// URL of its signing keys [default: from the discovery document]
     #[arg(long, value_name = "URL")]
     pub jwks_url: Option<String>,
-    /// Claim that names the person
+    /// Claim that identifies the user
     #[arg(long, default_value = "sub", value_name = "CLAIM")]
     pub subject_claim: String,
-    /// Claim that lists his groups
+    /// Claim that lists the user's groups
     #[arg(long, default_value = "groups", value_name = "CLAIM")]
     pub groups_claim: String,
 }
@@ -174,12 +174,12 @@ pub struct IdpAdd {
 /// Commands on signing keys.
 #[derive(Debug, Subcommand)]
 pub enum KeysCommand {
-    /// List the keys that verify, and which one signs
+    /// List the signing keys, and show which is active
     #[command(visible_alias = "list")]
     Ls,
-    /// Make a key that verifies and does not sign yet
+    /// Create a key that is trusted but not yet used for signing
     Stage,
-    /// Let a staged key sign
+    /// Start signing with a staged key
     Activate {
         /// The key
         kid: String,
@@ -188,16 +188,16 @@ pub enum KeysCommand {
     Retire {
         /// The key
         kid: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Stage a key, wait until every broker knows it, and let it sign
+    /// Stage a key, wait until every broker knows it, and activate it
     #[command(after_help = "\
-The old key goes on verifying, so that no token is refused; retire it once the last token it signed
+The old key stays trusted, so no token is refused; retire it once the last token it signed
 has expired, 15 minutes later unless the control plane is set otherwise. With --emergency one new
-key takes the place of all others at once: use it when a key was stolen. Sessions go on with new
-tokens; tokens that nothing renews are worth nothing any more.")]
+key takes the place of all others at once: use it when a key was stolen. Sessions get new
+tokens; all other tokens stop working.")]
     Rotate {
         /// Retire the old keys at once, which refuses every token they signed
         #[arg(long)]
@@ -205,7 +205,7 @@ tokens; tokens that nothing renews are worth nothing any more.")]
         /// How long brokers get to learn of the new key before it signs
         #[arg(long, value_parser = crate::parse::duration, default_value = "10s", value_name = "TIME")]
         settle: Duration,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -225,15 +225,15 @@ pub enum AccountCommand {
     },
     /// Create a service account with its first key
     Create(AccountCreate),
-    /// Refuse a service account and end its sessions, and keep it
+    /// Disable a service account and end its sessions
     Disable {
         /// The service account
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Accept a disabled service account again
+    /// Enable a disabled service account
     Enable {
         /// The service account
         name: String,
@@ -242,7 +242,7 @@ pub enum AccountCommand {
     Rm {
         /// The service account
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -266,7 +266,7 @@ pub struct AccountCreate {
     /// Name shown to people [default: the account's name]
     #[arg(long, value_name = "TEXT")]
     pub display_name: Option<String>,
-    /// Give it this role; may be given again
+    /// Give it this role (repeatable)
     #[arg(long = "role", value_name = "ROLE")]
     pub roles: Vec<String>,
     /// How its key is made.
@@ -280,7 +280,7 @@ pub struct NewKey {
     /// Write the key to this new file instead of showing it
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// The key ends after this long [default: never]
+    /// The key expires after this long [default: never]
     #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
     pub expires_in: Option<Duration>,
 }
@@ -288,7 +288,7 @@ pub struct NewKey {
 /// Commands on the keys of a service account.
 #[derive(Debug, Subcommand)]
 pub enum ServiceKeyCommand {
-    /// Make another key
+    /// Create another key
     Add {
         /// The service account
         name: String,
@@ -296,13 +296,13 @@ pub enum ServiceKeyCommand {
         #[command(flatten)]
         key: NewKey,
     },
-    /// Refuse a key and end the sessions of the account
+    /// Remove a key and end the sessions of the account
     Rm {
         /// The service account
         name: String,
         /// The key
         key_id: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -322,7 +322,7 @@ pub enum SessionCommand {
     End {
         /// The session
         session_id: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -335,8 +335,8 @@ fn revoked_kind() -> impl TypedValueParser<Value = RevokedKind> {
             RevokedKind::Principal => "A principal, by its id",
             RevokedKind::Session => "One session",
             RevokedKind::Token => "One token, by its `jti`",
-            RevokedKind::Role => "Whoever had a role",
-            RevokedKind::Issuer => "Whoever came from an identity provider",
+            RevokedKind::Role => "Every holder of a role",
+            RevokedKind::Issuer => "Every user of an identity provider",
             RevokedKind::Tenant => "The whole tenant",
         };
         PossibleValue::new(kind.name()).help(help)
@@ -350,7 +350,7 @@ pub struct Revoke {
     /// What the tokens have in common
     #[arg(value_parser = revoked_kind())]
     pub kind: RevokedKind,
-    /// Which one
+    /// The id of the principal, session, token (jti), role, issuer or tenant
     pub id: String,
     /// Why, for the audit log
     #[arg(
@@ -360,7 +360,7 @@ pub struct Revoke {
         value_name = "TEXT"
     )]
     pub reason: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short = 'y', long)]
     pub yes: bool,
 }
@@ -368,10 +368,10 @@ pub struct Revoke {
 /// Which records of the audit log.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AuditFilter {
-    /// Only what this principal did
+    /// Only events caused by this principal
     #[arg(long, value_name = "PRINCIPAL")]
     pub principal: Option<String>,
-    /// Only what is called so, as in session_opened or refused
+    /// Only events of this type, as in session_opened or refused
     #[arg(long, value_name = "WHAT")]
     pub what: Option<String>,
     /// The log of the whole cluster instead of the tenant's
@@ -388,7 +388,7 @@ pub struct AuditLs {
     /// Only records after this sequence number
     #[arg(long, value_name = "SEQ", default_value_t = 0)]
     pub after: u64,
-    /// At most this many, the newest
+    /// Show at most this many of the newest events
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub limit: usize,
 }
@@ -396,12 +396,12 @@ pub struct AuditLs {
 /// Commands on the audit log.
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
-    /// List what was done
+    /// List recent events
     #[command(visible_alias = "list")]
     Ls(AuditLs),
-    /// Follow what is done, until Ctrl-C
+    /// Print new events until Ctrl-C
     Tail(AuditFilter),
-    /// Compute the chain of hashes anew and compare
+    /// Check the log's hash chain for tampering
     Verify {
         /// The log of the whole cluster instead of the tenant's
         #[arg(long)]
@@ -413,10 +413,10 @@ pub enum AuditCommand {
 #[derive(Clone, Debug, Default, Args)]
 #[group(multiple = false)]
 pub struct QuotaScope {
-    /// Of this namespace
+    /// Apply to this namespace instead of the tenant
     #[arg(long = "of-namespace", value_name = "NAMESPACE")]
     pub of_namespace: Option<String>,
-    /// Of this principal
+    /// Apply to this principal instead of the tenant
     #[arg(long = "of-principal", value_name = "PRINCIPAL")]
     pub of_principal: Option<String>,
 }
@@ -455,12 +455,12 @@ pub enum QuotaCommand {
     Ls,
     /// Set limits
     Set(QuotaSet),
-    /// Lift every limit of a scope
+    /// Remove all limits of a tenant, namespace or principal
     Rm {
         /// Whose.
         #[command(flatten)]
         scope: QuotaScope,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },

@@ -56,12 +56,12 @@ use crate::output::Shape;
 use crate::secret::Secret;
 use crate::sign_in::SignIn;
 
-/// Felix from the command line: start a node, publish, subscribe, manage what is there.
+/// Felix from the command line: start a node, publish, subscribe and administer.
 #[derive(Debug, Parser)]
 #[command(
     name = "felixctl",
     version,
-    about = "Felix from the command line: start a node, publish, subscribe, manage what is there",
+    about = "Felix from the command line: start a node, publish, subscribe and administer",
     after_help = EXIT_TABLE,
     arg_required_else_help = true,
     subcommand_required = true,
@@ -96,7 +96,7 @@ pub struct Global {
     #[arg(long, global = true, env = "FELIX_CLI_CONFIG", hide_env_values = true, value_name = "FILE", help_heading = GLOBAL)]
     pub config: Option<PathBuf>,
     /// How to print results
-    #[arg(short = 'o', long, global = true, value_enum, value_name = "SHAPE", help_heading = GLOBAL)]
+    #[arg(short = 'o', long, global = true, value_enum, value_name = "FORMAT", help_heading = GLOBAL)]
     pub output: Option<Shape>,
     /// Print results as versioned JSON (the same as -o json)
     #[arg(long, global = true, conflicts_with = "output", help_heading = GLOBAL)]
@@ -111,7 +111,7 @@ pub struct Global {
         help_heading = GLOBAL
     )]
     pub timeout: Option<std::time::Duration>,
-    /// Say on standard error what is being done (twice: everything)
+    /// Log to standard error (-vv for more detail)
     #[arg(short = 'v', long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL)]
     pub verbose: u8,
 }
@@ -242,7 +242,7 @@ pub enum Command {
     Pub(Pub),
     /// Follow a stream
     Sub(Sub),
-    /// Read what a stream holds now, then stop
+    /// Print the records that are in a stream now, then exit
     Read(Read),
     /// List, show, create, change and remove streams
     #[command(subcommand)]
@@ -262,12 +262,12 @@ pub enum Command {
     /// Work with consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Write one event and the state it changes as one record
+    /// Publish an event and update state in one atomic write
     Commit(Commit),
     /// Read the state that commits keep
     #[command(subcommand)]
     State(StateCommand),
-    /// List and take back records that wait for their time
+    /// List and cancel scheduled records
     #[command(subcommand)]
     Schedule(ScheduleCommand),
     /// Show the brokers of a cluster
@@ -287,14 +287,14 @@ pub enum Command {
     Token(TokenCommand),
     /// Sign in with an identity provider
     Login(Login),
-    /// End the session of the context and forget its tokens
+    /// Sign out and delete the saved tokens
     Logout,
-    /// Show who this context is, until when, and with which rights
+    /// Show your identity, its permissions and when it expires
     Whoami,
-    /// Say why a token may or may not do something
+    /// Explain why a token is allowed or denied an action
     #[command(subcommand)]
     Auth(AuthCommand),
-    /// List, add and remove rules, and who has which role
+    /// Manage access rules and role assignments
     #[command(subcommand)]
     Rbac(RbacCommand),
     /// List, add and remove the identity providers that the tenant trusts
@@ -309,9 +309,9 @@ pub enum Command {
     /// List and end sessions
     #[command(subcommand)]
     Session(SessionCommand),
-    /// Refuse every token of somebody or something that was issued until now
+    /// Revoke the existing tokens of a principal, session, role, issuer or tenant
     Revoke(Revoke),
-    /// Read the record of who did what
+    /// Read and verify the audit log
     #[command(subcommand)]
     Audit(AuditCommand),
     /// Show and change what a tenant, a namespace or a principal may use
@@ -321,7 +321,7 @@ pub enum Command {
     Bench(Bench),
     /// Copy a running node into a directory
     Backup(Backup),
-    /// Put a backup into an empty data directory
+    /// Restore a backup into an empty data directory
     Restore(Restore),
     /// Print the completion script of a shell
     Completions {

@@ -16,9 +16,9 @@ pub enum TemplateCommand {
         /// The template
         template: String,
     },
-    /// Set what a room consists of
+    /// Create or replace a template
     Set(TemplateSet),
-    /// Make the streams and caches of a room that are missing
+    /// Create any missing streams and caches of a room
     Open {
         /// The template
         template: String,
@@ -29,7 +29,7 @@ pub enum TemplateCommand {
     Rm {
         /// The template
         template: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -39,20 +39,20 @@ pub enum TemplateCommand {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
-  felixctl namespace template set board --prefix board- --stream edits --memory-stream cursors \\
+  felixctl namespace template set doc --prefix doc- --stream edits --memory-stream cursors \\
     --memory-cache presence --cache snapshot
-  felixctl namespace template show board > board.json
-  felixctl namespace template set board --file board.json
+  felixctl namespace template show doc > doc.json
+  felixctl namespace template set doc --file doc.json
 
-The room `plans` of the first has the streams board-plans-edits and board-plans-cursors. Who opens
+The room `plans` then has the streams doc-plans-edits and doc-plans-cursors. Opening
 a room needs `template.use` over the namespace and a right to use each part of the room.")]
 pub struct TemplateSet {
     /// Name of the template
     pub template: String,
-    /// What the names of a room's streams and caches begin with
+    /// Prefix for the names of a room's streams and caches
     #[arg(long, value_name = "PREFIX", required_unless_present = "file")]
     pub prefix: Option<String>,
-    /// A durable stream of each room; may come several times
+    /// A durable stream of each room (repeatable)
     #[arg(long = "stream", value_name = "NAME")]
     pub streams: Vec<String>,
     /// A stream of each room that is kept in memory
@@ -67,7 +67,7 @@ pub struct TemplateSet {
     /// How many rooms there may be at a time [default: 1000]
     #[arg(long, value_name = "N")]
     pub rooms_max: Option<u32>,
-    /// All of it from a JSON file, with every setting that streams and caches have
+    /// Read the template from a JSON file, which can hold any stream or cache setting
     #[arg(long, value_name = "FILE", conflicts_with_all = ["prefix", "streams", "memory_streams", "caches", "memory_caches", "rooms_max"])]
     pub file: Option<PathBuf>,
 }

@@ -30,7 +30,7 @@ pub(super) async fn run(app: &App, command: &AuthCommand) -> Result<(), Failure>
     let (token, action, object) = match question.as_slice() {
         [token, action, object] => (Some(token.as_str()), action, object),
         [action, object] => (None, action, object),
-        _ => return Err(Failure::usage("the question is an action and an object")),
+        _ => return Err(Failure::usage("give an action and an object")),
     };
     let ask = ask(action, object)?;
     let token = match token {
@@ -88,7 +88,7 @@ fn ask(action: &str, object: &str) -> Result<Permission, Failure> {
             Failure::usage(unknown.to_string()).with_matches(close_matches(&unknown.0, names))
         })?;
     let object: Object = object.parse().map_err(|bad: felix_auth::BadObject| {
-        Failure::usage(format!("{object:?} is no object: {bad}"))
+        Failure::usage(format!("{object:?} is not an object: {bad}"))
             .with_hint("for example stream:dev/default/orders or cache:dev/default/config")
     })?;
     Permission::new(action, object).map_err(|bad| Failure::usage(bad.to_string()))
@@ -155,7 +155,7 @@ fn exact(permissions: &Permissions, ask: &Permission, resource: &Resource<'_>) -
         Verdict::Restricted { would, by } => {
             let by: Vec<String> = by.iter().map(ToString::to_string).collect();
             format!(
-                "the token grants {would}, but {} keeps it to other groups of this stream",
+                "the token grants {would}, but {} limits it to other groups of this stream",
                 by.join(" and ")
             )
         }

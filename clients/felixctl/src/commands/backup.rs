@@ -114,7 +114,7 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
 async fn copy<T: DeserializeOwned>(api: &Api, route: &str, to: &Path) -> Result<T, Failure> {
     let path = format!("{route}?to={}", quote(&to.to_string_lossy()));
     let unusable = |failure: Failure| {
-        failure.with_hint("what was copied is incomplete; remove the directory and try again")
+        failure.with_hint("the backup is incomplete; remove the directory and try again")
     };
     let answer = api.post(&path, None).await.map_err(|failure| {
         if failure.exit != Exit::OutcomeUnknown {
@@ -126,11 +126,8 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: &str, to: &Path) -> Result<
             ..failure
         })
     })?;
-    serde_json::from_value(answer).map_err(|error| {
-        unusable(Failure::failed(format!(
-            "the answer is not understood: {error}"
-        )))
-    })
+    serde_json::from_value(answer)
+        .map_err(|error| unusable(Failure::failed(format!("the answer is invalid: {error}"))))
 }
 
 fn must_be_empty(to: &Path) -> Result<(), Failure> {
@@ -171,7 +168,7 @@ fn show(app: &App, to: &Path, manifest: &Manifest) -> Result<(), Failure> {
         .report(&Report::one("felixctl.backup/1", FIELDS, &report))?;
     let back: PathBuf = to.to_owned();
     Ok(app.output.say(&format!(
-        "`felixctl restore {} --data-dir DIR` brings it back",
+        "`felixctl restore {} --data-dir DIR` restores it",
         back.display()
     ))?)
 }

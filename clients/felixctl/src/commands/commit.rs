@@ -67,7 +67,11 @@ pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
         let report = Report::one("felixctl.commit/1", FIELDS, &report);
         return Ok(app.output.report(&report)?);
     }
-    let before = if committed.repeated { " before" } else { "" };
+    let before = if committed.repeated {
+        " (by an earlier attempt)"
+    } else {
+        ""
+    };
     let offset = committed.offset;
     let said = format!("committed to {} at offset {offset}{before}", args.stream);
     Ok(app.output.say(&said)?)
@@ -102,7 +106,7 @@ fn pair(text: &str, flag: &str) -> Result<(String, String), Failure> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(Failure::usage(format!(
-            "{flag} {text:?} has another form than key=value"
+            "{flag} {text:?} must be written as key=value"
         ))),
     }
 }
@@ -134,7 +138,8 @@ pub(super) async fn state(app: &App, command: &StateCommand) -> Result<(), Failu
     match command {
         StateCommand::Get { key, .. } => {
             let entry = entries.first().ok_or_else(|| {
-                Failure::new(Exit::NotFound, format!("{key:?} holds nothing")).with_code("no_entry")
+                Failure::new(Exit::NotFound, format!("key {key:?} does not exist"))
+                    .with_code("no_entry")
             })?;
             if app.output.is_json() {
                 let report = Report::one("felixctl.state.entry/1", FIELDS, &object(entry));

@@ -143,7 +143,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ("forbidden", _) => failure
             .with_hint("`felixctl auth explain ACTION OBJECT` says which permission is missing"),
         (_, Exit::OutcomeUnknown) => {
-            failure.with_hint("the write may have been made; look before trying again")
+            failure.with_hint("the write may have been made; check before trying again")
         }
         _ => failure,
     }
@@ -233,7 +233,7 @@ pub(crate) async fn waiting<T, F: Future<Output = Result<T, Failure>>>(
                     ..failure
                 }
                 .with_hint(format!("{what} did not appear in time")),
-                None => failure.with_hint("--wait waits until it exists"),
+                None => failure.with_hint("add --wait to wait until it exists"),
             });
         }
         if pause == PAUSE {

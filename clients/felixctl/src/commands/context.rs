@@ -31,7 +31,7 @@ pub(super) fn run(app: &App, command: ContextCommand) -> Result<(), Failure> {
             confirm::destroy(&format!("context {name}"), &name, yes.into())?;
             change(app, |contexts| {
                 contexts.remove(&name)?;
-                Ok(format!("context {name} is forgotten"))
+                Ok(format!("context {name} is removed"))
             })?;
             // What renews a forgotten session would lie around for somebody else to find.
             Store::beside(&app.config_file()?, &name).remove()?;

@@ -125,7 +125,7 @@ fn remembered(before: Option<SignIn>, args: &Login) -> Result<SignIn, Failure> {
     });
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
     let missing = |what: &str, flag: &str| {
-        Failure::usage(format!("nothing says {what}")).with_hint(format!(
+        Failure::usage(format!("no {what} is configured")).with_hint(format!(
             "give {flag} once; the context remembers it. Without an identity provider, see `felixctl service-account create`"
         ))
     };
@@ -136,9 +136,8 @@ fn remembered(before: Option<SignIn>, args: &Login) -> Result<SignIn, Failure> {
     let secret = args.client_secret_file.as_ref().map(absolute);
     let old = before.as_ref();
     Ok(SignIn {
-        issuer: issuer.ok_or_else(|| missing("which identity provider to use", "--issuer"))?,
-        client_id: client_id
-            .ok_or_else(|| missing("what felixctl is called there", "--client-id"))?,
+        issuer: issuer.ok_or_else(|| missing("identity provider", "--issuer"))?,
+        client_id: client_id.ok_or_else(|| missing("client id", "--client-id"))?,
         client_secret_file: secret.or_else(|| old.and_then(|it| it.client_secret_file.clone())),
         scope: args
             .scope
@@ -203,10 +202,7 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
     } else {
         let flow = CodeFlow::begin(&provider, sign_in).await?;
         if !args.no_browser && open_browser(flow.url()) {
-            eprintln!(
-                "Your browser is asked to open this page:\n\n  {}\n",
-                flow.url()
-            );
+            eprintln!("Opening this page in your browser:\n\n  {}\n", flow.url());
         } else {
             eprintln!(
                 "Open this page in the browser of this machine:\n\n  {}\n",
@@ -226,8 +222,9 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
 /// can must know for whom.
 fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failure {
     if !failure.message.contains("no permissions") {
-        return failure
-            .with_hint("`felixctl idp ls` shows whom the tenant trusts, and for which audiences");
+        return failure.with_hint(
+            "`felixctl idp ls` lists the providers and audiences that the tenant trusts",
+        );
     }
     // Only the control plane knows which claim names the user; `sub` is the default.
     let named = failure
@@ -246,7 +243,7 @@ fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failu
         ))
     });
     Failure {
-        message: "you are known, and no role gives you any right yet".to_owned(),
+        message: "the provider signed you in, but you have no role in this tenant yet".to_owned(),
         ..failure
     }
     .with_hint(format!(
@@ -265,7 +262,7 @@ pub(super) async fn logout(app: &App) -> Result<(), Failure> {
     restore_context(app, settings.context.as_deref().unwrap_or_default())?;
     let Some(kept) = kept else {
         return Ok(app.output.say(if there {
-            "the tokens are forgotten"
+            "the saved tokens were deleted"
         } else {
             "you were not signed in"
         })?);
@@ -275,7 +272,7 @@ pub(super) async fn logout(app: &App) -> Result<(), Failure> {
         if let Some(token) = &issued.refresh_token {
             exchange.end(token).await.map_err(|failure| Failure {
                 message: format!(
-                    "the tokens are forgotten here, but the session could not be ended: {}",
+                    "the saved tokens were deleted, but the session could not be ended: {}",
                     failure.message
                 ),
                 ..failure

@@ -44,9 +44,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
             let body = json!({ "member": member, "address": address });
             api.post(PATH, Some(&body)).await?;
             if no_wait {
-                return Ok(app
-                    .output
-                    .say(&format!("member {member} is being taken in"))?);
+                return Ok(app.output.say(&format!("member {member} is joining"))?);
             }
             until_it_votes(&api, member).await?;
             Ok(app.output.say(&format!("member {member} votes"))?)
@@ -55,7 +53,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
             let what = format!("member {member} of the control plane's ledger");
             confirm::destroy(&what, &member.to_string(), yes.into())?;
             api.delete(&format!("{PATH}/{member}")).await?;
-            Ok(app.output.say(&format!("member {member} is let go"))?)
+            Ok(app.output.say(&format!("member {member} is removed"))?)
         }
     }
 }
@@ -80,7 +78,7 @@ async fn until_it_votes(api: &Api, member: u64) -> Result<(), Failure> {
                     VOTES_WITHIN.as_secs()
                 ),
             )
-            .with_hint("it goes on by itself; see felixctl controlplane members ls"));
+            .with_hint("it keeps catching up; see felixctl controlplane members ls"));
         }
         sleep(Duration::from_millis(500)).await;
     }

@@ -44,7 +44,7 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
             let (created, namespace) = api.create(&base, &body).await?;
             let state = match created {
                 Created::New => "is created",
-                Created::Unchanged => "exists and is just so",
+                Created::Unchanged => "already exists with these settings",
             };
             app.output
                 .say(&format!("namespace {} {state}", create.name))?;

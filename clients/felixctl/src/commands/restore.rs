@@ -63,7 +63,7 @@ fn manifest(from: &Path) -> Result<Manifest, Failure> {
             Exit::Failed
         };
         Failure::new(exit, format!("{}: {error}", file.display()))
-            .with_hint("a backup without this file was never complete and is not restored")
+            .with_hint("a backup without this file is incomplete and cannot be restored")
     })?;
     let manifest: Manifest = serde_json::from_slice(&text)
         .map_err(|error| Failure::failed(format!("{} is damaged: {error}", file.display())))?;
@@ -100,7 +100,7 @@ impl Plan {
 
     fn walk(&mut self, root: &Path, below: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(io::Error::other("too many directories inside each other"));
+            return Err(io::Error::other("directories are nested too deeply"));
         }
         let mut files = Vec::new();
         let mut is_log = false;
@@ -114,7 +114,10 @@ impl Plan {
                 is_log |= path.extension().is_some_and(|extension| extension == "log");
                 files.push((path, entry.metadata()?.len()));
             } else {
-                return Err(io::Error::other(format!("{} is no file", path.display())));
+                return Err(io::Error::other(format!(
+                    "{} is not a file",
+                    path.display()
+                )));
             }
         }
         let bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();
@@ -148,7 +151,7 @@ impl Done {
     fn check(&self, manifest: &Manifest) -> Result<(), Failure> {
         for shard in &manifest.broker.shards {
             let stream = stream_id(&shard.stream)
-                .ok_or_else(|| Failure::failed(format!("{:?} is no stream", shard.stream)))?;
+                .ok_or_else(|| Failure::failed(format!("{:?} is not a stream", shard.stream)))?;
             let (incarnation, index) = (Incarnation(shard.incarnation), ShardIndex(shard.shard));
             let log = log_dir(Path::new(BROKER), &stream, incarnation, index);
             let found = self
@@ -211,7 +214,7 @@ fn copy_all(from: &Path, to: &Path, plan: &Plan, bar: &ProgressBar) -> Result<Do
 fn copy_file(disk: &dyn Disk, from: &Path, to: &Path, bytes: u64) -> Result<(), Failure> {
     if bytes > FILE_BYTES_MAX {
         return Err(Failure::failed(format!(
-            "{bytes} bytes are too many for such a file"
+            "the file is too large ({bytes} bytes)"
         )));
     }
     let failed = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());

@@ -103,10 +103,11 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                 let report = Report::one("felixctl.schedule.cancel/1", FIELDS, &report);
                 return Ok(app.output.report(&report)?);
             }
-            Ok(app.output.say(&format!("{id} is taken back"))?)
+            Ok(app.output.say(&format!("cancelled {id}"))?)
         }
         (Done::Cancelled(_), _) => {
-            let message = "no such record waits: it was appended, taken back, or never there";
+            let message =
+                "no scheduled record has this id; it may have been delivered or cancelled";
             Err(Failure::new(Exit::NotFound, message).with_code("not_scheduled"))
         }
     }

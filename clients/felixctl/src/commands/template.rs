@@ -68,7 +68,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
             let (created, answer) = api.create(&room, &Value::Null).await?;
             let state = match created {
                 Created::New => "is open",
-                Created::Unchanged => "was open before",
+                Created::Unchanged => "was already open",
             };
             app.output.say(&format!("room {scope} {state}"))?;
             Ok(app.output.report(&Report::list(

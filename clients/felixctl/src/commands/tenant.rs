@@ -33,7 +33,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
             let (created, tenant) = api.create("/v1/tenants", &body).await?;
             let state = match created {
                 Created::New => "is created",
-                Created::Unchanged => "exists and is just so",
+                Created::Unchanged => "already exists with these settings",
             };
             app.output
                 .say(&format!("tenant {} {state}", create.tenant_id))?;

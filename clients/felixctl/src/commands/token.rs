@@ -75,7 +75,7 @@ impl Claims {
                 .and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok())
                 .filter(Value::is_object)
                 .ok_or_else(|| {
-                    Failure::usage(format!("this is no token: its {name} is unreadable"))
+                    Failure::usage(format!("this is not a token: its {name} is unreadable"))
                 })
         };
         Ok(Self {

@@ -55,7 +55,7 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
         }
     }
     let Some(first) = claims.first() else {
-        return Err(refused.unwrap_or_else(|| Failure::usage("nothing says who you are")));
+        return Err(refused.unwrap_or_else(|| Failure::usage("no credential is configured")));
     };
     let kept = kept(app, settings);
     let person = kept.as_ref().map(|kept| &kept.person);

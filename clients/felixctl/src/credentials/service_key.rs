@@ -32,7 +32,7 @@ pub enum BadServiceKey {
         mode: u32,
     },
     /// It does not look like `fsk_TENANT.KEY.SECRET`.
-    #[error("{file} holds no key of a service account", file = file.display())]
+    #[error("{file} does not contain a service account key", file = file.display())]
     Malformed {
         /// The file.
         file: PathBuf,

@@ -161,7 +161,7 @@ impl Source {
                 }
             ),
         )
-        .with_hint("`felixctl whoami` shows your rights; sign in again once they were given")
+        .with_hint("`felixctl whoami` shows your rights; sign in again after you get a role")
     }
 
     /// A renewal that failed: the held token is used while it is good. A refusal ends the session,

@@ -23,7 +23,7 @@ pub enum CredentialsRefused {
         mode: u32,
     },
     /// It is no such file, or one of a newer version.
-    #[error("{file} is not understood: {why}", file = file.display())]
+    #[error("{file} is invalid: {why}", file = file.display())]
     Malformed {
         /// The file.
         file: PathBuf,
@@ -47,7 +47,7 @@ impl From<CredentialsRefused> for Failure {
             CredentialsRefused::NotPrivate { file, .. } => Self::usage(message)
                 .with_hint(format!("chmod 600 {}, then sign in again", file.display())),
             CredentialsRefused::Malformed { .. } => Self::usage(message)
-                .with_hint("`felixctl logout` removes it, `felixctl login` makes it anew"),
+                .with_hint("`felixctl logout` removes it, then `felixctl login` creates a new one"),
             CredentialsRefused::Io { .. } => Self::failed(message),
         }
     }

@@ -31,7 +31,7 @@ enum Part {
 pub enum BadFormat {
     /// A letter after `%` that means nothing.
     #[error(
-        "%{letter} means nothing in a format; there are %t stream, %p shard, %o offset, %T time, \
+        "%{letter} is not a placeholder; use %t stream, %p shard, %o offset, %T time, \
          %d time in ms, %k key, %K its length, %v value, %V its length, %h headers, %H their \
          number, %u publisher, %%"
     )]
@@ -40,7 +40,7 @@ pub enum BadFormat {
         letter: char,
     },
     /// A character after `\` that means nothing.
-    #[error("\\{letter} means nothing in a format; there are \\n \\t \\r \\0 \\\\ and \\xNN")]
+    #[error("\\{letter} is not an escape; use \\n \\t \\r \\0 \\\\ and \\xNN")]
     UnknownEscape {
         /// The character.
         letter: char,

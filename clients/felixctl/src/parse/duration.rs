@@ -8,19 +8,19 @@ use jiff::{Span, SpanRelativeTo};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadDuration {
     /// No number where one was expected, or nothing at all.
-    #[error("{text:?} is no duration; write 250ms, 90s, 15m, 1h30m or 7d")]
+    #[error("{text:?} is not a duration; write 250ms, 90s, 15m, 1h30m or 7d")]
     NoNumber {
         /// What was typed.
         text: String,
     },
     /// The letters after a number are no unit of time, or there are none.
-    #[error("{unit:?} is no unit of time; use ms, s, m, h, d, w or y")]
+    #[error("{unit:?} is not a unit of time; use ms, s, m, h, d, w or y")]
     UnknownUnit {
         /// The letters after the number.
         unit: String,
     },
     /// Longer than ten thousand years.
-    #[error("{text:?} is too long a time")]
+    #[error("{text:?} is too long")]
     TooLong {
         /// What was typed.
         text: String,

@@ -4,13 +4,13 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSize {
     /// There is no number at the beginning.
-    #[error("{text:?} is no size; write 4096, 64KiB, 64MiB or 1.5GB")]
+    #[error("{text:?} is not a size; write 4096, 64KiB, 64MiB or 1.5GB")]
     NoNumber {
         /// What was typed.
         text: String,
     },
     /// The letters after the number are no unit of bytes.
-    #[error("{unit:?} is no unit of bytes; use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB")]
+    #[error("{unit:?} is not a unit of bytes; use B, KiB, MiB, GiB, TiB, kB, MB, GB or TB")]
     UnknownUnit {
         /// The letters after the number.
         unit: String,

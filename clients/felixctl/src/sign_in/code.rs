@@ -82,7 +82,10 @@ impl<'a> CodeFlow<'a> {
             .map_err(|_| {
                 Failure::new(
                     Exit::Unavailable,
-                    format!("nobody came back within {} s", RESPONSE_WAIT.as_secs()),
+                    format!(
+                        "the sign-in was not completed within {} s",
+                        RESPONSE_WAIT.as_secs()
+                    ),
                 )
                 .with_hint("--device signs in with the browser of another machine")
             })??;

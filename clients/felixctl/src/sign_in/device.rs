@@ -120,7 +120,7 @@ impl<'a> DeviceFlow<'a> {
                 Err(failure) => return Err(failure),
             }
         }
-        let nobody = "nobody signed in before the code ran out";
+        let nobody = "the code expired before the sign-in was completed";
         Err(unanswered.unwrap_or_else(|| Failure::new(Exit::Unavailable, nobody)))
     }
 

@@ -51,8 +51,10 @@ impl Redirect {
     pub fn parse(text: Option<&str>) -> Result<Self, Failure> {
         let text = text.unwrap_or(REDIRECT);
         let refused = || {
-            Failure::usage(format!("{text:?} is no redirect address of this machine"))
-                .with_hint("for example http://127.0.0.1/callback or http://localhost:8250/")
+            Failure::usage(format!(
+                "{text:?} is not an http redirect address on this machine"
+            ))
+            .with_hint("for example http://127.0.0.1/callback or http://localhost:8250/")
         };
         let url: Url = text.parse().map_err(|_| refused())?;
         let host = url.host_str().unwrap_or_default();
@@ -94,7 +96,7 @@ impl Listener {
         // `localhost` is listened for where every browser tries in the end.
         let address = bare.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let cannot = |error: std::io::Error| {
-            Failure::failed(format!("nothing can listen for the browser: {error}"))
+            Failure::failed(format!("cannot listen for the browser's redirect: {error}"))
         };
         let ports = if redirect.port == 0 {
             &PORTS[..]
@@ -136,7 +138,7 @@ impl Listener {
                 Err(why) => {
                     tracing::warn!(
                         why,
-                        "a request that is no answer to this sign-in is refused"
+                        "refused a request that does not belong to this sign-in"
                     );
                     respond(&mut browser, "400 Bad Request", None, why).await;
                 }
@@ -203,7 +205,7 @@ impl Listener {
     fn understand(&self, target: &str, state: &Secret) -> Result<Returned, &'static str> {
         let url: Url = format!("http://localhost{target}")
             .parse()
-            .map_err(|_| "This is no address.")?;
+            .map_err(|_| "This address is not valid.")?;
         if url.path() != self.redirect.path {
             return Err("Nothing is here.");
         }
@@ -224,7 +226,7 @@ impl Listener {
             }
         }
         if !answered.is_some_and(|answered| same(&answered, state.reveal())) {
-            return Err("This is no answer to the sign-in that is under way.");
+            return Err("This request does not belong to the current sign-in.");
         }
         let outcome = match (code, error) {
             (Some(code), None) => Ok(code.into()),

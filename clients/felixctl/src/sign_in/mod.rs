@@ -33,7 +33,7 @@ pub const SCOPE: &str = "openid profile email";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignIn {
-    /// The identity provider, exactly as it calls itself.
+    /// The identity provider's exact issuer URL.
     pub issuer: String,
     /// This program's name at the provider.
     pub client_id: String,

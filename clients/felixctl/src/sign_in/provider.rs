@@ -96,9 +96,9 @@ impl Provider {
             Answer::No(_) => {
                 return Err(Failure::new(
                     Exit::Unavailable,
-                    format!("the identity provider does not describe itself at {url}"),
+                    format!("the identity provider has no discovery document at {url}"),
                 )
-                .with_hint("is the issuer spelt as the provider spells it?"));
+                .with_hint("check that --issuer is the provider's exact issuer URL"));
             }
         };
         let provider = Self {
@@ -116,7 +116,7 @@ impl Provider {
             return Err(Failure::new(
                 Exit::Refused,
                 format!(
-                    "the identity provider calls itself {}, not {issuer}",
+                    "the identity provider's issuer is {}, not {issuer}",
                     said(&self.metadata.issuer)
                 ),
             )
@@ -282,7 +282,7 @@ pub(super) fn encode(fields: &[(&str, &str)]) -> String {
 /// Only https is trusted, and http where nothing leaves the machine.
 fn trusted(what: &str, text: &str) -> Result<Url, Failure> {
     let refused = |why: &str| Failure::usage(format!("{what} {} {why}", said(text)));
-    let url: Url = text.parse().map_err(|_| refused("is no address"))?;
+    let url: Url = text.parse().map_err(|_| refused("is not a valid URL"))?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err(Failure::usage(format!("{what} must not hold a password")));
     }
@@ -347,7 +347,7 @@ async fn read<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A
         return serde_json::from_slice(&bytes)
             .map(Answer::Yes)
             .map_err(|_| {
-                Failure::failed("the identity provider's answer is not what the protocol says")
+                Failure::failed("the identity provider's answer is not valid OpenID Connect")
             });
     }
     if status.is_server_error() {

@@ -81,7 +81,7 @@ impl Tokens {
         let claims = Claimed::of(&token).map_err(|_| {
             Failure::new(
                 Exit::Refused,
-                format!("the identity provider's {what} is no JWT, so only the provider can read it"),
+                format!("the identity provider's {what} is not a JWT, so only the provider can read it"),
             )
             .with_hint("ask for an access token with --audience, or exchange the ID token with --exchange id-token")
         })?;

@@ -84,11 +84,11 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
             show_key(app, &name, &key, &issued)
         }
         AccountCommand::Key(ServiceKeyCommand::Rm { name, key_id, yes }) => {
-            let what = format!("key {key_id} of service account {name}, and its sessions,");
+            let what = format!("key {key_id} of service account {name} and its sessions");
             confirm::destroy(&what, &key_id, yes.into())?;
             let path = format!("{}/keys/{}", one(&name), quote(&key_id));
             api.delete(&path).await?;
-            Ok(app.output.say(&format!("key {key_id} is refused"))?)
+            Ok(app.output.say(&format!("key {key_id} is removed"))?)
         }
     }
 }
@@ -197,7 +197,7 @@ fn reserve(path: &Path) -> Result<fs::File, Failure> {
         } else {
             Exit::Failed
         };
-        Failure::new(exit, format!("{} cannot be made: {error}", path.display()))
+        Failure::new(exit, format!("cannot create {}: {error}", path.display()))
     })
 }
 

@@ -76,7 +76,9 @@ impl Log {
         let page: Page = serde_json::from_value(self.api.get(&path).await?)
             .map_err(|error| Failure::failed(format!("the audit log is unreadable: {error}")))?;
         if page.next_after.is_some_and(|next| next <= after) {
-            return Err(Failure::failed("the audit log does not go on"));
+            return Err(Failure::failed(
+                "the control plane returned the same audit page twice",
+            ));
         }
         Ok(page)
     }
@@ -162,16 +164,16 @@ async fn check(app: &App, log: &Log) -> Result<(), Failure> {
     }
     if head != said {
         return Err(broken(&format!(
-            "it ends at line {}, and its end is said to be line {}",
+            "it ends at line {}, but should end at line {}",
             head.seq, said.seq
         )));
     }
     let shown = json!({ "whole": true, "lines": head.seq, "head": head.hash });
     app.output
         .report(&Report::one("felixctl.audit.verify/1", FIELDS, &shown))?;
-    Ok(app.output.say(
-        "every line is what was chained; keep the head elsewhere to notice a log that was cut short",
-    )?)
+    Ok(app
+        .output
+        .say("the hash chain is intact; store the head elsewhere to detect truncation")?)
 }
 
 fn broken(why: &str) -> Failure {

@@ -43,7 +43,7 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
                 &issuer,
                 "identity provider",
             )?;
-            let what = format!("the trust in {issuer} and every session that came from it");
+            let what = format!("identity provider {issuer} and all its sessions");
             confirm::destroy(&what, &issuer, yes.into())?;
             api.delete(&format!("{path}/{}", quote(&issuer))).await?;
             Ok(app

@@ -41,7 +41,7 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
             limits.extend(given);
             api.put(&path, &Value::Object(limits)).await?;
             Ok(app.output.say(&format!(
-                "the limits of {} are set; brokers keep them within seconds",
+                "the limits of {} are set; brokers apply them within seconds",
                 name_of(&set.scope)
             ))?)
         }
@@ -101,7 +101,10 @@ fn given(set: &QuotaSet) -> Result<Map<String, Value>, Failure> {
     }
     for (name, text) in counts {
         if let Some(text) = text {
-            let count = |text: &str| text.parse().map_err(|_| format!("{text:?} is no number"));
+            let count = |text: &str| {
+                text.parse()
+                    .map_err(|_| format!("{text:?} is not a number"))
+            };
             limits.insert(name.into(), limit(name, text, count)?);
         }
     }

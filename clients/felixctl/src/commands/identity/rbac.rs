@@ -48,7 +48,7 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
                 action,
             } = rule;
             Ok(app.output.say(&format!(
-                "{subject} may {action} on {object}, from each holder's next token on"
+                "{subject} may {action} on {object}, starting with each holder's next token"
             ))?)
         }
         PolicyCommand::Rm { rule, yes } => {
@@ -89,7 +89,7 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
             let GroupingRule { user, role } = rule;
             Ok(app
                 .output
-                .say(&format!("{user} has {role} from the next token on"))?)
+                .say(&format!("{user} has {role}, starting with the next token"))?)
         }
         GroupingCommand::Rm { rule, yes } => {
             let (api, path) = tenant(app).await?;
@@ -126,7 +126,7 @@ fn check(rule: &PolicyRule) -> Result<(), Failure> {
             Failure::usage(unknown.to_string()).with_matches(close_matches(&unknown.0, names))
         })?;
     let object: Object = rule.object.parse().map_err(|bad: felix_auth::BadObject| {
-        Failure::usage(format!("{:?} is no object: {bad}", rule.object))
+        Failure::usage(format!("{:?} is not an object: {bad}", rule.object))
             .with_hint("for example stream:dev/default/orders or stream:dev/default/room.*")
     })?;
     Permission::new(action, object)

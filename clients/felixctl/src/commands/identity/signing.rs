@@ -29,17 +29,19 @@ pub(in crate::commands) async fn run(app: &App, command: KeysCommand) -> Result<
         KeysCommand::Ls => show(app, &keys(api.get(&path).await?)?),
         KeysCommand::Stage => {
             let (staged, keys) = stage(&api, &path).await?;
-            app.output
-                .say(&format!("key {staged} verifies and does not sign yet"))?;
+            app.output.say(&format!(
+                "key {staged} is staged; activate it to start signing"
+            ))?;
             show(app, &keys)
         }
         KeysCommand::Activate { kid } => {
             let keys = activate(&api, &path, &kid).await?;
-            app.output.say(&format!("key {kid} signs"))?;
+            app.output
+                .say(&format!("key {kid} is now the signing key"))?;
             show(app, &keys)
         }
         KeysCommand::Retire { kid, yes } => {
-            let what = format!("key {kid}, and with it every token it signed,");
+            let what = format!("key {kid} and revokes every token it signed");
             confirm::destroy(&what, &kid, yes.into())?;
             api.delete(&format!("{path}/{}", quote(&kid))).await?;
             Ok(app.output.say(&format!("key {kid} is retired"))?)
@@ -63,7 +65,7 @@ async fn rotate(app: &App, api: &Api, path: &str, settle: Duration) -> Result<()
     tokio::time::sleep(settle).await;
     let keys = activate(api, path, &staged).await?;
     app.output.say(&format!(
-        "key {staged} signs; `felixctl keys retire {old}` once the last token of {old} has expired"
+        "key {staged} is now the signing key; run `felixctl keys retire {old}` once the last token of {old} has expired"
     ))?;
     show(app, &keys)
 }
@@ -76,7 +78,7 @@ async fn emergency(app: &App, api: &Api, path: &str, yes: bool) -> Result<(), Fa
     confirm::destroy(&what, tenant, yes.into())?;
     let keys = keys(api.post(&format!("{path}/emergency"), None).await?)?;
     app.output.say(&format!(
-        "key {} signs, and the old ones are gone; sessions get new tokens by themselves, other tokens must be issued anew",
+        "key {} replaced all other keys; sessions renew automatically, and other tokens must be reissued",
         keys.current
     ))?;
     show(app, &keys)
