@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
 from typing import Callable
 
 import felix
@@ -196,3 +201,14 @@ def the_asynchronous_client_commits_and_reads_alike(node: Node) -> None:
             raise AssertionError("a commit without an event was taken")
 
     asyncio.run(talk())
+
+
+@check
+def the_program_of_the_commits_guide_runs(node: Node) -> None:
+    guide = (Path(__file__).parents[2] / "docs/guides/commits.md").read_text()
+    program = guide.split("```python\n")[1].split("```")[0].replace('"orders"', repr(node.create_stream()))
+    ready = {name: getattr(node, name) for name in ("brokers", "token", "server_name", "ca_file")}
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "node.json").write_text(json.dumps(ready))
+        printed = subprocess.check_output([sys.executable, "-c", program], cwd=directory, text=True)
+    assert printed.startswith("committed at offset "), printed

@@ -32,6 +32,11 @@ pub fn bar(title: &str, total: Option<u64>, unit: Unit) -> ProgressBar {
     bar
 }
 
+/// Whether standard output goes to a file. Behind a pipe, `less` or `jq` may be using the terminal.
+pub(crate) fn output_is_file() -> bool {
+    std::fs::metadata("/dev/stdout").is_ok_and(|it| it.is_file())
+}
+
 /// A bar that fills by itself over a known time, for measurements that simply last.
 #[must_use]
 pub fn clock(title: &str, total: Duration) -> ProgressBar {

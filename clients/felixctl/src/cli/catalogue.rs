@@ -23,6 +23,14 @@ pub enum StreamCommand {
     Create(StreamCreate),
     /// Change a stream
     Set(StreamSet),
+    /// Delete all records of a stream; its settings and groups stay, and offsets continue
+    Purge {
+        /// The stream
+        stream: String,
+        /// Do not ask
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
     /// Remove a stream and all it holds
     Rm {
         /// The stream
@@ -42,6 +50,7 @@ Examples:
   felixctl stream create ticks --durable false --overflow drop_old")]
 pub struct StreamCreate {
     /// Name of the new stream
+    #[arg(value_parser = crate::parse::name::<felix_model::StreamName>)]
     pub stream: String,
     /// Number of shards; it cannot be changed later
     #[arg(long, default_value_t = 1, value_name = "N")]
@@ -68,7 +77,7 @@ pub struct StreamCreate {
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
     /// How old records may become
-    #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+    #[arg(long, value_parser = crate::parse::retention_age, value_name = "TIME")]
     pub retention_age: Option<Duration>,
     /// How many bytes a shard may keep
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
@@ -81,7 +90,7 @@ pub struct StreamCreate {
     #[arg(long, value_parser = ["create", "append"], value_name = "WHOSE")]
     pub timestamps: Option<String>,
     /// Largest record, key and headers included [default: 1MiB]
-    #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
     /// How a key chooses its shard; murmur2 agrees with Kafka's clients [default: modulo]
     #[arg(long, value_parser = ["modulo", "jump_hash", "murmur2"], value_name = "HOW")]
@@ -125,7 +134,7 @@ pub struct StreamSet {
     #[arg(long, value_parser = ["create", "append"], value_name = "WHOSE")]
     pub timestamps: Option<String>,
     /// Largest record, key and headers included
-    #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
     /// Keep records on disk (true) or only in memory (false)
     #[arg(long, value_name = "BOOL")]
@@ -160,6 +169,7 @@ pub enum TenantCommand {
 #[derive(Clone, Debug, Args)]
 pub struct TenantCreate {
     /// Name of the new tenant
+    #[arg(value_parser = crate::parse::name::<felix_model::TenantId>)]
     pub tenant_id: String,
     /// Name shown to people [default: the tenant's name]
     #[arg(long, value_name = "TEXT")]
@@ -197,6 +207,7 @@ pub enum NamespaceCommand {
 #[derive(Clone, Debug, Args)]
 pub struct NamespaceCreate {
     /// Name of the new namespace
+    #[arg(value_parser = crate::parse::name::<felix_model::Namespace>)]
     pub name: String,
     /// Name shown to people [default: the namespace's name]
     #[arg(long, value_name = "TEXT")]
@@ -260,6 +271,7 @@ pub enum CacheCommand {
 #[derive(Clone, Debug, Args)]
 pub struct CacheCreate {
     /// Name of the new cache
+    #[arg(value_parser = crate::parse::name::<felix_model::CacheName>)]
     pub cache: String,
     /// Name shown to people [default: the cache's name]
     #[arg(long, value_name = "TEXT")]
@@ -280,6 +292,6 @@ pub struct CacheCreate {
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
     pub memory_size: Option<u64>,
     /// Largest key and value together [default: 1MiB]
-    #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
+    #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::output::Format;
-use crate::parse::{LineSet, Start};
+use crate::parse::{LineSet, ReadFrom};
 
 /// Publish to a stream.
 #[derive(Clone, Debug, Args)]
@@ -106,6 +106,9 @@ pub struct Presentation {
     /// Only this shard [default: all]
     #[arg(long, value_name = "N")]
     pub shard: Option<u32>,
+    /// Begin with the last N records of the stream (the same as --from -N)
+    #[arg(long, value_name = "N", conflicts_with = "from")]
+    pub last: Option<usize>,
     /// Stop after this many records
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
@@ -124,16 +127,17 @@ Examples:
   felixctl sub orders --shard 0 --from 1000@7.2   # a `position` that --json printed
   felixctl sub orders --json | jq .value")]
 pub struct Sub {
-    /// Stream to follow
-    pub stream: String,
-    /// Where to begin: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
+    /// Streams to follow; 'orders.*' means all existing streams with that prefix
+    #[arg(required = true)]
+    pub stream: Vec<String>,
+    /// Where to begin: latest, earliest, an offset, or a time such as -10m or yesterday
     #[arg(
         long,
         default_value = "latest",
         allow_hyphen_values = true,
         value_name = "POSITION"
     )]
-    pub from: Start,
+    pub from: ReadFrom,
     /// How records are printed.
     #[command(flatten)]
     pub show: Presentation,
@@ -143,20 +147,21 @@ pub struct Sub {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
-  felixctl read orders
+  felixctl read orders --last 10
+  felixctl read orders --json > orders.ndjson
   felixctl read orders --from 100 --until 200
   felixctl read orders --from -1h -f '%T %v\\n'")]
 pub struct Read {
     /// Stream to read
     pub stream: String,
-    /// Where to begin: earliest, an offset, -10m or 2026-11-30T09:15:00Z
+    /// Where to begin: earliest, an offset, or a time such as -10m or yesterday
     #[arg(
         long,
         default_value = "earliest",
         allow_hyphen_values = true,
         value_name = "POSITION"
     )]
-    pub from: Start,
+    pub from: ReadFrom,
     /// Stop before this offset [default: the current end]
     #[arg(long, value_name = "OFFSET")]
     pub until: Option<u64>,

@@ -20,7 +20,10 @@ use crate::settings::Settings;
 
 /// Prints records until somebody stops it or enough were printed.
 pub(super) struct Printer {
-    stream: String,
+    pub(super) stream: String,
+    /// Whether lines on a terminal begin with the stream's name.
+    pub(super) shows_stream: bool,
+    pub(super) progress: indicatif::ProgressBar,
     shape: Shape,
     terminal: bool,
     format: Option<Format>,
@@ -41,6 +44,8 @@ impl Printer {
     pub(super) fn new(app: &App, stream: &str, show: &Presentation) -> Self {
         Self {
             stream: stream.to_owned(),
+            shows_stream: false,
+            progress: indicatif::ProgressBar::hidden(),
             shape: app.output.shape,
             terminal: app.output.terminal,
             format: show.format.clone(),
@@ -84,6 +89,7 @@ impl Printer {
     }
 
     fn write(&mut self, event: Event, skipped_before: u64) {
+        self.progress.inc(1);
         let seen = seen(&self.stream, event, skipped_before);
         match (&self.format, self.shape) {
             (Some(format), _) => format.write(&seen, self.terminal, &mut self.line),
@@ -101,7 +107,12 @@ impl Printer {
                 self.line.extend_from_slice(escape_json(&json.to_string()).as_bytes());
                 self.line.push(b'\n');
             }
-            (None, _) if self.terminal => write_for_people(&seen, &mut self.line),
+            (None, _) if self.terminal => {
+                if self.shows_stream {
+                    self.line.extend(self.stream.bytes().chain(*b"  "));
+                }
+                write_for_people(&seen, &mut self.line);
+            }
             (None, _) => Format::raw().write(&seen, false, &mut self.line),
         }
     }

@@ -3,18 +3,22 @@
 use serde_json::{Map, Value, json};
 
 use super::App;
+use super::stream_stats::add_contents;
 use crate::api::{Api, Created, quote};
 use crate::cli::{StreamCommand, StreamCreate, StreamSet};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
-use crate::parse::{duration, show_duration, show_size, size};
+use crate::parse::{retention_age, show_duration, show_size, size};
 use crate::settings::Settings;
 use crate::suggest::close_matches;
 
 const FIELDS: &[Field] = &[
     Field::plain("stream"),
     Field::plain("shards"),
+    Field::plain("records"),
+    Field::shown("size_bytes", show_bytes),
+    Field::plain("newest"),
     Field::plain("replication_factor"),
     Field::plain("durable"),
     Field::plain("sync"),
@@ -31,6 +35,9 @@ const INFO_FIELDS: &[Field] = &[
     Field::plain("tenant_id"),
     Field::plain("namespace"),
     Field::plain("shards"),
+    Field::plain("records"),
+    Field::shown("size_bytes", show_bytes),
+    Field::plain("newest"),
     Field::plain("replication_factor"),
     Field::plain("durable"),
     Field::plain("sync"),
@@ -40,6 +47,7 @@ const INFO_FIELDS: &[Field] = &[
     Field::shown("retention_age_seconds", show_seconds),
     Field::shown("retention_bytes", show_bytes),
     Field::plain("routing"),
+    Field::shown("retention_exempt", show_exempt),
     Field::plain("cleanup"),
     Field::plain("timestamps"),
     Field::shown("max_record_bytes", show_bytes),
@@ -60,6 +68,7 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
         StreamCommand::Info { stream } => streams.info(&stream).await,
         StreamCommand::Create(create) => streams.create(&create).await,
         StreamCommand::Set(set) => streams.set(&set).await,
+        StreamCommand::Purge { stream, yes } => super::purge::run(app, &stream, yes.into()).await,
         StreamCommand::Rm { stream, yes } => {
             let found = streams.find(&stream).await?;
             let shards = found.get("shards").and_then(Value::as_u64).unwrap_or(1);
@@ -138,6 +147,7 @@ impl Streams<'_> {
 
     async fn list(&self) -> Result<(), Failure> {
         let mut all = self.api.list(&self.base).await?;
+        add_contents(self.app, &mut all).await;
         all.iter_mut().for_each(flatten);
         Ok(self
             .app
@@ -146,7 +156,8 @@ impl Streams<'_> {
     }
 
     async fn info(&self, stream: &str) -> Result<(), Failure> {
-        let found = self.find(stream).await?;
+        let mut found = self.find(stream).await?;
+        add_contents(self.app, std::slice::from_mut(&mut found)).await;
         self.show(found)
     }
 
@@ -211,7 +222,7 @@ fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
         let age = match set.retention_age.as_deref() {
             None => old("/retention/max_age_seconds"),
             Some("default") => Value::Null,
-            Some(text) => duration(text)
+            Some(text) => retention_age(text)
                 .map_err(bad("--retention-age"))?
                 .as_secs()
                 .into(),
@@ -324,6 +335,15 @@ fn acknowledged_means(stream: &Map<String, Value>) -> String {
             (copies - 1) / 2
         ),
     }
+}
+
+fn show_exempt(value: &Value) -> String {
+    match value.as_bool() {
+        Some(true) => "yes: retention does not apply to shards that hold commits",
+        Some(false) => "no",
+        None => "-",
+    }
+    .into()
 }
 
 fn show_seconds(value: &Value) -> String {

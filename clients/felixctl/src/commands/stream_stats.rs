@@ -1,7 +1,18 @@
 //! Asks the brokers about a stream's contents and limits.
 
 use felix_client::Client;
-use felix_client::raw::{List, RawDescribe, StreamName};
+use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
+use serde_json::{Map, Value};
+
+use super::connect::connect;
+use super::{App, tail};
+use crate::output::Shape;
+use crate::parse::show_time;
+
+/// Measuring opens each shard, so a longer list of streams goes without numbers.
+const SHARDS_MAX: u64 = 1024;
+/// The flag of a described stream that holds commits.
+const HAS_COMMITS: u32 = 0x0008;
 
 /// The largest record that a stream accepts, if the broker tells.
 pub(super) async fn record_bytes_max(
@@ -9,14 +20,94 @@ pub(super) async fn record_bytes_max(
     namespace: &str,
     stream: &str,
 ) -> Option<usize> {
+    let ask = RawDescribe {
+        want_shards: false,
+        ..describe(namespace, stream)?
+    };
+    let described = client.raw().describe(ask).await.ok()?;
+    Some(described.streams.iter().next()?.max_record_bytes as usize)
+}
+
+/// Adds `records`, `size_bytes`, `newest` and `retention_exempt` to streams of the control plane.
+/// Their settings are useful without these, so a broker that does not answer is no error.
+pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
+    let shards: u64 = streams
+        .iter()
+        .filter_map(|it| it.get("shards")?.as_u64())
+        .sum();
+    if app.output.shape == Shape::Name || shards == 0 {
+        return;
+    }
+    if shards > SHARDS_MAX {
+        return app
+            .output
+            .note("Too many shards to count; `felixctl stream info` counts one stream.");
+    }
+    let measured = async {
+        let settings = app.settings()?;
+        let client = connect(app, &settings).await?;
+        for stream in streams.iter_mut().filter_map(Value::as_object_mut) {
+            measure(&client, settings.namespace(), stream).await;
+        }
+        client.close().await;
+        Ok::<_, crate::exit::Failure>(())
+    };
+    match tokio::time::timeout(app.timeout(), Box::pin(measured)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(failure)) => app
+            .output
+            .note(&format!("Records and sizes are missing: {failure}")),
+        Err(_) => app
+            .output
+            .note("Records and sizes are missing: the brokers took too long."),
+    }
+}
+
+/// Stops at the first thing that the caller may not see, or that a shard cannot tell.
+async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Value>) -> Option<()> {
+    let name = stream.get("stream")?.as_str()?.to_owned();
+    let described = client
+        .raw()
+        .describe(describe(namespace, &name)?)
+        .await
+        .ok()?;
+    let described = described.streams.iter().find(|it| it.error == 0)?;
+    let shards = described
+        .shards
+        .iter()
+        .map(|it| (it.error == 0).then_some(it));
+    let shards: Vec<_> = shards.collect::<Option<_>>()?;
+    let records: u64 = shards
+        .iter()
+        .map(|it| it.high_watermark.saturating_sub(it.start))
+        .sum();
+    stream.insert("records".into(), records.into());
+    stream.insert("retention_exempt".into(), described.is(HAS_COMMITS).into());
+    if !described.is(DescribedStream::DURABLE) {
+        return None;
+    }
+    stream.insert(
+        "size_bytes".into(),
+        shards.iter().map(|it| it.bytes).sum::<u64>().into(),
+    );
+    let mut newest = None;
+    for (index, shard) in (0..).zip(&shards) {
+        let last = tail::last_records(client, &name, (index, shard.high_watermark), 1)
+            .await
+            .ok()?;
+        newest = newest.max(last.back().map(|(_, micros)| micros / 1_000));
+    }
+    stream.insert("newest".into(), show_time(newest?.try_into().ok()?).into());
+    Some(())
+}
+
+fn describe(namespace: &str, stream: &str) -> Option<RawDescribe> {
     let name = StreamName {
         namespace: namespace.into(),
         stream: stream.into(),
     };
-    let ask = RawDescribe {
+    Some(RawDescribe {
         streams: Some(List::build([name]).ok()?),
-        want_shards: false,
-    };
-    let described = client.raw().describe(ask).await.ok()?;
-    Some(described.streams.iter().next()?.max_record_bytes as usize)
+        want_shards: true,
+    })
 }

@@ -7,9 +7,11 @@ use felix_client::{Client, Signal, Subscription};
 use super::App;
 use super::connect::connect;
 use super::reading::{Printed, Printer, Reader, ends, named, tell};
+use super::subscriptions::Subscriptions;
 use crate::cli::{Read, Sub};
 use crate::exit::{Exit, Failure};
-use crate::parse::Start;
+use crate::parse::{ReadFrom, Start};
+use crate::progress::{self, Unit};
 use crate::settings::Settings;
 
 /// Follows a stream until enough was printed, it is deleted, or Ctrl-C.
@@ -19,14 +21,19 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
     }
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
-    let mut reader =
-        Reader::open(app, &settings, &client, &args.stream, args.from, &args.show).await?;
-    let mut printer = Printer::new(app, &args.stream, &args.show);
-    while let Some((shard, signal)) = reader.next().await? {
+    let mut subscriptions = Box::pin(Subscriptions::open(app, &settings, &client, args)).await?;
+    let mut printer = Printer::new(app, "", &args.show);
+    printer.shows_stream = !matches!(args.stream.as_slice(), [one] if !one.ends_with('*'));
+    if app.output.terminal {
+        app.output
+            .note("Waiting for records. Press Ctrl-C to stop.");
+    }
+    while let Some((stream, reader, shard, signal)) = subscriptions.next().await? {
+        stream.clone_into(&mut printer.stream);
         tell(shard, &signal);
         printer.log = reader.shard(shard).and_then(Subscription::log);
         if let Signal::Deleted = signal {
-            return Err(deleted(&args.stream));
+            return Err(deleted(stream));
         }
         if let Signal::Batch(batch) = signal
             && printer.print(&batch, None)? == Printed::Enough
@@ -45,9 +52,19 @@ pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
     let ends = bounds(app, &settings, &client, args).await?;
     // Shards are read one after the other: the order of the output is then the same every time.
     let mut printer = Printer::new(app, &args.stream, &args.show);
-    for (shard, end) in ends {
-        if read_shard(app, &settings, &client, args, (shard, end), &mut printer).await?
-            == Printed::Enough
+    if progress::output_is_file() {
+        printer.progress = progress::bar("reading", None, Unit::Things);
+    }
+    let starts: Vec<Start> = match args.show.last.map_or(args.from, ReadFrom::Last) {
+        ReadFrom::Start(start) => vec![start; ends.len()],
+        ReadFrom::Last(count) => {
+            let offsets = super::tail::starts(&client, &args.stream, &ends, count).await?;
+            offsets.into_values().map(Start::Offset).collect()
+        }
+    };
+    for ((shard, end), from) in ends.into_iter().zip(starts) {
+        let range = (shard, from, end);
+        if read_shard(app, &settings, &client, args, range, &mut printer).await? == Printed::Enough
         {
             break;
         }
@@ -78,10 +95,10 @@ async fn read_shard(
     settings: &Settings,
     client: &Client,
     args: &Read,
-    (shard, end): (u32, u64),
+    (shard, from, end): (u32, Start, u64),
     printer: &mut Printer,
 ) -> Result<Printed, Failure> {
-    let nothing = match args.from {
+    let nothing = match from {
         Start::Latest => true,
         Start::Offset(offset) => offset == end,
         Start::Position(_) => false,
@@ -92,7 +109,7 @@ async fn read_shard(
     }
     let mut show = args.show.clone();
     show.shard = Some(shard);
-    let mut reader = Reader::open(app, settings, client, &args.stream, args.from, &show).await?;
+    let mut reader = Reader::open(app, settings, client, &args.stream, from, &show).await?;
     if reader.shard(shard).is_some_and(|one| one.resets() > 0)
         && let Some((shard, reset)) = reader.next().await?
     {

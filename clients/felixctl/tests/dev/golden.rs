@@ -6,7 +6,9 @@ use super::node::Node;
 
 /// Replaces what differs from run to run, at any depth.
 fn redacted(mut value: Value) -> Value {
-    const VARYING: [&str; 14] = [
+    const VARYING: [&str; 16] = [
+        "newest",
+        "size_bytes",
         "kid",
         "id",
         "due",

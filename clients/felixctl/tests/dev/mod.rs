@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod contents;
 mod files;
 mod golden;
 mod life;

@@ -19,6 +19,14 @@ fn values_are_accepted_in_every_common_spelling_and_a_mistyped_option_is_named()
     );
     node.sh("stream create c --sync often")
         .says(2, &["on_commit"]);
+    node.sh("stream create Orders!")
+        .says(2, &["`!` is not allowed in a name"]);
+    node.sh("stream create c --max-record-size 5GiB")
+        .says(2, &["--max-record-size", "16MiB"]);
+    node.sh("stream set a --retention-age 500ms")
+        .says(2, &["--retention-age", "at least 1s"]);
+    node.sh("stream create c --retention-age 7")
+        .says(2, &["add a unit"]);
     node.sh("pub orders x --kye a")
         .says(2, &["did you mean --key?"]);
     node.sh("bench watch --stream mine")

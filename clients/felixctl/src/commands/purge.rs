@@ -1,0 +1,42 @@
+//! `stream purge`: deletes a stream's records and keeps its settings, groups and offsets.
+
+use felix_client::ReadFailed;
+use felix_client::raw::RawDeleteRecords;
+
+use super::App;
+use super::connect::connect;
+use super::reading::named;
+use crate::confirm::{self, Asking};
+use crate::exit::Failure;
+
+pub(super) async fn run(app: &App, stream: &str, asking: Asking) -> Result<(), Failure> {
+    let settings = app.settings()?;
+    let client = connect(app, &settings).await?;
+    let width = || async {
+        Ok(client
+            .stream_shards(stream)
+            .await
+            .map_err(ReadFailed::from)?)
+    };
+    let width = named(app, &settings, stream, None, width).await?;
+    confirm::destroy(&format!("every record of stream {stream}"), stream, asking)?;
+    let raw = client
+        .raw()
+        .stream(settings.namespace(), stream)
+        .map_err(ReadFailed::from)?;
+    for shard in 0..width.shards {
+        if let Err(error) = raw
+            .delete_records(RawDeleteRecords {
+                shard,
+                before: None,
+            })
+            .await
+        {
+            let mut failure = Failure::from(ReadFailed::from(error));
+            failure.message = format!("purged {shard} of {} shards: {failure}", width.shards);
+            return Err(failure);
+        }
+    }
+    client.close().await;
+    Ok(app.output.say(&format!("purged stream {stream}"))?)
+}

@@ -1,0 +1,70 @@
+//! Finds where the last records of a stream begin, for `--last N`.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use felix_client::{Client, PageLimits, ReadFailed};
+
+/// The offset at which to read each shard, so that together they give the newest `count` records
+/// before `ends`.
+pub(super) async fn starts(
+    client: &Client,
+    stream: &str,
+    ends: &BTreeMap<u32, u64>,
+    count: usize,
+) -> Result<BTreeMap<u32, u64>, ReadFailed> {
+    let mut newest = Vec::new();
+    for (&shard, &end) in ends {
+        // Producers may set any time. Within a shard, the order of the log counts.
+        let mut time = 0;
+        for (offset, micros) in last_records(client, stream, (shard, end), count).await? {
+            time = micros.max(time);
+            newest.push((time, shard, offset));
+        }
+        newest.sort_unstable_by(|a, b| b.cmp(a));
+        newest.truncate(count);
+    }
+    let mut starts = ends.clone();
+    starts.extend(newest.into_iter().map(|(_, shard, offset)| (shard, offset)));
+    Ok(starts)
+}
+
+/// Offset and time in microseconds of the last records of a shard. Not every offset holds a
+/// record, so the search widens until it has enough.
+pub(super) async fn last_records(
+    client: &Client,
+    stream: &str,
+    (shard, end): (u32, u64),
+    count: usize,
+) -> Result<VecDeque<(u64, u64)>, ReadFailed> {
+    let limits = PageLimits {
+        end: Some(end),
+        ..PageLimits::default()
+    };
+    let mut span = count as u64;
+    loop {
+        let mut records = VecDeque::new();
+        let mut next = end.saturating_sub(span);
+        let mut from_start = next == 0;
+        while next < end {
+            match client.stream_read(stream, shard, next, limits).await {
+                Err(ReadFailed::TooOld { oldest, .. }) if oldest > next => {
+                    (next, from_start) = (oldest, true)
+                }
+                Err(failed) => return Err(failed),
+                Ok(page) => {
+                    records.extend(
+                        page.records
+                            .iter()
+                            .map(|it| (it.offset, it.timestamp_micros)),
+                    );
+                    records.drain(..records.len().saturating_sub(count));
+                    next = page.next_offset.max(next + 1);
+                }
+            }
+        }
+        if from_start || records.len() == count {
+            return Ok(records);
+        }
+        span = span.saturating_mul(4);
+    }
+}
