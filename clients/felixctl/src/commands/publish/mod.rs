@@ -83,7 +83,7 @@ pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
     })
     .await;
     published
-        .and(printed.map_err(Failure::from))
+        .and_then(|()| Ok(printed?))
         .map_err(|failure| tally.explain(failure))?;
     if listed {
         Ok(())
