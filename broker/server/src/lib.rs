@@ -22,6 +22,7 @@ mod server;
 mod transport;
 
 pub use config::{Config, ConfigRefused, ENVIRONMENT, PublishQuota, TenantRate};
+pub use limits::STREAM_RECORD_BYTES_MAX;
 pub use metrics::CATALOGUE as METRICS;
 pub use server::{Embedding, Running, StartRefused, Stopped, start};
 pub use transport::in_process::{Near, NearCall};

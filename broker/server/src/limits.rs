@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// The largest record of any stream, whatever its setting: 15.75 MiB. With its key and the reply
+/// around it, it must fit one frame on its way to a group's worker.
+pub const STREAM_RECORD_BYTES_MAX: u32 = (16 << 20) - (256 << 10);
+
 /// Longest ClientHello that is collected before a TLS configuration is chosen. Ordinary ones with post-quantum
 /// key shares take under 2 KiB.
 pub(crate) const CLIENT_HELLO_BYTES_MAX: usize = 64 * 1024;

@@ -214,7 +214,9 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue) -> StreamSpec {
         incarnation: record.incarnation,
         shards: record.shards,
         routing: record.routing,
-        max_record_bytes: record.max_record_bytes,
+        max_record_bytes: record
+            .max_record_bytes
+            .min(crate::limits::STREAM_RECORD_BYTES_MAX),
         timestamps: record.timestamps,
         kind,
     }

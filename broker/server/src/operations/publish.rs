@@ -144,8 +144,10 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
         Content::Records(batch) => {
             let header = felix_model::verify_from_client(batch)
                 .map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
-            if batch.len() > limit && header.records() == 1 {
-                return Err(too_large(batch.len()));
+            if batch.len() > limit
+                && let Some(large) = record_sizes(batch).find(|size| *size > limit)
+            {
+                return Err(too_large(large));
             }
             let bytes = batch.len() as u64;
             Ok(Size {
@@ -155,6 +157,25 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
             })
         }
     }
+}
+
+/// What counts against the stream's limit in each record of a verified batch. A key that could
+/// also go with a plain payload is free, as it is there, so every exported record can be imported.
+fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
+    let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
+    let records = felix_model::Records::new(batch)
+        .into_iter()
+        .flatten()
+        .flatten();
+    records.map(move |record| {
+        // Even an empty header takes two bytes.
+        let headers: usize = record
+            .headers
+            .iter()
+            .map(|(name, value)| 2 + name.len() + length(value))
+            .sum();
+        length(record.key).saturating_sub(u16::MAX.into()) + length(record.value) + headers
+    })
 }
 
 pub(crate) fn produced(

@@ -162,6 +162,12 @@ impl Streams<'_> {
     }
 
     fn show(&self, mut stream: Value) -> Result<(), Failure> {
+        let limit = felix_broker::STREAM_RECORD_BYTES_MAX;
+        if stream.get("max_record_bytes").and_then(Value::as_u64) > Some(limit.into()) {
+            self.app.output.warn(&format!(
+                "the largest record is {limit} bytes, which leaves room in a frame to deliver it"
+            ));
+        }
         flatten(&mut stream);
         let report = Report::one("felixctl.stream.info/1", INFO_FIELDS, &stream);
         Ok(self.app.output.report(&report)?)

@@ -204,3 +204,52 @@ fn every_scheduled_record_has_its_id_printed_even_when_the_schedule_fills_up() {
     ran.says(4, &["scheduled 10000 records", "lines 1-10000 are stored"]);
     assert!(node.sh("schedule ls orders --limit 20000 -o name").ok() == ran.stdout);
 }
+
+#[test]
+fn the_largest_record_that_is_accepted_can_be_consumed() {
+    let node = Node::ephemeral();
+    node.sh("stream create s --max-record-size 16MiB")
+        .says(0, &["16515072 bytes"]);
+    node.feed("pub s --whole --timeout 5m", vec![b'x'; 16_515_073])
+        .says(4, &["16515072"]);
+    node.feed("pub s --whole --timeout 5m", vec![b'x'; 16_515_072])
+        .ok();
+    assert!(
+        node.sh("group poll s g --wait 20s --timeout 5m --json")
+            .ok()
+            .len()
+            > 16_515_072
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_size_limit_applies_to_each_record_and_a_refusal_only_to_its_own_publish() {
+    let node = Node::ephemeral();
+    node.sh("stream create s --max-record-size 1000").ok();
+    let ready = node.ready();
+    let client = felix_client::Client::builder()
+        .broker(ready["brokers"][0].as_str().unwrap())
+        .ca_file(ready["ca_file"].as_str().unwrap())
+        .tenant("dev")
+        .token(
+            node.sh("token mint --permission stream.publish:stream:dev/default/s")
+                .ok()
+                .trim(),
+        );
+    let client = client.connect().await.unwrap();
+    let record = |bytes| {
+        felix_client::Record::new(vec![0; bytes])
+            .key("k")
+            .timestamp_ms(1)
+    };
+    assert_eq!(
+        client.publish("orders", "x").await.unwrap_err().code(),
+        "forbidden"
+    );
+    let hidden = client.publish_batch("s", [record(1), record(1001)]).await;
+    assert_eq!(hidden.unwrap_err().code(), "limit_exceeded");
+    assert_eq!(
+        client.publish("s", record(1000)).await.unwrap().offset,
+        Some(0)
+    );
+}
