@@ -27,15 +27,15 @@ pub enum StreamCommand {
     Purge {
         /// The stream
         stream: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Remove a stream and all it holds
+    /// Remove a stream and all its records
     Rm {
         /// The stream
         stream: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -61,12 +61,12 @@ pub struct StreamCreate {
     /// Keep records on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
-    /// Delivery promise recorded with the stream
+    /// Delivery guarantee recorded with the stream
     #[arg(
         long,
         default_value = "at-least-once",
         value_parser = ["at-least-once", "at-most-once"],
-        value_name = "PROMISE"
+        value_name = "GUARANTEE"
     )]
     pub delivery: String,
     /// When written records are flushed to the disk; periodic is four times a second
@@ -76,18 +76,18 @@ pub struct StreamCreate {
     /// What an in-memory stream does with a reader that cannot keep up [default: drop_new]
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
-    /// How old records may become
+    /// How long to keep records
     #[arg(long, value_parser = crate::parse::retention_age, value_name = "TIME")]
     pub retention_age: Option<Duration>,
     /// How many bytes a shard may keep
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
     pub retention_size: Option<u64>,
-    /// What happens to old records: retention deletes them, or the latest of each key stays
+    /// Delete old records by retention, or keep the latest record of each key
     /// [default: delete]
     #[arg(long, value_parser = ["delete", "compact"], value_name = "HOW")]
     pub cleanup: Option<String>,
-    /// Whose time records of Kafka clients have: their own, or the broker's [default: create]
-    #[arg(long, value_parser = ["create", "append"], value_name = "WHOSE")]
+    /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append) [default: create]
+    #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
     pub timestamps: Option<String>,
     /// Largest record, key and headers included [default: 1MiB]
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
@@ -100,13 +100,13 @@ pub struct StreamCreate {
     pub region: Option<String>,
 }
 
-/// Change a stream. What is not named stays.
+/// Change a stream. Other settings stay as they are.
 #[derive(Clone, Debug, Args)]
 #[group(skip)]
 pub struct StreamSet {
     /// The stream
     pub stream: String,
-    /// How old records may become; "default" removes the bound
+    /// How long to keep records; "default" removes the bound
     #[arg(long, value_name = "TIME|default")]
     pub retention_age: Option<String>,
     /// How many bytes a shard may keep; "default" removes the bound
@@ -115,11 +115,11 @@ pub struct StreamSet {
     /// Copies of each shard; new ones are filled while the stream is in use
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
-    /// Who must have a record before it is acknowledged
-    #[arg(long, value_parser = ["leader", "quorum"], value_name = "WHO")]
+    /// Which copies must store a record before it is acknowledged
+    #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     pub consistency: Option<String>,
-    /// Delivery promise recorded with the stream
-    #[arg(long, value_parser = ["at-least-once", "at-most-once"], value_name = "PROMISE")]
+    /// Delivery guarantee recorded with the stream
+    #[arg(long, value_parser = ["at-least-once", "at-most-once"], value_name = "GUARANTEE")]
     pub delivery: Option<String>,
     /// When written records are flushed to the disk
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
@@ -127,11 +127,11 @@ pub struct StreamSet {
     /// What an in-memory stream does with a reader that cannot keep up
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
-    /// What happens to old records: retention deletes them, or the latest of each key stays
+    /// Delete old records by retention, or keep the latest record of each key
     #[arg(long, value_parser = ["delete", "compact"], value_name = "HOW")]
     pub cleanup: Option<String>,
-    /// Whose time records of Kafka clients have: their own, or the broker's
-    #[arg(long, value_parser = ["create", "append"], value_name = "WHOSE")]
+    /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append)
+    #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
     pub timestamps: Option<String>,
     /// Largest record, key and headers included
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
@@ -155,11 +155,11 @@ pub enum TenantCommand {
     },
     /// Create a tenant
     Create(TenantCreate),
-    /// Remove a tenant and all it holds
+    /// Remove a tenant and everything in it
     Rm {
         /// The tenant
         tenant_id: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -190,15 +190,15 @@ pub enum NamespaceCommand {
     },
     /// Create a namespace
     Create(NamespaceCreate),
-    /// Remove a namespace and all it holds
+    /// Remove a namespace and everything in it
     Rm {
         /// The namespace
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Say what the rooms of an application consist of, and open them
+    /// Manage templates, which define the streams and caches of a room
     #[command(subcommand)]
     Template(TemplateCommand),
 }
@@ -235,11 +235,11 @@ pub enum CacheCommand {
         /// Copies of each shard; new ones are filled while the cache is in use
         #[arg(long, value_name = "N", required_unless_present = "consistency")]
         replication: Option<u32>,
-        /// Who must have a write before it is acknowledged
-        #[arg(long, value_parser = ["leader", "quorum"], value_name = "WHO")]
+        /// Which copies must store a write before it is acknowledged
+        #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
         consistency: Option<String>,
     },
-    /// Remove a key, or a cache and all it holds
+    /// Remove a key, or a cache and everything in it
     Rm {
         /// The cache
         cache: String,
@@ -248,11 +248,11 @@ pub enum CacheCommand {
         /// Only if the key's entry has this version
         #[arg(long, value_name = "VERSION", requires = "key")]
         if_version: Option<u64>,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Print what a key holds
+    /// Print the value of a key
     Get {
         /// The cache
         cache: String,
@@ -288,7 +288,7 @@ pub struct CacheCreate {
     /// When writes are flushed to the disk; periodic is four times a second [default: periodic]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
-    /// What a shard of a cache in memory may hold before it evicts [default: 64MiB]
+    /// Memory that each shard of an in-memory cache may use before it evicts keys [default: 64MiB]
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
     pub memory_size: Option<u64>,
     /// Largest key and value together [default: 1MiB]

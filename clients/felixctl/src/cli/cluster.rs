@@ -21,7 +21,7 @@ is no such broker: the streams and caches start empty.")]
     Adopt {
         /// The broker
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
@@ -73,8 +73,8 @@ pub struct Replication {
     /// more brokers, else 1]
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
-    /// Who must have a write before it is acknowledged [default: quorum with several copies, else
+    /// Which copies must store a write before it is acknowledged [default: quorum with several copies, else
     /// leader]
-    #[arg(long, value_parser = ["leader", "quorum"], value_name = "WHO")]
+    #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     pub consistency: Option<String>,
 }

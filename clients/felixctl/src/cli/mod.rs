@@ -236,7 +236,7 @@ pub enum Command {
         /// The file that `felixctl dev` wrote for it
         plan: PathBuf,
     },
-    /// Make the first content and the credentials of an installation, for development
+    /// Create the first tenant and credentials of a development installation
     Install(Install),
     /// Publish to a stream
     Pub(Pub),

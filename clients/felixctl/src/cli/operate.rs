@@ -34,7 +34,7 @@ pub struct Dev {
     pub no_context: bool,
 }
 
-/// Make the first content and the credentials of an installation, for development.
+/// Create the first tenant and credentials of a development installation.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Needs a control plane with FELIX_BOOTSTRAP_DEV_TOKENS=true, and runs beside it: such tokens are good
@@ -64,18 +64,18 @@ pub struct Install {
 /// Copy a running node into a directory.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-The node goes on serving. Each shard in the copy is a prefix of what was acknowledged, and the
+The node keeps serving. Each shard in the copy is a prefix of what was acknowledged, and the
 catalogue in it names every stream the copy has data for. The directory is on the node's machine.")]
 pub struct Backup {
     /// New directory to copy into; it must not exist or be empty
     pub to: PathBuf,
 }
 
-/// Put a backup into an empty data directory.
+/// Restore a backup into an empty data directory.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Every batch is read and its checksum compared, and every log must end where the backup says. The
-directory appears when all of it was good, or not at all. Start the node with --data-dir on it.")]
+directory is only created if all checks pass. Start the node with --data-dir on it.")]
 pub struct Restore {
     /// Directory that `felixctl backup` wrote
     pub from: PathBuf,
@@ -101,7 +101,7 @@ pub enum MembersCommand {
     /// List the members
     #[command(visible_alias = "list")]
     Ls,
-    /// Take a member in; it must be running on an empty directory
+    /// Add a member; it must be running on an empty directory
     Add {
         /// Its number (raft_node_id)
         member: u64,
@@ -111,12 +111,12 @@ pub enum MembersCommand {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Let a member go
+    /// Remove a member
     #[command(visible_alias = "remove")]
     Rm {
         /// Its number
         member: u64,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -136,15 +136,15 @@ pub enum ContextCommand {
         /// The context
         name: String,
     },
-    /// Forget a context
+    /// Remove a context
     Rm {
         /// The context
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Show the settings in force and where each comes from; tokens are not shown
+    /// Show the current settings and where each comes from; tokens are not shown
     Show,
 }
 
@@ -165,15 +165,15 @@ pub struct ContextAdd {
 /// Commands on tokens.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Print the token in force, for another program to use
+    /// Print the current token, for another program to use
     Show {
         /// The control plane's token instead of the brokers'
         #[arg(long)]
         controlplane: bool,
     },
-    /// Show what a token says; its signature is not checked
+    /// Show a token's claims; its signature is not checked
     Decode {
-        /// The token [default: the one in force]
+        /// The token [default: the current one]
         #[arg(value_name = "TOKEN")]
         jwt: Option<String>,
     },
@@ -184,10 +184,10 @@ pub enum TokenCommand {
 /// Mint a token with the bootstrap secret of a development node.
 #[derive(Clone, Debug, Args)]
 pub struct TokenMint {
-    /// Who the token speaks for
+    /// The token's principal
     #[arg(long, default_value = "p:dev", value_name = "PRINCIPAL")]
     pub principal: String,
-    /// Who may read it
+    /// The service that accepts the token
     #[arg(
         long,
         default_value = "felix-broker",
@@ -195,7 +195,7 @@ pub struct TokenMint {
         value_name = "AUDIENCE"
     )]
     pub audience: String,
-    /// Narrow the token to this; may be given again
+    /// Narrow the token to this (repeatable)
     #[arg(long = "permission", value_name = "ACTION:OBJECT")]
     pub permissions: Vec<String>,
     /// The bootstrap listener [default: the one of the development node]
@@ -229,9 +229,9 @@ Examples:
   felixctl auth explain - cache.read cache:dev/default/config <other.jwt
 
 The token is read from the arguments, where other users of this machine can see it, from standard
-input with `-`, or it is the one in force.")]
+input with `-`, or it is the current one.")]
     Explain {
-        /// The token (`-` for standard input; the one in force when left out), the action, the object
+        /// The token (`-` for standard input; the current one when left out), the action, the object
         #[arg(value_names = ["TOKEN", "ACTION", "OBJECT"], num_args = 2..=3, required = true)]
         question: Vec<String>,
     },

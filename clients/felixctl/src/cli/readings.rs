@@ -34,10 +34,10 @@ pub struct CachePut {
     /// What to set it to.
     #[command(flatten)]
     pub source: ValueSource,
-    /// How long the entry lives [default: for ever]
+    /// How long the entry lives [default: forever]
     #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
     pub ttl: Option<Duration>,
-    /// Only if the key holds nothing
+    /// Only if the key does not exist
     #[arg(long, conflicts_with = "if_version")]
     pub if_absent: bool,
     /// Only if the key's entry has this version
@@ -50,13 +50,13 @@ pub struct CachePut {
 pub struct CacheKeys {
     /// The cache
     pub cache: String,
-    /// Only keys that begin so
+    /// Only keys with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub prefix: String,
     /// Only keys after this one
     #[arg(long, value_name = "KEY")]
     pub after: Option<String>,
-    /// At most this many
+    /// Show at most this many
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub limit: u64,
     /// Show the values too
@@ -76,10 +76,10 @@ pub struct CacheWatch {
     /// Only this key
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     pub key: Option<String>,
-    /// Only keys that begin so [default: every key]
+    /// Only keys with this prefix [default: every key]
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<String>,
-    /// Show what the keys hold first
+    /// Print the current values first
     #[arg(long, conflicts_with = "from_offset")]
     pub retained: bool,
     /// Begin with the change of this offset; for one key, or a cache of one shard
@@ -99,10 +99,10 @@ pub enum CounterCommand {
         cache: String,
         /// The key
         key: String,
-        /// What to add
+        /// The amount to add; may be negative
         #[arg(allow_hyphen_values = true, default_value_t = 1)]
         delta: i64,
-        /// Count once however often this is repeated under the same key, of 1 to 128 bytes
+        /// Idempotency key (1 to 128 bytes): a retry with the same key counts only once
         #[arg(long, value_name = "KEY")]
         once: Option<String>,
     },
@@ -115,7 +115,7 @@ pub enum CounterCommand {
     },
 }
 
-/// Write one event and the state it changes as one record.
+/// Publish an event and update state in one atomic write.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -128,19 +128,19 @@ pub struct Commit {
     pub entity: String,
     /// The event; without it standard input is the event
     pub event: Option<String>,
-    /// Set a key of the entity's state; may be given again
+    /// Set a key of the entity's state (repeatable)
     #[arg(long = "put", value_name = "KEY=VALUE")]
     pub puts: Vec<String>,
-    /// Remove a key of the entity's state; may be given again
+    /// Remove a key of the entity's state (repeatable)
     #[arg(long = "delete", value_name = "KEY")]
     pub deletes: Vec<String>,
-    /// Only if a key has this version (`KEY=` for: holds nothing); may be given again
+    /// Only if a key has this version (`KEY=` if it must not exist) (repeatable)
     #[arg(long = "if", value_name = "KEY=VERSION")]
     pub conditions: Vec<String>,
     /// Only if the record gets this offset
     #[arg(long, value_name = "OFFSET")]
     pub expected_offset: Option<u64>,
-    /// Land once however often this is repeated under the same key, of 1 to 128 bytes
+    /// Idempotency key (1 to 128 bytes): a retry with the same key is written only once
     #[arg(long, value_name = "KEY")]
     pub once: Option<String>,
 }
@@ -148,7 +148,7 @@ pub struct Commit {
 /// Commands on the state of entities.
 #[derive(Debug, Subcommand)]
 pub enum StateCommand {
-    /// Print what a key of an entity holds
+    /// Print one value of an entity's state
     Get {
         /// The stream
         stream: String,
@@ -164,7 +164,7 @@ pub enum StateCommand {
         stream: String,
         /// The entity
         entity: String,
-        /// Only keys that begin so
+        /// Only keys with this prefix
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
     },
@@ -173,20 +173,20 @@ pub enum StateCommand {
 /// Commands on scheduled records. `pub --at` and `pub --in` make them.
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
-    /// List the records that wait for their time
+    /// List the scheduled records
     #[command(visible_alias = "list")]
     Ls {
         /// The stream
         stream: String,
-        /// At most this many
+        /// Show at most this many
         #[arg(long, value_name = "N", default_value_t = 1000)]
         limit: usize,
     },
-    /// Take a scheduled record back
+    /// Cancel a scheduled record
     Cancel {
         /// The stream
         stream: String,
-        /// The record's name, as `pub` and `ls` print it
+        /// The record's id, as `pub` and `ls` print it
         id: String,
     },
 }

@@ -98,7 +98,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             let (created, cache) = api.create(&base, &body).await?;
             let state = match created {
                 Created::New => "is created",
-                Created::Unchanged => "exists and is just so",
+                Created::Unchanged => "already exists with these settings",
             };
             app.output.say(&format!("cache {} {state}", create.cache))?;
             Ok(app

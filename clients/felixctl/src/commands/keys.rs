@@ -85,7 +85,7 @@ pub(super) async fn get(app: &App, cache: &str, key: &str) -> Result<(), Failure
 }
 
 fn absent(key: &str) -> Failure {
-    Failure::new(Exit::NotFound, format!("{key:?} holds nothing")).with_code("no_entry")
+    Failure::new(Exit::NotFound, format!("key {key:?} does not exist")).with_code("no_entry")
 }
 
 /// The bytes themselves for a file or a pipe; for a person nothing that acts on his terminal.
@@ -204,7 +204,7 @@ pub(super) async fn remove(
     let said = if removed {
         format!("{key} is removed")
     } else {
-        format!("{key} held nothing")
+        format!("{key} did not exist")
     };
     Ok(app.output.say(&said)?)
 }
@@ -278,11 +278,16 @@ async fn follow(app: &App, cache: &Cache, args: &CacheWatch) -> Result<(), Failu
                 left -= 1;
             }
             WatchSignal::CaughtUp { values } => {
-                eprintln!("that was what {values} keys hold; from here on changes");
+                eprintln!(
+                    "{} shown. Waiting for changes.",
+                    crate::output::counted(values, "key")
+                );
             }
             WatchSignal::Reset { shard, cause } => eprintln!("shard {shard}: the log was {cause}"),
             WatchSignal::Resnapshot { shard } => {
-                eprintln!("shard {shard}: its history is gone, so what its keys hold comes again")
+                eprintln!(
+                    "shard {shard}: older changes are gone, so the current values are shown again"
+                )
             }
             _ => {}
         }

@@ -104,7 +104,8 @@ impl Printer {
                     };
                     fields.insert("position".into(), next.to_string().into());
                 }
-                self.line.extend_from_slice(escape_json(&json.to_string()).as_bytes());
+                self.line
+                    .extend_from_slice(escape_json(&json.to_string()).as_bytes());
                 self.line.push(b'\n');
             }
             (None, _) if self.terminal => {
@@ -256,10 +257,10 @@ pub(super) fn tell(shard: u32, signal: &Signal) {
     let at = |at: &Option<u64>| at.map_or_else(String::new, |at| format!(" at offset {at}"));
     match signal {
         Signal::Resumed { at: Some(offset) } => {
-            eprintln!("shard {shard}: connected again, going on at offset {offset}");
+            eprintln!("shard {shard}: reconnected, continuing at offset {offset}");
         }
         Signal::Resumed { at: None } => {
-            eprintln!("shard {shard}: connected again; what was published meanwhile is missing");
+            eprintln!("shard {shard}: reconnected; records published in the meantime were missed");
         }
         Signal::Moved { broker, .. } => eprintln!("shard {shard}: now read from {broker}"),
         Signal::Reset { cause, from, at } => {
@@ -270,7 +271,7 @@ pub(super) fn tell(shard: u32, signal: &Signal) {
         Signal::Lagged { lost: 0, .. } => {}
         Signal::Lagged { lost, at: next } => {
             eprintln!(
-                "shard {shard}: {lost} records were lost, going on{}",
+                "shard {shard}: {lost} records were lost, continuing{}",
                 at(next)
             );
         }

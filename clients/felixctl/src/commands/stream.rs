@@ -182,7 +182,10 @@ impl Streams<'_> {
         let (created, stream) = self.api.create(&self.base, &body).await?;
         self.app.output.say(&match created {
             Created::New => format!("stream {} is created", create.stream),
-            Created::Unchanged => format!("stream {} exists and is just so", create.stream),
+            Created::Unchanged => format!(
+                "stream {} already exists with these settings",
+                create.stream
+            ),
         })?;
         self.show(stream)
     }
@@ -256,7 +259,7 @@ fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     put(&mut body, "durable", set.durable);
     if body.is_empty() {
         return Err(Failure::usage("there is nothing to change")
-            .with_hint("`felixctl stream set --help` lists what can be"));
+            .with_hint("`felixctl stream set --help` lists the settings"));
     }
     Ok(Value::Object(body))
 }
@@ -314,7 +317,7 @@ fn acknowledged_means(stream: &Map<String, Value>) -> String {
         .and_then(Value::as_bool)
         .unwrap_or(false)
     {
-        return "the broker has it in memory; it does not survive the end of the broker".into();
+        return "the broker has it in memory; it is lost when the broker stops".into();
     }
     let disk = match text("sync") {
         "on_commit" => "flushed to disk: it survives a crash and a power cut".to_owned(),

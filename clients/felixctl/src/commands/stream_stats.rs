@@ -1,5 +1,7 @@
 //! Asks the brokers about a stream's contents and limits.
 
+use std::collections::BTreeSet;
+
 use felix_client::Client;
 use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
 use serde_json::{Map, Value};
@@ -11,8 +13,6 @@ use crate::parse::show_time;
 
 /// Measuring opens each shard, so a longer list of streams goes without numbers.
 const SHARDS_MAX: u64 = 1024;
-/// The flag of a described stream that holds commits.
-const HAS_COMMITS: u32 = 0x0008;
 
 /// The largest record that a stream accepts, if the broker tells.
 pub(super) async fn record_bytes_max(
@@ -71,18 +71,44 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         .describe(describe(namespace, &name)?)
         .await
         .ok()?;
-    let described = described.streams.iter().find(|it| it.error == 0)?;
-    let shards = described
-        .shards
-        .iter()
-        .map(|it| (it.error == 0).then_some(it));
-    let shards: Vec<_> = shards.collect::<Option<_>>()?;
+    let mut described = described.streams.iter().find(|it| it.error == 0)?;
+    let mut shards: Vec<_> = described.shards.iter().collect();
+    if shards.iter().any(|it| it.error != 0) {
+        // In a cluster, each broker describes only the shards that it leads.
+        let owners = client.shard_owners(&name).await.ok()?;
+        for leader in owners
+            .into_iter()
+            .filter_map(|it| it.addr)
+            .collect::<BTreeSet<_>>()
+        {
+            let raw = client.raw().at(&leader).ok()?;
+            let theirs = raw
+                .describe(describe(namespace, &name)?)
+                .await
+                .ok()?
+                .streams
+                .iter()
+                .next()?;
+            described.flags |= theirs.flags;
+            for (shard, led) in shards.iter_mut().zip(theirs.shards.iter()) {
+                if led.error == 0 {
+                    *shard = led;
+                }
+            }
+        }
+    }
+    if shards.iter().any(|it| it.error != 0) {
+        return None;
+    }
     let records: u64 = shards
         .iter()
         .map(|it| it.high_watermark.saturating_sub(it.start))
         .sum();
     stream.insert("records".into(), records.into());
-    stream.insert("retention_exempt".into(), described.is(HAS_COMMITS).into());
+    stream.insert(
+        "retention_exempt".into(),
+        described.is(DescribedStream::HAS_COMMITS).into(),
+    );
     if !described.is(DescribedStream::DURABLE) {
         return None;
     }

@@ -38,7 +38,7 @@ pub enum BadStart {
     Position(#[from] BadPosition),
     /// It is nothing of the kind.
     #[error(
-        "{text:?} is no position; write latest, earliest, an offset, -10m or \
+        "{text:?} is not a position; write latest, earliest, an offset, -10m or \
          2026-11-30T09:15:00Z"
     )]
     Unknown {
