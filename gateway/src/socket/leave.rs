@@ -124,6 +124,7 @@ fn answer(fault: &Fault) -> Response {
         | Code::StateFailed
         | Code::ReadFailed
         | Code::Trimmed
+        | Code::LogReset
         | Code::PastEnd => StatusCode::BAD_GATEWAY,
     };
     let kind = [(header::CONTENT_TYPE, "application/json")];
