@@ -196,10 +196,9 @@ pub(crate) mod tests {
             };
             (namespace.parse().unwrap(), Arc::new(entry))
         });
-        TenantEntry {
-            namespaces: namespaces.collect(),
-            ..TenantEntry::default()
-        }
+        let mut tenant = TenantEntry::default();
+        tenant.namespaces = namespaces.collect();
+        tenant
     }
 
     /// The topics of a tenant with these streams.
