@@ -24,7 +24,7 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
             "--job-timeout 0 would fail every job; leave it out for no limit",
         ));
     }
-    let visibility = capped_visibility(args.visibility);
+    let visibility = capped_visibility(app, args.visibility);
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
     let name = match &args.consumer {
@@ -54,7 +54,7 @@ async fn work(
     worker: &mut Worker,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let delay = args.delay.map(capped_delay);
+    let delay = args.delay.map(|time| capped_delay(app, time));
     for _ in 0..args.count.unwrap_or(u64::MAX) {
         let job = tokio::select! {
             biased;

@@ -2,7 +2,6 @@
 
 use serde_json::json;
 
-use super::print::note;
 use super::{Open, failed};
 use crate::cli::{DeadLettersCommand, GroupOf};
 use crate::commands::App;
@@ -76,7 +75,7 @@ async fn list(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
     let report = Report::list("felixctl.group.dead_letters/1", FIELDS, rows);
     app.output.report(&report)?;
     if more {
-        note(&format!("{shown} shown; use --limit for more"));
+        app.output.warn_of_more(shown as u64);
     }
     Ok(())
 }

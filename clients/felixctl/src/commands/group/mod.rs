@@ -14,7 +14,6 @@ use felix_client::{
 };
 use serde_json::{Value, json};
 
-use self::print::note;
 use super::App;
 use super::connect::{connect, failure};
 use super::reading::{client_start, named};
@@ -54,12 +53,21 @@ pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure>
             settle(
                 app,
                 &claims,
-                Settle::GiveBack(delay.map(capped_delay).unwrap_or_default()),
+                Settle::GiveBack(
+                    delay
+                        .map(|time| capped_delay(app, time))
+                        .unwrap_or_default(),
+                ),
             )
             .await
         }
         GroupCommand::Extend { claims, visibility } => {
-            settle(app, &claims, Settle::Hold(capped_visibility(visibility))).await
+            settle(
+                app,
+                &claims,
+                Settle::Hold(capped_visibility(app, visibility)),
+            )
+            .await
         }
         GroupCommand::Consume(args) => consume::run(app, &args).await,
         GroupCommand::DeadLetters(command) => dead_letters::run(app, command).await,
@@ -127,27 +135,36 @@ impl Open {
 
     async fn warn_if_unknown(&self, app: &App, args: &GroupOf) -> Result<(), Failure> {
         if let Some(unknown) = self.unknown_group(app, &args.stream, &args.group).await? {
-            note(&unknown.for_people().replacen("error", "warning", 1));
+            let guess = unknown
+                .did_you_mean
+                .first()
+                .map(|name| format!("; did you mean {name}?"));
+            app.output
+                .warn(&(unknown.message + &guess.unwrap_or_default()));
         }
         Ok(())
     }
 }
 
-fn capped_delay(delay: Duration) -> Duration {
-    capped("--delay", delay, RetryPolicy::DELAY_MAX)
+fn capped_delay(app: &App, delay: Duration) -> Duration {
+    capped(app, "--delay", delay, RetryPolicy::DELAY_MAX)
 }
 
-fn capped_visibility(visibility: Duration) -> Duration {
-    capped("--visibility", visibility, WorkerOptions::VISIBILITY_MAX)
+fn capped_visibility(app: &App, visibility: Duration) -> Duration {
+    capped(
+        app,
+        "--visibility",
+        visibility,
+        WorkerOptions::VISIBILITY_MAX,
+    )
 }
 
 /// Cuts a time to the broker's limit, with a warning.
-fn capped(flag: &str, time: Duration, limit: Duration) -> Duration {
+fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     if time > limit {
         let (time, limit) = (show_duration(time), show_duration(limit));
-        note(&format!(
-            "warning: {flag} {time} is over the limit; {limit} is used"
-        ));
+        app.output
+            .warn(&format!("{flag} {time} is over the limit; {limit} is used"));
     }
     time.min(limit)
 }
@@ -251,15 +268,18 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
     if args.max > POLL_RECORDS_MAX {
-        note(&format!(
-            "warning: --max {} is over the limit; {POLL_RECORDS_MAX} is used",
+        app.output.warn(&format!(
+            "--max {} is over the limit; {POLL_RECORDS_MAX} is used",
             args.max
         ));
     }
     let options = PollOptions {
         max_records: args.max,
-        wait: capped("--wait", args.wait.unwrap_or_default(), POLL_WAIT_MAX),
-        visibility: args.visibility.map(capped_visibility).unwrap_or_default(),
+        wait: capped(app, "--wait", args.wait.unwrap_or_default(), POLL_WAIT_MAX),
+        visibility: args
+            .visibility
+            .map(|time| capped_visibility(app, time))
+            .unwrap_or_default(),
         consumer: args.consumer.clone(),
         reclaim: false,
     };

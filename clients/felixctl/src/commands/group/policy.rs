@@ -5,7 +5,6 @@ use std::time::Duration;
 use felix_client::RetryPolicy;
 use serde_json::json;
 
-use super::print::note;
 use super::{Open, failed};
 use crate::cli::GroupPolicy;
 use crate::commands::App;
@@ -40,8 +39,8 @@ pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
                     )),
                 })?;
         } else if group.retry_policy(shard).await.map_err(failed)? != policy {
-            note(&format!(
-                "warning: shard {shard} has a different policy; set the policy again"
+            app.output.warn(&format!(
+                "shard {shard} has a different policy; set the policy again"
             ));
         }
     }

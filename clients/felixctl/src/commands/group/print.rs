@@ -12,7 +12,7 @@ use tokio::net::unix::pipe::Sender;
 use super::in_json;
 use crate::commands::App;
 use crate::exit::Failure;
-use crate::output::{Format, Seen, write_for_people};
+use crate::output::{Format, Seen, escape_json, write_for_people};
 
 /// One record as it is printed.
 pub(super) fn format(app: &App, stream: &str, record: &GroupRecord, line: &mut Vec<u8>) {
@@ -32,7 +32,7 @@ pub(super) fn format(app: &App, stream: &str, record: &GroupRecord, line: &mut V
         if let Value::Object(object) = &mut json {
             object.insert("attempts".into(), record.attempts.into());
         }
-        line.extend_from_slice(json.to_string().as_bytes());
+        line.extend_from_slice(escape_json(&json.to_string()).as_bytes());
         line.push(b'\n');
     } else if app.output.terminal {
         write_for_people(&seen, line);
