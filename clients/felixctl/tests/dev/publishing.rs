@@ -224,7 +224,7 @@ fn the_largest_record_that_is_accepted_can_be_consumed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_size_limit_applies_to_each_record_and_a_refusal_only_to_its_own_publish() {
-    let node = Node::ephemeral();
+    let node = Node::start(tempfile::tempdir().unwrap(), &[]);
     node.sh("stream create s --max-record-size 1000").ok();
     let ready = node.ready();
     let client = felix_client::Client::builder()
