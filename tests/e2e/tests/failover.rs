@@ -370,3 +370,34 @@ async fn first(mut subscription: Subscription) -> Outcome<bytes::Bytes> {
         .ok_or("ended")?
         .payload)
 }
+
+#[tokio::test]
+async fn a_follower_takes_over_producers_and_commits_from_below_its_snapshot() -> Outcome {
+    let (mut cluster, leader, client) = start().await?;
+    let commit = || {
+        client
+            .commit("s", "order", "paid")
+            .put("status", "paid")
+            .once("r")
+    };
+    let paid = commit().await?;
+    let producer = client.idempotent_producer("s").await?;
+    producer.publish("first").await?;
+    for _ in 0..10 {
+        client.publish("s", vec![b'x'; 1_000_000]).await?;
+    }
+    until(async || {
+        let segments = cluster.home.segments("/s@")?;
+        let mut shards = segments.iter().filter_map(|path| path.parent()?.parent());
+        let saved = shards.all(|shard| shard.join("producers.snapshot").exists());
+        Ok(saved.then_some(()).ok_or("a replica has no snapshot")?)
+    })
+    .await?;
+    cluster.brokers[leader].kill().await?;
+    timeout(PATIENCE, producer.publish("second")).await??;
+    assert_eq!(
+        until(async || Ok(commit().await?)).await?.offset,
+        paid.offset
+    );
+    Ok(())
+}

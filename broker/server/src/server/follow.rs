@@ -99,7 +99,7 @@ pub(crate) async fn follow_changes(service: &Service) {
 /// Applies changes of the catalogue to logins and quotas only.
 async fn follow_access(service: &Service) {
     let mut changes = service.shared.names.follower().watch();
-    let mut before = Arc::new(felix_meta::Catalogue::default());
+    let mut before = Arc::new(Catalogue::default());
     loop {
         let after = Arc::clone(&changes.borrow_and_update());
         service.enforce(&before, &after);

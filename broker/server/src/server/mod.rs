@@ -345,7 +345,9 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.retain();
             shared.shards.save_states();
-            shared.shards.save_all_producers();
+        });
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.save_all_producers()
         });
         self.every(REPAIR_INTERVAL, |shared| {
             shared.shards.repair_damaged();

@@ -25,7 +25,7 @@ use self::marker::Marked;
 use self::retention::{RETENTION_SUSPENDED, has_bounds};
 use self::shard::Cell;
 use super::log::{LogSpec, RecoveryError, Store};
-use super::registry::{Handle, OnDisk, OpenFailed, OpenShard, Registry, Spec};
+use super::registry::{Handle, OnDisk, OpenFailed, Registry, Spec};
 use super::work_queue::timers::Timers;
 use crate::clock::now;
 use crate::metrics::Metrics;
@@ -137,7 +137,7 @@ impl Spec for StreamSpec {
 
     fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
         streams.save_state(handle, shard, cell);
-        streams.save_producers(handle, shard, cell, cell.marks().committed);
+        streams.save_producers(handle, shard, cell);
     }
 
     fn remark(&self, cell: &Cell) -> Option<String> {
@@ -150,7 +150,7 @@ impl Spec for StreamSpec {
 pub(crate) struct SideFiles {
     /// Held while the state snapshot is written.
     saving: Mutex<()>,
-    /// How far the producer snapshot reaches. Held while that is written.
+    /// How far the producer snapshot reaches. Held while that is read or written.
     producers_saved: Mutex<Offset>,
     marked: Marked,
 }

@@ -7,10 +7,8 @@ use felix_model::ShardIndex;
 
 use super::log_start::recover_start;
 use super::marker::Marker;
-use super::producers::rebuild;
 use super::shard::Cell;
-use super::{Kind, StreamHandle, Streams, producer_snapshot, state_snapshot};
-use crate::logs::cluster::Role;
+use super::{Kind, StreamHandle, Streams, state_snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::registry::Spec;
 
@@ -37,25 +35,17 @@ impl Streams {
         let mut options = opened.shard_options();
         let kept = recover_start(store.disk.as_ref(), &directory, end)?;
         options.start = opened.start.max(kept);
-        // Followers write no markers, so a replicated log may hold anything.
-        let may_hold =
-            |marker: Marker| log.role() != Role::Alone || marker.is_at(store, &directory);
-        let mut producers = ProducerTable::new(options.limits.producers_max);
-        if may_hold(Marker::Producers) {
-            let saved = producer_snapshot::load(store, &directory, &opened, &mut producers)?;
-            handle.set_producers_saved(shard, saved);
-            rebuild(&log.reader(), opened.start.max(saved)..end, &mut producers)?;
-        }
-        if producers.iter().next().is_some() || producers.iter_kafka().next().is_some() {
-            Marker::Producers.set(store, &directory)?;
-        }
+        // Followers write their markers late, so the tail of a log in a cluster may hold anything.
+        let producers = if self.cluster().is_some() || Marker::Producers.is_at(store, &directory) {
+            handle.recover_producers(store, shard, &log.reader(), &options)?
+        } else {
+            ProducerTable::new(options.limits.producers_max)
+        };
         let mut state = None;
-        if may_hold(Marker::Commits) {
+        if Marker::Commits.is_at(store, &directory) {
             state =
                 state_snapshot::load(store, &directory, &opened, state_snapshot::options(&spec))?;
-            if state.is_some() {
-                Marker::Commits.set(store, &directory)?;
-            } else if Marker::Commits.is_at(store, &directory) {
+            if state.is_none() {
                 // Every commit was refused or lost in a power cut.
                 handle.unmark(store, shard, Marker::Commits);
             }

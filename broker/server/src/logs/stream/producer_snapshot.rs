@@ -1,80 +1,79 @@
 //! Saves the table of idempotent producers beside a log, so that opening it replays only what came later.
+//!
+//! Followers save it too, which keeps a take-over short. The markers are right for all that a snapshot covers. A
+//! snapshot names a position in its log and is checked like a reader's, so a truncation need not remove it.
 
 use std::path::{Path, PathBuf};
 
-use felix_engine::{ProducerSnapshot, ProducerTable};
-use felix_journal::durable;
-use felix_model::{Offset, ShardIndex};
+use felix_engine::{CommitWhen, ProducerSnapshot, ProducerTable, Shard, ShardOptions};
+use felix_journal::{LogReader, durable};
+use felix_model::{BatchHeader, Offset, ShardIndex};
 
+use super::marker::Marker;
+use super::producers::rebuild;
 use super::shard::Cell;
 use super::{StreamHandle, Streams};
 use crate::logs::lock;
-use crate::logs::log::{Opened, RecoveryError, Store};
+use crate::logs::log::{RecoveryError, Store};
 use crate::logs::position::cut_below;
 use crate::logs::registry::{OpenShard, Spec};
 
-/// Fills the table from the snapshot and returns the offset from which the log must be replayed. A snapshot that is
-/// damaged, or knows records that the log has lost, is removed.
-pub(super) fn load(
-    store: &Store,
-    directory: &Path,
-    opened: &Opened,
-    producers: &mut ProducerTable,
-) -> Result<Offset, RecoveryError> {
-    let path = path(directory);
-    let Some(bytes) = durable::read(store.disk.as_ref(), &path)? else {
-        return Ok(Offset::ZERO);
-    };
-    if let Some(snapshot) = ProducerSnapshot::decode(&bytes)
-        && snapshot.generation <= opened.generation
-        && cut_below(&opened.log.reader(), snapshot.generation, snapshot.end)?.is_none()
-    {
-        snapshot.restore(producers);
-        return Ok(snapshot.end);
-    }
-    tracing::warn!(path = %path.display(), "the producer snapshot does not fit the log, which is read instead");
-    durable::unlink(store.disk.as_ref(), &path)?;
-    Ok(Offset::ZERO)
-}
+/// A snapshot is due when about this much log would have to be replayed.
+const UNSAVED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 impl StreamHandle {
-    pub(super) fn set_producers_saved(&self, shard: ShardIndex, end: Offset) {
-        if let Some(files) = self.state(shard) {
-            *lock(&files.producers_saved) = end;
-        }
+    /// The producers of a shard that is being opened with `options`. Blocking.
+    pub(super) fn recover_producers(
+        &self,
+        store: &Store,
+        shard: ShardIndex,
+        log: &LogReader,
+        options: &ShardOptions,
+    ) -> Result<ProducerTable, RecoveryError> {
+        let mut saved = lock(&self.state(shard).ok_or("no such shard")?.producers_saved);
+        recover(
+            store,
+            &self.spec().directory(&store.root, shard),
+            log,
+            options,
+            &mut saved,
+        )
     }
 }
 
 impl Streams {
-    /// Saves the producers of every log that has closed a segment since its last snapshot. Blocking.
+    /// Saves the producers of every log that has grown much since its last snapshot. Blocking.
     pub(crate) fn save_all_producers(&self) {
-        for (handle, shard, cell) in self.open_shards() {
-            if let Some(log) = cell.log() {
-                self.save_producers(&handle, shard, &cell, log.reader().closed_end());
+        for handle in self.handles() {
+            for shard in handle.indexes().take_while(|_| !self.is_stopping()) {
+                let Some(files) = handle.state(shard) else {
+                    continue;
+                };
+                if let Some(cell) = handle.open_cell(shard) {
+                    let saved = *lock(&files.producers_saved);
+                    if cell.log().is_some_and(|log| is_due(&log.reader(), saved)) {
+                        self.save_producers(&handle, shard, &cell);
+                    }
+                } else if let Err(error) =
+                    self.save_follower(&handle, shard, &mut lock(&files.producers_saved))
+                {
+                    tracing::warn!(%error, "producers not saved; a take-over takes longer");
+                }
             }
         }
     }
 
-    /// Saves the producers of a shard, unless the last snapshot reaches `wanted`. Blocking.
-    pub(super) fn save_producers(
-        &self,
-        handle: &StreamHandle,
-        shard: ShardIndex,
-        cell: &Cell,
-        wanted: Offset,
-    ) {
-        let (Some(store), Some(files), Some(log)) = (&self.store, handle.state(shard), cell.log())
-        else {
+    /// Saves the producers of an open shard, if opening it would replay anything. Blocking.
+    pub(super) fn save_producers(&self, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
+        let (Some(store), Some(files)) = (&self.store, handle.state(shard)) else {
             return;
         };
         let mut saved = lock(&files.producers_saved);
-        if *saved >= wanted {
+        let is_replayed = self.cluster().is_some() || cell.has_producers();
+        if !is_replayed || *saved == cell.marks().committed {
             return;
         }
-        // Flushed, so that a power cut does not leave a snapshot that is ahead of its log and useless.
-        let Some(snapshot) = cell.producer_snapshot().filter(|_| log.flush().is_ok()) else {
-            return;
-        };
+        let snapshot = cell.producer_snapshot();
         let path = path(&handle.spec().directory(&store.root, shard));
         match durable::replace(store.disk.as_ref(), &path, &snapshot.encode()) {
             Ok(()) => *saved = snapshot.end,
@@ -83,6 +82,85 @@ impl Streams {
             }
         }
     }
+
+    /// Advances the snapshot of a log that this broker follows, if one is due.
+    fn save_follower(
+        &self,
+        handle: &StreamHandle,
+        shard: ShardIndex,
+        saved: &mut Offset,
+    ) -> Result<(), RecoveryError> {
+        let (Some(cluster), Ok(spec)) = (self.cluster(), self.log_spec(&handle.spec(), shard))
+        else {
+            return Ok(());
+        };
+        let replica = || self.runtime.block_on(cluster.replicas.reader(&spec.id));
+        let Some((log, end)) =
+            replica().filter(|(log, end)| *end > log.start().max(*saved) && is_due(log, *saved))
+        else {
+            return Ok(());
+        };
+        let cleaned_to = log.cleaned_to();
+        let last = log.read(Offset(end.0 - 1), 1, end)?.batches.pop();
+        let Some(generation) = last.and_then(|batch| BatchHeader::parse(&batch).ok()?.generation())
+        else {
+            return Ok(());
+        };
+        let mut options = ShardOptions::durable(CommitWhen::Flushed);
+        (options.end, options.generation) = (end, generation);
+        let store = self.store()?;
+        let producers = recover(store, &spec.directory, &log, &options, saved)?;
+        // The log may have been replaced by a compacted copy while it was read.
+        if end > *saved && replica().is_some_and(|(log, _)| log.cleaned_to() == cleaned_to) {
+            let snapshot = ProducerSnapshot::of(&Shard::new(options, producers));
+            durable::replace(
+                store.disk.as_ref(),
+                &path(&spec.directory),
+                &snapshot.encode(),
+            )?;
+            *saved = end;
+        }
+        Ok(())
+    }
+}
+
+/// Loads the snapshot, sets `saved` to its end, replays the log from there and writes the markers for what it holds. A
+/// snapshot that is damaged, or knows records that the log has lost, is removed.
+fn recover(
+    store: &Store,
+    directory: &Path,
+    log: &LogReader,
+    options: &ShardOptions,
+    saved: &mut Offset,
+) -> Result<ProducerTable, RecoveryError> {
+    let (disk, path) = (store.disk.as_ref(), path(directory));
+    let mut producers = ProducerTable::new(options.limits.producers_max);
+    *saved = Offset::ZERO;
+    match durable::read(disk, &path)?.map(|bytes| ProducerSnapshot::decode(&bytes)) {
+        Some(Some(snapshot)) if cut_below(log, snapshot.generation, snapshot.end)?.is_none() => {
+            snapshot.restore(&mut producers);
+            *saved = snapshot.end;
+        }
+        Some(_) => {
+            tracing::warn!(path = %path.display(), "the producer snapshot does not fit the log, which is read instead");
+            durable::unlink(disk, &path)?;
+        }
+        None => {}
+    }
+    if rebuild(log, *saved..options.end, &mut producers)? {
+        Marker::Commits.set(store, directory)?;
+    }
+    if !producers.is_empty() {
+        Marker::Producers.set(store, directory)?;
+    }
+    Ok(producers)
+}
+
+/// Estimates the unsaved bytes from the average record. A closed segment bounds the error.
+fn is_due(log: &LogReader, saved: Offset) -> bool {
+    let record_bytes = log.bytes().div_ceil(log.end().since(log.start()).max(1));
+    saved < log.closed_end()
+        || log.end().since(saved).saturating_mul(record_bytes) > UNSAVED_BYTES_MAX
 }
 
 fn path(log_directory: &Path) -> PathBuf {

@@ -4,17 +4,19 @@ use std::ops::Range;
 
 use felix_engine::{KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
+use felix_model::forms::Commit;
 use felix_model::native::{digest_from_records, internal_headers, payload_digest};
 use felix_model::{BatchHeader, Offset, Records};
 
 use crate::logs::log::{RecoveryError, replay};
 
-/// Adds every idempotent batch in `range` to the table.
+/// Adds every idempotent batch in `range` to the table. Returns whether there is a commit in the range.
 pub(super) fn rebuild(
     log: &LogReader,
     range: Range<Offset>,
     producers: &mut ProducerTable,
-) -> Result<(), RecoveryError> {
+) -> Result<bool, RecoveryError> {
+    let mut has_commits = false;
     replay(log, range, |bytes| {
         let batch = felix_engine::Batch::from_log(bytes.clone())?;
         if observe_kafka(bytes, &batch, producers)? {
@@ -28,13 +30,21 @@ pub(super) fn rebuild(
                     end: batch.end,
                 });
             }
-            Ok(None) => {}
+            Ok(None) => has_commits = has_commits || holds_commit(bytes)?,
             Err(error) => {
                 tracing::error!(offset = batch.base.0, %error, "a batch's producer cannot be read; it is forgotten");
             }
         }
         Ok(())
-    })
+    })?;
+    Ok(has_commits)
+}
+
+fn holds_commit(batch: &bytes::Bytes) -> Result<bool, felix_model::BatchRefused> {
+    Ok(BatchHeader::parse(batch)?.is_internal()
+        && Records::new(batch)?
+            .flatten()
+            .any(|record| !matches!(Commit::read(&record), Ok(None))))
 }
 
 /// Takes note of a batch of a producer of the Kafka protocol. `false` when it is none.

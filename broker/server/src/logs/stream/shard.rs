@@ -334,10 +334,13 @@ impl Cell {
             .collect()
     }
 
-    /// What the committed batches say about idempotent producers. `None` when there are no producers.
-    pub(super) fn producer_snapshot(&self) -> Option<ProducerSnapshot> {
-        let core = &self.lock().core;
-        (!core.producers().is_empty()).then(|| ProducerSnapshot::of(core))
+    /// What the committed batches say about idempotent producers.
+    pub(super) fn producer_snapshot(&self) -> ProducerSnapshot {
+        ProducerSnapshot::of(&self.lock().core)
+    }
+
+    pub(super) fn has_producers(&self) -> bool {
+        !self.lock().core.producers().is_empty()
     }
 
     /// When held appends time out, if any are held.
