@@ -52,6 +52,7 @@ pub(crate) use manifest::{Entry, Manifest, Sparse};
 pub(crate) use names::{APPEND_TIMES, Kind, path as segment_path};
 pub(crate) use plan::{Cut, plan, read_mark, read_seal};
 pub(crate) use recover::open_existing;
+pub(crate) use retention::Sweep;
 pub(crate) use scan::{Scan, Stop, valid_after};
 pub(crate) use segment::{SearchFailed, Segment};
 pub(crate) use shared::Shared;

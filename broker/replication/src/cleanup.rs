@@ -55,11 +55,7 @@ impl Cleanup {
             {
                 // Rolling whenever the leader drops a segment keeps segments about as small as the leader's.
                 let rolled = log.roll();
-                let everything = RetentionPolicy {
-                    max_bytes: Some(0),
-                    max_age_ms: None,
-                };
-                log.retain(everything, wall_clock(), start)?;
+                log.forget_before(start)?;
                 rolled?;
             }
             Ok(())

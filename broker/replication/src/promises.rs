@@ -25,6 +25,8 @@ use crate::options::LogId;
 /// The file's name.
 pub(crate) const FILE: &str = "promises";
 const MAGIC: u32 = u32::from_be_bytes(*b"FXP1");
+/// Where the system has no boot id, every crash counts as a power cut.
+const UNKNOWN_BOOT: u128 = u128::MAX;
 
 type Entry = (LogId, Option<Promise>);
 type Request = (Entry, oneshot::Sender<Result<(), DiskError>>);
@@ -51,7 +53,7 @@ impl Promises {
         key_stamp: u128,
     ) -> Result<Self, DiskError> {
         let path = dir.join(FILE);
-        let boot = disk.boot().map_or(0, u128::from_be_bytes);
+        let boot = disk.boot().map_or(UNKNOWN_BOOT, u128::from_be_bytes);
         let ((last_boot, last_stamp), mut table) = match durable::read(disk.as_ref(), &path)? {
             Some(bytes) => parse(bytes.into()).ok_or_else(|| damaged(&path))?,
             None => ((boot, key_stamp), Table::new()),
@@ -63,7 +65,7 @@ impl Promises {
         }
         for promise in table.values_mut() {
             promise.forgotten = promise.forgotten.max(blank.forgotten);
-            if boot == 0 || boot != last_boot {
+            if boot == UNKNOWN_BOOT || boot != last_boot {
                 promise.lose_unflushed();
             }
         }

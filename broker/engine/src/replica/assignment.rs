@@ -21,8 +21,6 @@ pub struct Assignment {
     pub replicas: Vec<MemberId>,
     /// The whole next replica set while a change is open, otherwise empty.
     pub joining: Vec<MemberId>,
-    /// An operator allows this generation to start from the furthest log that answers, even if records are missing.
-    pub accept_loss: bool,
 }
 
 impl Assignment {

@@ -29,16 +29,13 @@ impl Replica {
     pub(super) fn advance_takeover(&mut self, wall_clock: TimeMs) {
         let now = self.local.now;
         let has_stalled = self.local.stalls_at.take_if(|at| *at <= now).is_some();
-        let accepts_loss = self.assignment.accept_loss && self.local.stalls_at.is_none();
         let is_settled = self.local.is_settled();
         match self.role {
-            Role::Fencing if is_settled && (accepts_loss || self.is_fenced()) => {
-                match self.furthest() {
-                    Some((_, member)) if member == self.local.me => return self.start(wall_clock),
-                    Some((tip, member)) => return self.fetch(tip, member),
-                    None => {}
-                }
-            }
+            Role::Fencing if is_settled && self.is_fenced() => match self.furthest() {
+                Some((_, member)) if member == self.local.me => return self.start(wall_clock),
+                Some((tip, member)) => return self.fetch(tip, member),
+                None => {}
+            },
             Role::Fetching(tip) if is_settled && self.has_fetched(tip) => {
                 return self.start(wall_clock);
             }

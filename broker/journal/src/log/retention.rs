@@ -35,7 +35,7 @@ pub(crate) struct Sweep {
 
 impl Sweep {
     /// Removes everything below an offset.
-    fn before(offset: Offset) -> Self {
+    pub(crate) fn before(offset: Offset) -> Self {
         Self {
             expired: offset.0,
             max_bytes: None,

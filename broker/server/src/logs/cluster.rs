@@ -238,7 +238,6 @@ impl Cluster {
             leader: MemberId(assignment.leader.0),
             replicas: members(&assignment.replicas),
             joining: members(&assignment.joining),
-            accept_loss: false,
         };
         let State { shards, by_log, .. } = &mut *lock(&self.state);
         let shard = shards.entry(key.clone()).or_default();
