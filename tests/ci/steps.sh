@@ -29,6 +29,8 @@ step instructions       full  cpu      40 'cc valgrind' with_pinned_rust tests/b
 step sim-crashes        full  cpu      30 programs "$bin/felix-sim" campaign --crashes 300
 step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --seeds 50
 step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --seeds 150
+step sim-cluster        full  cpu      30 programs "$bin/felix-sim" cluster --seeds 200
+step model              full  cpu      15 'cc spin' tests/model/run
 
 step compat-data        quick clients   5 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
@@ -56,6 +58,8 @@ optimised=(--config profile.dev.opt-level=1 --locked --quiet)
 step long-crashes       long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- campaign --crashes 10000
 step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- readings --seeds 5000
 step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
+step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- cluster --seeds 10000
+step long-model         long  first    60 'cc spin' tests/model/run --long
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500

@@ -20,6 +20,7 @@ tool_chromium() { debian /usr/bin/chromium chromium; }
 tool_firefox() { debian /usr/bin/firefox-esr firefox-esr; }
 tool_nginx() { debian nginx nginx-light; }
 tool_valgrind() { debian valgrind valgrind; }
+tool_spin() { debian spin spin; }
 tool_faketime() { debian faketime faketime; }
 tool_python() { debian openssl openssl && virtualenv venv tests/requirements.txt; }
 tool_typescript() { tool_node && npm_install clients/typescript; }

@@ -11,4 +11,5 @@ mod damage;
 mod fixtures;
 mod journal;
 mod log;
+mod replica;
 mod retention;

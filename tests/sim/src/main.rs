@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 use felix_sim::campaign::Campaign;
 use felix_sim::readings::{self, Kind};
-use felix_sim::{Mode, Plan, ledger, run_twice};
+use felix_sim::{Mode, Plan, cluster, ledger, run_twice};
 
 /// Simulates a broker from seeds and checks every promise it makes about its log.
 #[derive(Debug, Parser)]
@@ -49,6 +49,18 @@ enum Command {
     Ledger {
         /// How many seeds.
         #[arg(long, default_value_t = 500)]
+        seeds: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Run the first seed only, and print what happens.
+        #[arg(long)]
+        print: bool,
+    },
+    /// Runs seeds with a replicated log on three and five brokers. Fails at the first broken rule.
+    Cluster {
+        /// How many seeds.
+        #[arg(long, default_value_t = 1_000)]
         seeds: u64,
         /// The first seed.
         #[arg(long, default_value_t = 1)]
@@ -137,6 +149,13 @@ fn main() -> ExitCode {
             print: false,
         } => ledgers(seeds, seed),
         Command::Ledger { seed, .. } => show_ledger(seed),
+        Command::Cluster { seeds, seed, print } => {
+            let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds as usize });
+            clusters(seeds.map(|seed| cluster::Plan {
+                is_printed: print,
+                ..cluster::Plan::of(seed)
+            }))
+        }
         Command::Replay { seed, mode, quiet } => replay(seed, mode, quiet),
     }
 }
@@ -167,6 +186,24 @@ fn ledgers(seeds: u64, seed: u64) -> ExitCode {
     let summary = ledger::Campaign { seeds, seed, twin }.run(&mut std::io::stderr());
     println!("{summary}");
     exit(summary.broken.is_none())
+}
+
+fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {
+    let mut tally = cluster::Tally::default();
+    for plan in plans {
+        let outcome = cluster::run(plan);
+        if let Some(violation) = outcome.violations.first() {
+            println!("{violation}");
+            println!(
+                "replay with: felix-sim cluster --seed {} --print",
+                plan.seed
+            );
+            return ExitCode::FAILURE;
+        }
+        tally += outcome.tally;
+    }
+    println!("no rule was broken: {tally:?}");
+    ExitCode::SUCCESS
 }
 
 fn show_ledger(seed: u64) -> ExitCode {

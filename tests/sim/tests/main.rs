@@ -1,5 +1,6 @@
 //! The crate's integration tests, linked as one program.
 
+mod cluster;
 mod ledger;
 mod readings;
 mod seeds;

@@ -1,0 +1,82 @@
+//! Frames keep their format, and bad ones are refused.
+
+use bytes::{Bytes, BytesMut};
+use felix_engine::replica::{
+    Answer, Body, Chunk, Downstream, Forgotten, History, Message, Offer, Tip, Upstream,
+};
+use felix_model::{Generation, Offset};
+use felix_replication::codec::{Malformed, decode, encode};
+
+use crate::cluster::{batch, log};
+
+/// One frame of each kind. Brokers of different versions rely on these bytes.
+const FRAMES: &[u8] = include_bytes!("../../../tests/fixtures/fuzz/replication/every-message");
+
+#[test]
+fn every_message_keeps_its_bytes_and_decodes_however_they_arrive() {
+    let mut encoded = Vec::new();
+    messages()
+        .iter()
+        .for_each(|message| encode(&log(), message, &mut encoded));
+    assert_eq!(encoded, FRAMES);
+    let (mut input, mut decoded) = (BytesMut::zeroed(8), Vec::new());
+    for byte in FRAMES {
+        input.extend([byte]);
+        decoded.extend(decode(&mut input).unwrap().map(|(_, message)| message));
+    }
+    assert_eq!(decoded, messages());
+}
+
+#[test]
+fn an_oversized_frame_is_refused_by_its_length_and_no_flipped_bit_panics() {
+    assert_eq!(
+        decode(&mut BytesMut::from(&[3, 0, 0, 0][..])),
+        Err(Malformed)
+    );
+    for bit in 0..FRAMES.len() * 8 {
+        let mut damaged = FRAMES.to_vec();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        crate::entry::replication(&damaged);
+    }
+}
+
+fn messages() -> Vec<Message> {
+    let (generation, end, bytes) = (Generation(3), Offset(9), Bytes::from("abc"));
+    let down = [
+        Downstream::Fence,
+        Downstream::Offer(Offer {
+            run: 1,
+            history: History(vec![(generation, Offset(4))]),
+            end,
+        }),
+        Downstream::Append(Offset(8), vec![batch(end, generation, &[("k", None)])]),
+        Downstream::Chunk(Chunk {
+            copy: 1,
+            index: 2,
+            count: 4,
+            end,
+            bytes: bytes.clone(),
+        }),
+        Downstream::Trim(end),
+        Downstream::Compact(end, bytes),
+        Downstream::Confirm(5),
+    ];
+    let up = [
+        Upstream::Hello(1),
+        Upstream::Promised(Answer {
+            run: 1,
+            tip: Tip { generation, end },
+            forgotten: Forgotten::Suffix,
+        }),
+        Upstream::Refused(Generation(4)),
+        Upstream::Resume {
+            end,
+            cleaned_to: Offset(2),
+        },
+        Upstream::Ack(end),
+        Upstream::NextChunk { copy: 1, index: 2 },
+        Upstream::Confirmed(5),
+    ];
+    let bodies = down.map(Body::Down).into_iter().chain(up.map(Body::Up));
+    bodies.map(|body| Message { generation, body }).collect()
+}

@@ -1,0 +1,10 @@
+//! The crate's integration tests, linked as one program.
+#![cfg(test)]
+
+mod catch_up;
+mod cluster;
+mod codec;
+mod disks;
+mod entry;
+mod failover;
+mod peers;

@@ -1,0 +1,281 @@
+//! One simulated broker: carries out its replica's effects, and may crash between any two.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use felix_engine::replica::{
+    Assignment, DiskOp, Effect, Event, Fault, Forgotten, Input, Limits, Loaded, MemberId, Read,
+    Replica,
+};
+use felix_model::{BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, TimeMs};
+
+use super::check::{Check, Twin};
+use super::disk::Disk;
+use super::world::{Step, World};
+
+/// Small enough that windows fill up and followers are served from disk.
+const LIMITS: Limits = Limits {
+    commit_deadline_ms: 3_000,
+    window_bytes: 600,
+    append_bytes: 200,
+};
+
+#[derive(Debug)]
+pub(super) struct Broker {
+    id: MemberId,
+    pub(super) disk: Disk,
+    pub(super) backup: Disk,
+    pub(super) is_up: bool,
+    pub(super) paused_until: TimeMs,
+    /// It is killed after this many more effects.
+    pub(super) effects_left: Option<u64>,
+    pub(super) replica: Option<Replica>,
+    wakes_at: Option<TimeMs>,
+    /// How far it has acknowledged in its current generation.
+    pub(super) committed: usize,
+    /// Each read's round, and whether its value was out of date when it began.
+    reads: Vec<(u64, bool)>,
+    /// Where each copy ends.
+    copies: BTreeMap<u64, usize>,
+}
+
+impl Broker {
+    pub(super) fn new(id: MemberId) -> Self {
+        Self {
+            id,
+            disk: Disk::default(),
+            backup: Disk::default(),
+            is_up: true,
+            paused_until: TimeMs::ZERO,
+            effects_left: None,
+            replica: None,
+            wakes_at: None,
+            committed: 0,
+            reads: Vec::new(),
+            copies: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        self.replica.as_ref().is_some_and(Replica::is_serving)
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.disk.cut(self.disk.written);
+        (self.is_up, self.replica, self.effects_left) = (false, None, None);
+    }
+
+    pub(super) fn step(&mut self, world: &mut World, step: Step) {
+        let input = match step {
+            Step::Input(input) => Some(input),
+            Step::Learn => self.learn(world),
+            Step::Written => Some(self.written(world)),
+            Step::Write => self.is_serving().then(|| {
+                Input::Propose(record(
+                    self.disk.log.len(),
+                    self.disk.promise.generation,
+                    world.random.next(),
+                ))
+            }),
+            Step::Read => {
+                self.read(world);
+                None
+            }
+            Step::Wake => {
+                self.wakes_at.take_if(|at| *at <= world.now);
+                None
+            }
+        };
+        if let Some((replica, input)) = self.replica.as_mut().zip(input) {
+            replica.handle(world.now, input);
+        }
+        self.poll(world);
+    }
+
+    fn learn(&mut self, world: &mut World) -> Option<Input> {
+        let assignment: Assignment = world.assignment.clone();
+        if !assignment.members().contains(&self.id) {
+            if self.replica.take().is_some() {
+                self.disk.cut(0);
+                self.disk.fault = Some(Fault::Missing);
+            }
+            return None;
+        }
+        if self.replica.is_some() {
+            return Some(Input::Assign(assignment));
+        }
+        let mut promise = self.disk.promise.clone();
+        if world.is(Twin::IgnoresLoss) {
+            promise.forgotten = Forgotten::Nothing;
+        }
+        if world.is(Twin::ForgetsPromise) {
+            promise.generation = promise.generation.min(Generation(1));
+        }
+        self.replica = Some(Replica::new(
+            self.id,
+            promise,
+            assignment,
+            LIMITS,
+            world.random.next(),
+        ));
+        self.wakes_at = None;
+        None
+    }
+
+    fn written(&mut self, world: &mut World) -> Input {
+        let disk = &mut self.disk;
+        disk.written = disk.log.len().min(disk.written + 1);
+        if world.plan.flushes || (world.is_faulty && world.random.percent(3)) {
+            disk.flushed = disk.written;
+        }
+        if world.is(Twin::AcksAlone) && self.is_serving() {
+            self.commit(world, self.disk.written);
+        }
+        Input::Held(Offset(self.disk.written as u64))
+    }
+
+    fn read(&mut self, world: &mut World) {
+        let Some(round) = self.replica.as_mut().and_then(Replica::confirm) else {
+            return;
+        };
+        self.reads
+            .push((round, self.committed < world.checker.committed.len()));
+        if world.is(Twin::ReadsAlone) {
+            self.answer_reads(world, round);
+        }
+        if world.is(Twin::Chatters) {
+            world.schedule(2_000, self.id, Step::Read);
+        }
+    }
+
+    fn poll(&mut self, world: &mut World) {
+        while let Some(replica) = &mut self.replica {
+            let effects = replica.poll(world.now, world.now);
+            if let Some(due) = replica.next_timeout()
+                && self.wakes_at.is_none_or(|planned| due < planned)
+            {
+                self.wakes_at = Some(due);
+                world.schedule(due.since(world.now).max(1), self.id, Step::Wake);
+            }
+            let has_news = effects
+                .iter()
+                .any(|effect| matches!(effect, Effect::Disk(_)));
+            for effect in effects {
+                if self.effects_left == Some(0) {
+                    return self.kill();
+                }
+                self.effects_left = self.effects_left.map(|left| left - 1);
+                world.trace(self.id, &effect);
+                self.carry_out(world, effect);
+            }
+            if !has_news {
+                return;
+            }
+        }
+    }
+
+    fn carry_out(&mut self, world: &mut World, effect: Effect) {
+        match effect {
+            Effect::Save(promise) => self.disk.promise = promise,
+            Effect::Disk(op) => {
+                world.tally.truncations += u64::from(matches!(op, DiskOp::Truncate(_)));
+                world.tally.copies +=
+                    u64::from(matches!(&op, DiskOp::Stage(chunk) if chunk.is_last()));
+                let result = self.disk.perform(op, world.plan.flushes);
+                if let Some(replica) = &mut self.replica {
+                    replica.handle(world.now, result);
+                }
+            }
+            Effect::Write(batch, _) => self.write(world, batch),
+            Effect::Read(to, ticket, read) => {
+                let loaded = match read {
+                    Read::Batches(range) => {
+                        self.disk.read(range.start.0 as usize, range.end.0 as usize)
+                    }
+                    Read::Chunk(index) => {
+                        let end = self
+                            .copies
+                            .entry(ticket)
+                            .or_insert_with(|| self.disk.dense_from());
+                        self.disk.chunk(ticket, index, *end)
+                    }
+                    Read::Survivors => Loaded::Survivors(vec![0; self.disk.dense_from()].into()),
+                };
+                world.soon(self.id, Step::Input(Input::Loaded(to, ticket, loaded)));
+            }
+            Effect::Send(to, message) => world.send(self.id, to, message),
+            Effect::Trim(start) => self.shrink(world, start, Offset::ZERO),
+            Effect::Compact(list) => self.shrink(world, Offset::ZERO, Offset(list.len() as u64)),
+            Effect::Committed(end) => self.commit(world, end.0 as usize),
+            Effect::Confirmed(round) => self.answer_reads(world, round),
+            Effect::Event(event) => {
+                world.tally.takeovers += u64::from(matches!(event, Event::Leading { .. }));
+                world.requests.push((self.id, event));
+            }
+        }
+    }
+
+    fn write(&mut self, world: &mut World, mut batch: Bytes) {
+        let generation = self.disk.promise.generation;
+        let is_start =
+            |header: BatchHeader| header.is_control() && header.generation() == Some(generation);
+        if self.disk.promise.leader != Some(self.id) {
+            if world.is(Twin::AltersRecords) {
+                batch = record(self.disk.log.len(), generation, 0);
+            }
+        } else if BatchHeader::parse(&batch).is_ok_and(is_start) {
+            world.checker.start(generation);
+            self.committed = 0;
+            self.reads.clear();
+        }
+        self.disk.log.push(batch);
+        world.soon(self.id, Step::Written);
+    }
+
+    /// Retention and compaction flush the log first.
+    pub(super) fn shrink(&mut self, world: &World, start: Offset, cleaned_to: Offset) {
+        let extent = &mut self.disk.extent;
+        extent.start = extent.start.max(start);
+        extent.cleaned_to = extent.cleaned_to.max(cleaned_to);
+        self.disk.flushed = self.disk.written;
+        if let Some(replica) = &mut self.replica {
+            replica.handle(world.now, Input::Shrunk(*extent));
+        }
+    }
+
+    fn commit(&mut self, world: &mut World, end: usize) {
+        for (offset, record) in self
+            .disk
+            .log
+            .iter()
+            .enumerate()
+            .take(end)
+            .skip(self.committed)
+        {
+            world
+                .checker
+                .commit(offset, record, self.disk.promise.generation);
+        }
+        self.committed = self.committed.max(end);
+    }
+
+    fn answer_reads(&mut self, world: &mut World, round: u64) {
+        for (_, is_stale) in self.reads.extract_if(.., |(awaited, _)| *awaited <= round) {
+            world.tally.reads += 1;
+            if is_stale {
+                world.checker.fail(
+                    Check::Linearizable,
+                    format!("{:?} answered with an old value", self.id),
+                );
+            }
+        }
+    }
+}
+
+pub(super) fn record(offset: usize, generation: Generation, value: u64) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let pushed = builder.push(0, None, Some(&value.to_be_bytes()), &[]);
+    let mut batch = pushed.and_then(|()| builder.finish()).unwrap_or_default();
+    felix_model::patch(&mut batch, Offset(offset as u64), generation);
+    batch.freeze()
+}

@@ -1,0 +1,340 @@
+//! Draws load and faults from a seed, then ends the faults and checks that the log recovers.
+
+use felix_engine::replica::{Fault, Forgotten, Input, MemberId};
+use felix_model::{Generation, Offset};
+
+use super::broker::{Broker, record};
+use super::check::{Check, Twin, Violation};
+use super::world::{Cluster, Plan, Step};
+
+/// Rounds of load in a run. About one in five has a fault or a repair.
+const ROUNDS: usize = 1_200;
+
+/// What a run found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The first violation of each rule.
+    pub violations: Vec<Violation>,
+    /// What happened.
+    pub tally: Tally,
+}
+
+/// Counts that show whether a run exercised anything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Records committed.
+    pub committed: u64,
+    /// Reads answered.
+    pub reads: u64,
+    /// Generations that served.
+    pub takeovers: u64,
+    /// Forks cut.
+    pub truncations: u64,
+    /// Logs replaced by a copy.
+    pub copies: u64,
+    /// Changes of the set completed.
+    pub set_changes: u64,
+    /// Messages sent.
+    pub messages: u64,
+}
+
+impl std::ops::AddAssign for Tally {
+    fn add_assign(&mut self, other: Self) {
+        self.committed += other.committed;
+        self.reads += other.reads;
+        self.takeovers += other.takeovers;
+        self.truncations += other.truncations;
+        self.copies += other.copies;
+        self.set_changes += other.set_changes;
+        self.messages += other.messages;
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Kill,
+    KillMidway,
+    Pause,
+    Cut,
+    Isolate,
+    FailWrite,
+    CutPower,
+    CutAllPower,
+    Lose(Fault),
+    SwapDisk,
+    BackUp,
+    Restore,
+    Shrink,
+    Elect,
+    ChangeSet,
+    Restart,
+    Heal,
+}
+
+/// Runs one seed.
+#[must_use]
+pub fn run(plan: Plan) -> Outcome {
+    let mut cluster = Cluster::new(plan);
+    cluster.create_log();
+    cluster.world.is_faulty = true;
+    for _ in 0..ROUNDS {
+        cluster.round();
+    }
+    cluster.recover();
+    Outcome {
+        violations: cluster.violations().to_vec(),
+        tally: cluster.tally(),
+    }
+}
+
+impl Cluster {
+    fn ids(&self) -> Vec<MemberId> {
+        self.brokers.keys().copied().collect()
+    }
+
+    fn any_of(&mut self, ids: &[MemberId]) -> MemberId {
+        ids.get(self.world.random.index(ids.len()))
+            .copied()
+            .unwrap_or(MemberId(1))
+    }
+
+    /// Starts with a new log, or with a single copy that grows.
+    fn create_log(&mut self) {
+        let all = self.ids();
+        if self.world.random.percent(70) {
+            return self.assign(|first| first.replicas = all);
+        }
+        self.brokers
+            .entry(MemberId(1))
+            .and_modify(|Broker { disk, .. }| {
+                disk.single_copy_generation = Generation(4);
+                disk.log = (0..30)
+                    .map(|offset| record(offset, Generation(4), 0))
+                    .collect();
+                (disk.written, disk.flushed) = (30, 30);
+                self.world.checker.committed = disk
+                    .log
+                    .iter()
+                    .map(|record| (record.clone(), Generation(4)))
+                    .collect();
+            });
+        self.assign(|first| (first.replicas, first.joining) = (vec![MemberId(1)], all));
+    }
+
+    fn round(&mut self) {
+        use Action::*;
+        for id in self.ids() {
+            for _ in 0..self.world.random.pick([0, 0, 1, 1, 4]) {
+                self.write(id);
+            }
+            if self.world.random.percent(30) {
+                self.read(id);
+            }
+        }
+        let ms = self.world.random.pick([1, 1, 2, 3, 10, 50, 400]);
+        self.run_for(ms);
+        if self.world.random.percent(30) {
+            self.answer_requests();
+        }
+        let random = &mut self.world.random;
+        let action = match random.below(100) {
+            0..4 => random.pick([
+                Kill, KillMidway, Pause, Cut, Cut, Isolate, FailWrite, CutPower, CutPower,
+            ]),
+            4 => random.pick([
+                CutAllPower,
+                Lose(Fault::Missing),
+                Lose(Fault::Damaged),
+                SwapDisk,
+                Restore,
+            ]),
+            5..12 => random.pick([Elect, Elect, Elect, ChangeSet, Shrink, BackUp]),
+            12..22 => random.pick([Restart, Restart, Restart, Heal]),
+            _ => return,
+        };
+        let id = self.any_of(&self.ids());
+        self.world.trace(id, &action);
+        self.act(id, action);
+    }
+
+    /// Members that have lost records or their disk, and have not caught up.
+    fn forgetful(&self) -> usize {
+        let members = self.assignment().members().into_iter();
+        members
+            .filter(|id| {
+                self.brokers
+                    .get(id)
+                    .is_none_or(|broker| broker.disk.may_have_forgotten())
+            })
+            .count()
+    }
+
+    /// Whether one more member can lose records while those that have lost some stay a minority of each set.
+    fn can_lose(&self) -> bool {
+        let sets = [&self.assignment().replicas, &self.assignment().joining];
+        sets.iter()
+            .all(|set| set.is_empty() || 2 * (self.forgetful() + 1) < set.len())
+    }
+
+    fn act(&mut self, id: MemberId, action: Action) {
+        let (can_lose, other) = (self.can_lose(), self.any_of(&self.ids()));
+        let (world, Some(broker)) = (&mut self.world, self.brokers.get_mut(&id)) else {
+            return;
+        };
+        let amount = world.random.below(4_000);
+        match action {
+            Action::Kill => broker.kill(),
+            Action::KillMidway => broker.effects_left = Some(amount % 40),
+            Action::Pause => self.pause(id, amount),
+            Action::Cut => self.cut(id, other),
+            Action::Isolate => self.isolate(id),
+            Action::FailWrite => world.soon(id, Step::Input(Input::Failed(Fault::Refused))),
+            Action::CutPower if can_lose || world.plan.flushes => self.cut_power(id),
+            Action::CutAllPower => self.cut_all_power(),
+            Action::Lose(fault) if can_lose => {
+                broker.kill();
+                broker.disk.cut(0);
+                // A log that never existed cannot be damaged.
+                broker.disk.fault =
+                    (broker.disk.promise.generation > Generation::ZERO).then_some(fault);
+            }
+            Action::SwapDisk if can_lose => {
+                let new = MemberId(self.brokers.keys().last().map_or(1, |last| last.0 + 1));
+                self.brokers.remove(&id);
+                self.brokers.insert(new, Broker::new(new));
+            }
+            Action::BackUp => broker.backup = broker.disk.clone(),
+            Action::Restore if can_lose => {
+                broker.disk = broker.backup.clone();
+                broker.kill();
+                broker.disk.promise.forgotten =
+                    broker.disk.promise.forgotten.max(Forgotten::Suffix);
+            }
+            Action::Shrink if broker.is_serving() => {
+                let committed = broker.committed as u64;
+                broker.shrink(
+                    world,
+                    Offset(committed / 2),
+                    Offset(committed * (amount % 2)),
+                );
+            }
+            Action::Elect => self.elect(),
+            Action::ChangeSet => self.change_set(),
+            Action::Restart => {
+                let down: Vec<_> = self
+                    .brokers
+                    .iter()
+                    .filter(|(_, broker)| !broker.is_up)
+                    .map(|(id, _)| *id)
+                    .collect();
+                let id = self.any_of(&down);
+                self.restart(id);
+            }
+            Action::Heal => self.heal(),
+            Action::CutPower
+            | Action::Lose(_)
+            | Action::SwapDisk
+            | Action::Restore
+            | Action::Shrink => {}
+        }
+    }
+
+    /// Without flushing, this may lose the committed records that no replica had flushed, and no others.
+    fn cut_all_power(&mut self) {
+        if self.forgetful() > 0 {
+            return;
+        }
+        self.answer_requests();
+        self.ids().into_iter().for_each(|id| self.cut_power(id));
+        if !self.world.plan.flushes {
+            let replicas = self
+                .assignment()
+                .replicas
+                .iter()
+                .filter_map(|id| self.brokers.get(id));
+            let kept = replicas
+                .map(|broker| self.world.checker.committed_prefix(&broker.disk.log))
+                .max();
+            self.world.checker.committed.truncate(kept.unwrap_or(0));
+        }
+    }
+
+    /// Names any replica as leader, and gives up an open change that would leave it out.
+    fn elect(&mut self) {
+        let mut candidates = self.ids();
+        candidates.retain(|id| self.assignment().replicas.contains(id));
+        let leader = self.any_of(&candidates);
+        self.assign(|next| {
+            next.leader = leader;
+            if !next.joining.contains(&leader) {
+                next.joining.clear();
+            }
+        });
+    }
+
+    fn change_set(&mut self) {
+        let mut set = self.ids();
+        for _ in 3..set.len() {
+            let leaving = self.any_of(&set);
+            set.retain(|id| *id != leaving || *id == self.assignment().leader);
+        }
+        if self.world.is(Twin::SeatsEarly) {
+            self.assign(|next| (next.replicas, next.joining) = (set, Vec::new()));
+        } else {
+            self.assign(|next| next.joining = set);
+        }
+    }
+
+    /// Ends all faults and checks that every broker gets the same log and then falls silent.
+    pub fn recover(&mut self) {
+        self.world.is_faulty = false;
+        self.heal();
+        self.brokers
+            .values_mut()
+            .for_each(|broker| broker.effects_left = None);
+        self.ids().into_iter().for_each(|id| self.restart(id));
+        if !self.brokers.contains_key(&self.assignment().leader) {
+            self.elect();
+        }
+        let all = self.ids();
+        if self.assignment().replicas != all || !self.assignment().joining.is_empty() {
+            self.assign(|next| next.joining = all);
+        }
+        let leader = self.assignment().leader;
+        for _ in 0..60 {
+            self.answer_requests();
+            self.write(leader);
+            self.read(leader);
+            self.run_for(1_000);
+        }
+        let before = self.tally();
+        self.write(leader);
+        self.run_for(100);
+        let after = self.tally();
+        self.run_for(60_000);
+        let world = &mut self.world;
+        if after.committed <= before.committed || !world.assignment.joining.is_empty() {
+            return world
+                .checker
+                .fail(Check::Live, format!("stuck under {:?}", world.assignment));
+        }
+        if world.tally.messages > after.messages {
+            world
+                .checker
+                .fail(Check::Quiet, "an idle log sent messages".to_owned());
+        }
+        for (id, Broker { disk, .. }) in &self.brokers {
+            if disk.may_have_forgotten()
+                || !disk
+                    .log
+                    .iter()
+                    .eq(world.checker.committed.iter().map(|(record, _)| record))
+            {
+                world.checker.fail(
+                    Check::Equal,
+                    format!("{id:?} does not hold the committed log"),
+                );
+            }
+        }
+    }
+}

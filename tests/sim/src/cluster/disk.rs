@@ -1,0 +1,111 @@
+//! A replica's disk: its promise, and a log with one batch per offset.
+
+use bytes::Bytes;
+use felix_engine::replica::{
+    Chunk, DiskOp, Extent, Fault, Forgotten, Input, Loaded, Opened, Promise,
+};
+use felix_model::{BatchHeader, Generation, Offset};
+
+/// Batches in one read and in one chunk.
+const READ_BATCHES: usize = 5;
+const CHUNK_BATCHES: usize = 100;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disk {
+    pub(super) promise: Promise,
+    /// Includes queued writes. Trimmed and compacted batches stay for the checks, but only a copy carries them.
+    pub(super) log: Vec<Bytes>,
+    pub(super) written: usize,
+    pub(super) flushed: usize,
+    pub(super) extent: Extent,
+    /// What the next open finds.
+    pub(super) fault: Option<Fault>,
+    pub(super) single_copy_generation: Generation,
+    staged: Vec<Bytes>,
+}
+
+impl Disk {
+    pub(super) fn may_have_forgotten(&self) -> bool {
+        self.promise.forgotten != Forgotten::Nothing || self.fault.is_some()
+    }
+
+    pub(super) fn cut(&mut self, end: usize) {
+        self.log.truncate(end);
+        self.written = self.log.len();
+        self.flushed = self.flushed.min(self.written);
+        if end == 0 {
+            self.extent = Extent::default();
+        }
+    }
+
+    /// Batches below this offset cannot be read one by one.
+    pub(super) fn dense_from(&self) -> usize {
+        self.extent.start.max(self.extent.cleaned_to).0 as usize
+    }
+
+    pub(super) fn perform(&mut self, op: DiskOp, flushes: bool) -> Input {
+        match (op, self.fault) {
+            (DiskOp::Truncate(Offset::ZERO), _) => self.cut(0),
+            (DiskOp::OpenIntact, Some(fault)) | (_, Some(fault @ Fault::Damaged)) => {
+                return Input::Failed(fault);
+            }
+            (DiskOp::Open | DiskOp::OpenIntact, _) => {}
+            (DiskOp::Truncate(end), _) if (end.0 as usize) < self.dense_from() => {
+                return Input::Failed(Fault::Damaged);
+            }
+            (DiskOp::Truncate(end), _) => self.cut(end.0 as usize),
+            (DiskOp::Stage(mut chunk), _) => {
+                if chunk.index == 0 {
+                    self.staged.clear();
+                }
+                while let Ok(header) = BatchHeader::parse(&chunk.bytes) {
+                    self.staged.push(chunk.bytes.split_to(header.total_bytes()));
+                }
+                if !chunk.is_last() {
+                    return Input::Staged;
+                }
+                self.log = std::mem::take(&mut self.staged);
+                self.extent.cleaned_to = chunk.end;
+            }
+        }
+        self.fault = None;
+        (self.written, self.flushed) = (self.log.len(), self.log.len());
+        Input::Opened(Opened {
+            extent: self.extent,
+            end: Offset(self.log.len() as u64),
+            last_generation: self.single_copy_generation,
+            flushes,
+        })
+    }
+
+    pub(super) fn read(&self, from: usize, until: usize) -> Loaded {
+        let until = until.min(self.written).min(from + READ_BATCHES);
+        match self.log.get(from..until) {
+            _ if from < self.dense_from() => Loaded::Gone,
+            Some([]) | None => Loaded::Failed,
+            Some(batches) => Loaded::Batches(batches.to_vec(), Offset(until as u64)),
+        }
+    }
+
+    /// A chunk of the copy that ends at `end`.
+    pub(super) fn chunk(&self, copy: u64, index: u32, end: usize) -> Loaded {
+        let mut chunks = self
+            .log
+            .get(..end)
+            .unwrap_or_default()
+            .chunks(CHUNK_BATCHES);
+        let (count, end) = (chunks.len() as u32, Offset(end as u64));
+        chunks
+            .nth(index as usize)
+            .map_or(Loaded::Failed, |batches| {
+                let bytes = batches.concat().into();
+                Loaded::Chunk(Chunk {
+                    copy,
+                    index,
+                    count,
+                    end,
+                    bytes,
+                })
+            })
+    }
+}

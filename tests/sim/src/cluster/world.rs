@@ -1,0 +1,320 @@
+//! The clock, network and control plane of a simulated cluster, and what a test can do to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use felix_engine::replica::{Assignment, Event, Input, MemberId, Message, Replica, Status};
+use felix_model::{Generation, TimeMs};
+
+use super::broker::Broker;
+use super::campaign::Tally;
+use super::check::{Checker, Twin, Violation};
+use crate::random::Random;
+
+/// What a run is made from.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    /// Decides every choice.
+    pub seed: u64,
+    /// How many brokers there are, numbered from 1.
+    pub brokers: u32,
+    /// Whether replicas flush before they acknowledge.
+    pub flushes: bool,
+    /// A deliberate defect.
+    pub twin: Option<Twin>,
+    /// Whether to print every step.
+    pub is_printed: bool,
+}
+
+impl Plan {
+    /// Consecutive seeds cover three and five brokers, with and without flushing.
+    #[must_use]
+    pub fn of(seed: u64) -> Self {
+        Self {
+            seed,
+            brokers: if seed & 1 == 0 { 3 } else { 5 },
+            flushes: seed & 2 == 0,
+            twin: None,
+            is_printed: false,
+        }
+    }
+}
+
+/// Something that happens to one broker.
+#[derive(Debug)]
+pub(super) enum Step {
+    Input(Input),
+    /// It reads the current assignment.
+    Learn,
+    /// Its disk finishes one write.
+    Written,
+    Write,
+    Read,
+    Wake,
+}
+
+/// Everything outside the brokers.
+#[derive(Debug)]
+pub(super) struct World {
+    pub(super) plan: Plan,
+    pub(super) random: Random,
+    pub(super) now: TimeMs,
+    /// While set, messages are lost, repeated and reordered, and disks are sometimes slow.
+    pub(super) is_faulty: bool,
+    pub(super) assignment: Assignment,
+    /// Events on their way to the control plane.
+    pub(super) requests: Vec<(MemberId, Event)>,
+    pub(super) checker: Checker,
+    pub(super) tally: Tally,
+    cuts: BTreeSet<(MemberId, MemberId)>,
+    steps: BTreeMap<(TimeMs, u64), (MemberId, Step)>,
+    scheduled: u64,
+}
+
+/// The brokers and their world.
+#[derive(Debug)]
+pub struct Cluster {
+    pub(super) world: World,
+    pub(super) brokers: BTreeMap<MemberId, Broker>,
+}
+
+impl Cluster {
+    /// Running brokers with no assignment yet. Every message and disk write takes one millisecond.
+    #[must_use]
+    pub fn new(plan: Plan) -> Self {
+        let world = World {
+            plan,
+            random: Random::new(plan.seed),
+            now: TimeMs::ZERO,
+            is_faulty: false,
+            assignment: Assignment {
+                generation: Generation::ZERO,
+                leader: MemberId(1),
+                replicas: Vec::new(),
+                joining: Vec::new(),
+            },
+            requests: Vec::new(),
+            checker: Checker::default(),
+            tally: Tally::default(),
+            cuts: BTreeSet::new(),
+            steps: BTreeMap::new(),
+            scheduled: 0,
+        };
+        let brokers = (1..=plan.brokers)
+            .map(MemberId)
+            .map(|id| (id, Broker::new(id)))
+            .collect();
+        Self { world, brokers }
+    }
+
+    /// Lets time pass.
+    pub fn run_for(&mut self, ms: u64) {
+        let world = &mut self.world;
+        let until = world.now.plus(ms);
+        while let Some(next) = world
+            .steps
+            .first_entry()
+            .filter(|next| next.key().0 <= until)
+        {
+            let ((now, _), (id, step)) = next.remove_entry();
+            world.now = now;
+            match self.brokers.get_mut(&id).filter(|broker| broker.is_up) {
+                Some(broker) if broker.paused_until > now => {
+                    world.schedule(broker.paused_until.since(now), id, step)
+                }
+                Some(broker) => {
+                    world.trace(id, &step);
+                    broker.step(world, step);
+                }
+                None => {}
+            }
+        }
+        world.now = until;
+    }
+
+    /// Raises the generation, applies `change` and tells the brokers.
+    pub fn assign(&mut self, change: impl FnOnce(&mut Assignment)) {
+        self.world.assignment.generation.0 += 1;
+        change(&mut self.world.assignment);
+        self.announce();
+    }
+
+    fn announce(&mut self) {
+        for id in self.brokers.keys() {
+            let is_late = self.world.is_faulty && self.world.random.percent(25);
+            let delay = if is_late {
+                self.world.random.below(4_000)
+            } else {
+                1
+            };
+            self.world.schedule(delay, *id, Step::Learn);
+        }
+    }
+
+    /// Lets the control plane answer what brokers have asked so far.
+    pub fn answer_requests(&mut self) {
+        for (from, event) in std::mem::take(&mut self.world.requests) {
+            let is_deaf = self.world.is(Twin::KeepsGeneration);
+            let current = &mut self.world.assignment;
+            match event {
+                Event::NeedsGeneration { above, .. }
+                    if from == current.leader && above >= current.generation && !is_deaf =>
+                {
+                    self.assign(|next| next.generation = Generation(above.0 + 1));
+                }
+                Event::Seated { generation }
+                    if generation == current.generation && !current.joining.is_empty() =>
+                {
+                    current.replicas = std::mem::take(&mut current.joining);
+                    self.world.tally.set_changes += 1;
+                    self.announce();
+                }
+                Event::NeedsGeneration { .. }
+                | Event::Seated { .. }
+                | Event::Leading { .. }
+                | Event::Deposed { .. }
+                | Event::Stalled { .. } => {}
+            }
+        }
+    }
+
+    /// Sends a broker a write, which it takes if it serves.
+    pub fn write(&mut self, id: MemberId) {
+        self.world.schedule(0, id, Step::Write);
+    }
+
+    /// Sends a broker a read, which it takes if it serves.
+    pub fn read(&mut self, id: MemberId) {
+        self.world.schedule(0, id, Step::Read);
+    }
+
+    /// Kills a broker's process. What it has written stays.
+    pub fn kill(&mut self, id: MemberId) {
+        self.brokers.entry(id).and_modify(Broker::kill);
+    }
+
+    /// Kills a broker and drops what it has not flushed.
+    pub fn cut_power(&mut self, id: MemberId) {
+        self.brokers.entry(id).and_modify(|broker| {
+            broker.kill();
+            broker.disk.cut(broker.disk.flushed);
+            broker.disk.promise.lose_unflushed();
+        });
+    }
+
+    /// Starts a broker that is down.
+    pub fn restart(&mut self, id: MemberId) {
+        self.brokers
+            .entry(id)
+            .and_modify(|broker| broker.is_up = true);
+        self.world.schedule(0, id, Step::Learn);
+        for other in self.brokers.keys() {
+            self.world.soon(*other, Step::Input(Input::Connected(id)));
+        }
+    }
+
+    /// Stops a broker's process for a while.
+    pub fn pause(&mut self, id: MemberId, ms: u64) {
+        self.brokers
+            .entry(id)
+            .and_modify(|broker| broker.paused_until = self.world.now.plus(ms));
+    }
+
+    /// Drops all messages in one direction.
+    pub fn cut(&mut self, from: MemberId, to: MemberId) {
+        self.world.cuts.insert((from, to));
+    }
+
+    /// Drops all messages between one broker and the others.
+    pub fn isolate(&mut self, id: MemberId) {
+        self.world.cuts.extend(
+            self.brokers
+                .keys()
+                .flat_map(|other| [(id, *other), (*other, id)]),
+        );
+    }
+
+    /// Ends all cuts.
+    pub fn heal(&mut self) {
+        for (from, to) in std::mem::take(&mut self.world.cuts) {
+            self.world.soon(from, Step::Input(Input::Connected(to)));
+            self.world.soon(to, Step::Input(Input::Connected(from)));
+        }
+    }
+
+    /// The state of a broker's replica.
+    #[must_use]
+    pub fn status(&self, id: MemberId) -> Status {
+        let replica = self
+            .brokers
+            .get(&id)
+            .and_then(|broker| broker.replica.as_ref());
+        replica.map(Replica::status).unwrap_or_default()
+    }
+
+    /// What the control plane says now.
+    #[must_use]
+    pub fn assignment(&self) -> &Assignment {
+        &self.world.assignment
+    }
+
+    /// What has happened so far.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        Tally {
+            committed: self.world.checker.committed.len() as u64,
+            ..self.world.tally
+        }
+    }
+
+    /// The first violation of each rule.
+    #[must_use]
+    pub fn violations(&self) -> &[Violation] {
+        &self.world.checker.violations
+    }
+}
+
+impl World {
+    pub(super) fn is(&self, twin: Twin) -> bool {
+        self.plan.twin == Some(twin)
+    }
+
+    pub(super) fn trace(&self, id: MemberId, what: &dyn Debug) {
+        if self.plan.is_printed {
+            println!("{:>6} {} {what:?}", self.now, id.0);
+        }
+    }
+
+    pub(super) fn schedule(&mut self, delay_ms: u64, id: MemberId, step: Step) {
+        self.scheduled += 1;
+        self.steps
+            .insert((self.now.plus(delay_ms), self.scheduled), (id, step));
+    }
+
+    pub(super) fn soon(&mut self, id: MemberId, step: Step) {
+        let is_slow = self.is_faulty && self.random.percent(2);
+        let longest = if is_slow {
+            self.random.pick([20, 200, 3_000])
+        } else {
+            1
+        };
+        let delay = self.random.between(1, longest);
+        self.schedule(delay, id, step);
+    }
+
+    pub(super) fn send(&mut self, from: MemberId, to: MemberId, message: Message) {
+        self.tally.messages += 1;
+        if self.cuts.contains(&(from, to)) || (self.is_faulty && self.random.percent(1)) {
+            return;
+        }
+        if self.is_faulty && self.random.percent(3) {
+            let delay = self.random.below(3_000);
+            self.schedule(
+                delay,
+                to,
+                Step::Input(Input::Message(from, message.clone())),
+            );
+        }
+        self.soon(to, Step::Input(Input::Message(from, message)));
+    }
+}

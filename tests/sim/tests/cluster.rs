@@ -1,0 +1,225 @@
+//! Replication under a sample of seeds, with deliberate defects, and in the cases that shaped its rules.
+
+use felix_engine::replica::{MemberId, Phase};
+use felix_model::{Generation, Offset};
+use felix_sim::cluster::{Check, Cluster, Plan, Tally, Twin, run};
+
+const A: MemberId = MemberId(1);
+const B: MemberId = MemberId(2);
+const C: MemberId = MemberId(3);
+const D: MemberId = MemberId(4);
+const E: MemberId = MemberId(5);
+
+#[test]
+fn three_and_five_brokers_keep_every_rule_under_a_sample_of_seeds() {
+    let mut tally = Tally::default();
+    for seed in 1..=24 {
+        let outcome = run(Plan::of(seed));
+        assert_eq!(outcome.violations, [], "seed {seed}");
+        tally += outcome.tally;
+    }
+    let counts = [
+        tally.takeovers,
+        tally.truncations,
+        tally.copies,
+        tally.set_changes,
+        tally.reads,
+    ];
+    assert!(counts.iter().all(|count| *count > 20), "{tally:?}");
+    assert_eq!(run(Plan::of(7)), run(Plan::of(7)));
+}
+
+#[test]
+fn every_check_catches_a_broken_twin() {
+    for (twin, check) in [
+        (Twin::AcksAlone, Check::Durable),
+        (Twin::IgnoresLoss, Check::Durable),
+        (Twin::SeatsEarly, Check::Durable),
+        (Twin::ForgetsPromise, Check::OneWriter),
+        (Twin::ReadsAlone, Check::Linearizable),
+        (Twin::KeepsGeneration, Check::Live),
+        (Twin::AltersRecords, Check::Equal),
+        (Twin::Chatters, Check::Quiet),
+    ] {
+        let mut found = (1..500).flat_map(|seed| {
+            run(Plan {
+                twin: Some(twin),
+                ..Plan::of(seed)
+            })
+            .violations
+        });
+        assert!(found.any(|violation| violation.check == check), "{twin:?}");
+    }
+}
+
+#[test]
+fn a_follower_that_lost_power_does_not_help_to_replace_the_leader() {
+    let mut cluster = with_a_record_that_only_the_dead_leader_has();
+    elect(&mut cluster, C);
+    cluster.run_for(60_000);
+    assert_eq!(cluster.status(C).phase, Phase::Fencing);
+    assert_recovers(cluster);
+}
+
+#[test]
+fn an_operator_can_accept_the_loss_and_the_old_leader_then_follows() {
+    let mut cluster = with_a_record_that_only_the_dead_leader_has();
+    cluster.assign(|next| (next.leader, next.replicas) = (C, vec![B, C]));
+    cluster.run_for(10_000);
+    assert_eq!(cluster.status(C).phase, Phase::Leading);
+    cluster.assign(|next| next.joining = vec![A, B, C]);
+    cluster.restart(A);
+    cluster.run_for(100);
+    assert_eq!(cluster.status(A).phase, Phase::Following);
+    assert_eq!(cluster.tally().truncations, 1);
+}
+
+#[test]
+fn a_record_of_an_old_generation_on_a_majority_is_not_committed_by_counting() {
+    let mut cluster = led_by_a(3);
+    cluster.cut(A, C);
+    cluster.cut(B, A);
+    write(&mut cluster, A);
+    assert_eq!(cluster.status(B).end, Offset(2));
+    cluster.assign(|_| {});
+    cluster.heal();
+    let mut marks = Vec::new();
+    for _ in 0..100 {
+        cluster.run_for(1);
+        marks.push(cluster.tally().committed);
+    }
+    marks.dedup();
+    assert_eq!(
+        marks,
+        [1, 3],
+        "the old record is committed only with the start record"
+    );
+    assert_recovers(cluster);
+}
+
+#[test]
+fn a_seated_that_arrives_after_a_change_of_leader_changes_nothing() {
+    let mut cluster = led_by_a(5);
+    cluster.assign(|next| next.joining = vec![A, D, E]);
+    cluster.run_for(100);
+    cluster.isolate(D);
+    cluster.isolate(E);
+    elect(&mut cluster, B);
+    write(&mut cluster, B);
+    assert_eq!(
+        cluster.tally().committed,
+        4,
+        "newcomers that are down block nobody"
+    );
+    cluster.answer_requests();
+    assert_eq!(cluster.assignment().replicas, [A, B, C]);
+    assert_recovers(cluster);
+}
+
+#[test]
+fn once_seated_is_reported_both_sets_must_hold_a_write() {
+    for unreachable in [[B, C], [D, E]] {
+        let mut cluster = led_by_a(5);
+        cluster.assign(|next| next.joining = vec![A, D, E]);
+        cluster.run_for(100);
+        unreachable.into_iter().for_each(|id| cluster.isolate(id));
+        write(&mut cluster, A);
+        assert_eq!(cluster.tally().committed, 2);
+        assert_recovers(cluster);
+    }
+}
+
+#[test]
+fn a_control_plane_restored_to_an_older_generation_is_led_above_the_promises() {
+    let mut cluster = led_by_a(3);
+    for leader in [B, C, A] {
+        elect(&mut cluster, leader);
+        write(&mut cluster, leader);
+    }
+    cluster.assign(|old| (old.generation, old.leader) = (Generation(2), B));
+    cluster.run_for(100);
+    assert_eq!(cluster.status(B).phase, Phase::Following);
+    cluster.answer_requests();
+    assert_eq!(cluster.assignment().generation, Generation(5));
+    assert_recovers(cluster);
+}
+
+#[test]
+fn a_paused_leader_that_wakes_during_a_read_does_not_answer_it() {
+    let mut cluster = led_by_a(3);
+    cluster.pause(A, 1_000);
+    cluster.read(A);
+    elect(&mut cluster, B);
+    write(&mut cluster, B);
+    cluster.run_for(2_000);
+    assert_eq!(cluster.tally().reads, 0);
+    assert_recovers(cluster);
+}
+
+#[test]
+fn a_leader_that_hears_nobody_steps_down_at_the_deadline_of_a_write_or_read() {
+    for request in [Cluster::write, Cluster::read] {
+        let mut cluster = led_by_a(3);
+        cluster.cut(B, A);
+        cluster.cut(C, A);
+        request(&mut cluster, A);
+        cluster.run_for(2_999);
+        assert_eq!(cluster.status(A).phase, Phase::Leading);
+        cluster.run_for(1);
+        assert_eq!(cluster.status(A).phase, Phase::Waiting);
+        assert_recovers(cluster);
+    }
+}
+
+#[test]
+fn a_replica_that_missed_hundreds_of_generations_is_copied_anew() {
+    let mut cluster = led_by_a(3);
+    cluster.kill(C);
+    for leader in [A, B].repeat(100) {
+        elect(&mut cluster, leader);
+        write(&mut cluster, leader);
+    }
+    cluster.restart(C);
+    elect(&mut cluster, C);
+    assert_eq!(cluster.tally().truncations, 1);
+    assert_recovers(cluster);
+}
+
+fn led_by_a(brokers: u32) -> Cluster {
+    let mut cluster = Cluster::new(Plan {
+        brokers,
+        flushes: false,
+        ..Plan::of(1)
+    });
+    cluster.assign(|first| first.replicas = vec![A, B, C]);
+    cluster.run_for(100);
+    assert_eq!(cluster.status(A).phase, Phase::Leading);
+    cluster
+}
+
+fn with_a_record_that_only_the_dead_leader_has() -> Cluster {
+    let mut cluster = led_by_a(3);
+    cluster.isolate(C);
+    write(&mut cluster, A);
+    assert_eq!(cluster.tally().committed, 2);
+    cluster.cut_power(B);
+    cluster.kill(A);
+    cluster.restart(B);
+    cluster.heal();
+    cluster
+}
+
+fn elect(cluster: &mut Cluster, leader: MemberId) {
+    cluster.assign(|next| next.leader = leader);
+    cluster.run_for(100);
+}
+
+fn write(cluster: &mut Cluster, leader: MemberId) {
+    cluster.write(leader);
+    cluster.run_for(100);
+}
+
+fn assert_recovers(mut cluster: Cluster) {
+    cluster.recover();
+    assert_eq!(cluster.violations(), []);
+}
