@@ -61,6 +61,10 @@ tool_kafka() {
     ls -d "$FELIX_KAFKA_CLIENTS"/{kafkajs,go,java} >/dev/null
 }
 
+tool_cluster() {
+  tool_go && debian iptables iptables && debian ip iproute2 && virtualenv cluster-venv tests/cluster/requirements.txt
+}
+
 # Identity providers and browser drivers.
 tool_identity() {
   npm_cached identity && tool_go && (cd tests/identity/zitadel && go build -o "$FELIX_ZITADEL" .) &&

@@ -1,0 +1,117 @@
+"""Runs `felixctl dev --nodes 3` and injects faults into its brokers."""
+
+import contextlib
+import ctypes
+import json
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+NETWORK_FAULTS = ["isolate", "block-peers"]
+CLONE_NEWNET = 0x40000000
+# Each broker runs under a group id of its own, by which the firewall knows its packets.
+FIRST_GROUP = 61000
+PATIENCE_SECONDS = 180
+
+
+def until(missing: Callable[[], object], what: str) -> None:
+    """Waits until `missing` returns nothing."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while left := missing():
+        assert time.monotonic() < deadline, f"timed out waiting for {what}: {left}"
+        time.sleep(0.2)
+
+
+class Cluster:
+    """Three brokers. As root, this process and its children move into a private network, where cuts are possible."""
+
+    def __init__(self, programs: Path, home: Path, cleanup: contextlib.ExitStack) -> None:
+        self.private_network = ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
+        if self.private_network:
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        self.felixctl, self.home, self.cleanup = str(programs / "felixctl"), home, cleanup
+        self.environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
+        ready = home / "ready.json"
+        # Fixed ports lie below those of outgoing connections, which could take the port of a stopped broker.
+        ports = "20000" if self.private_network else "0"
+        dev = self.spawn("dev", ["dev", "--nodes", "3", "--port-base", ports, "--ready-file", str(ready)])
+        until(lambda: dev.poll() is None and not ready.exists(), "the cluster to start")
+        self.ready = json.loads(ready.read_text())
+        self.nodes = {node["name"]: node for node in self.ready["nodes"]}
+        self.brokers: dict[str, subprocess.Popen] = {}
+        for name, node in self.nodes.items():
+            os.kill(node["pid"], signal.SIGKILL)
+            until(Path(f"/proc/{node['pid']}").exists, f"{name} to end")
+            self.start(name)
+
+    def spawn(self, name: str, arguments: list[str], group: int | None = None) -> subprocess.Popen:
+        """Starts felixctl, which writes to NAME.out and NAME.log."""
+        with open(self.home / f"{name}.out", "w") as out, open(self.home / f"{name}.log", "a") as log:
+            process = subprocess.Popen(
+                [self.felixctl, *arguments],
+                env=self.environment,
+                stdin=subprocess.PIPE,
+                stdout=out,
+                stderr=log,
+                group=group,
+                bufsize=0,
+            )
+        self.cleanup.callback(process.wait)
+        self.cleanup.callback(process.kill)
+        return process
+
+    def output(self, name: str) -> list[str]:
+        """The complete lines that a spawned process has printed."""
+        return (self.home / f"{name}.out").read_text().split("\n")[:-1]
+
+    def run(self, *arguments: str) -> str:
+        return subprocess.check_output([self.felixctl, *arguments, "--timeout", "60s"], env=self.environment, text=True)
+
+    def group(self, name: str) -> int | None:
+        return FIRST_GROUP + list(self.nodes).index(name) if self.private_network else None
+
+    def start(self, name: str) -> None:
+        command = self.nodes[name]["command"]
+        broker = self.brokers[name] = self.spawn(name, command[1:], self.group(name))
+        until(lambda: broker.poll() is None and not self.output(name), f"{name} to start")
+        assert broker.poll() is None, f"{name} did not start"
+
+    @contextlib.contextmanager
+    def fault(self, kind: str, name: str) -> Iterator[None]:
+        """The fault lasts as long as the block."""
+        broker = self.brokers[name]
+        if kind == "pause":
+            broker.send_signal(signal.SIGSTOP)
+            yield
+            broker.send_signal(signal.SIGCONT)
+        elif kind == "isolate":
+            # Dropped on arrival, because a drop on the way out gives the sender an error.
+            self.firewall(f"-A OUTPUT -m owner --gid-owner {self.group(name)} -j MARK --set-mark 1")
+            self.firewall("-A INPUT -m mark --mark 1 -j DROP")
+            yield
+            self.firewall("-F")
+        elif kind == "block-peers":
+            # The broker can still call its peers, and clients and the control plane notice nothing.
+            plan = json.loads(Path(self.nodes[name]["command"][-1]).read_text())
+            self.firewall(f"-A INPUT -p tcp --dport {plan['ports']['peer'].rpartition(':')[2]} -j DROP")
+            yield
+            self.firewall("-F")
+        else:
+            broker.send_signal(signal.SIGKILL if kind == "kill" else signal.SIGTERM)
+            broker.communicate(timeout=PATIENCE_SECONDS)
+            yield
+            self.start(name)
+
+    def firewall(self, rule: str) -> None:
+        if not self.private_network:
+            raise RuntimeError("network faults need a private network")
+        subprocess.run(["iptables", *rule.split()], check=True)
+
+    def replicas(self, stream: str) -> list[bytes]:
+        """The bytes of the stream's first shard on each broker."""
+        pattern = f"streams/*/*/{stream}@*/0/data/[0-9]*.log"
+        segments = [sorted(Path(node["data_dir"]).glob(pattern)) for node in self.nodes.values()]
+        return [b"".join(map(Path.read_bytes, files)) for files in segments]
