@@ -191,7 +191,11 @@ proptest! {
                 1 => drop(world.register(BrokerSpec { disk_id: name, ..broker(n) })),
                 2 => world.down(n),
                 3 => drop(world.replicate("s", n)),
-                4 => drop(world.ask(old.leader.0, old.generation.0, ShardChange::Seated)),
+                4 => {
+                    world.ask(old.leader.0, old.generation.0, ShardChange::Seated);
+                    // A request that arrives after its sender was marked down can seat live replicas.
+                    world.run(&Command::Cluster(ClusterCommand::Repair))?;
+                }
                 5 => drop(world.ask(old.leader.0, old.generation.0, ShardChange::Resign)),
                 6 => drop(world.create(&name, 2, n)),
                 _ => drop(world.run(&Command::DeleteStream("t".parse()?, "ns".parse()?, name.parse()?))),

@@ -107,6 +107,12 @@ async fn read_shard(
     if nothing {
         return Ok(Printed::More);
     }
+    // After a failover the log ends in a control record, which no subscriber is sent. If the last
+    // record cannot be read, the subscription reports that after the records before it.
+    let end = match super::tail::last_records(client, &args.stream, (shard, end), 1).await {
+        Ok(last) => last.back().map_or(0, |(offset, _)| offset + 1),
+        Err(_) => end,
+    };
     let mut show = args.show.clone();
     show.shard = Some(shard);
     let mut reader = Reader::open(app, settings, client, &args.stream, from, &show).await?;

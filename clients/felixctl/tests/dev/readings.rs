@@ -38,7 +38,10 @@ fn a_key_is_set_read_changed_under_a_condition_and_removed() {
     assert_eq!(exit, 7);
     assert!(error["current_version"].as_u64() > Some(version));
     assert_eq!(node.ok(&["cache", "rm", "config", "k"]), "k is removed\n");
-    assert_eq!(node.ok(&["cache", "rm", "config", "k"]), "k did not exist\n");
+    assert_eq!(
+        node.ok(&["cache", "rm", "config", "k"]),
+        "k did not exist\n"
+    );
     let (exit, error) = refused(&node, &["cache", "get", "config", "k"]);
     assert_eq!((exit, &error["code"]), (3, &json!("no_entry")));
 }

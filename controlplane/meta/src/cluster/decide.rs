@@ -29,7 +29,7 @@ pub enum ClusterCommand {
     ChangeShards(BrokerId, Vec<ShardRequest>),
     /// Give up the replicas of a shard that are not live, with any records that only they hold.
     Promote(ResourceId, ShardIndex),
-    /// Make the assignments that did not fit into earlier events.
+    /// Make the assignments that earlier events left open.
     Repair,
 }
 

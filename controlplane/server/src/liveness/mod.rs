@@ -113,7 +113,7 @@ async fn mark_down(authority: Authority, brokers: Vec<BrokerId>) {
     }
 }
 
-/// Makes the assignments that did not fit into the event that called for them.
+/// Makes the assignments that did not fit into one event, or that a leader's request made possible.
 async fn repair(authority: &Authority) {
     let mut checked = Revision(0);
     loop {

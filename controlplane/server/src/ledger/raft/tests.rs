@@ -277,6 +277,13 @@ impl Ledger for Shared {
         self.1.snapshot()
     }
 
+    fn pool_heartbeats(
+        &self,
+        heard: &[felix_meta::BrokerId],
+    ) -> Option<crate::ledger::HeartbeatCounts> {
+        self.0.pool_heartbeats(heard)
+    }
+
     fn standing(&self) -> Standing {
         self.0.standing()
     }
