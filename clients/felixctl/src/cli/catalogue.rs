@@ -89,7 +89,7 @@ pub struct StreamCreate {
     /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append) [default: create]
     #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
     pub timestamps: Option<String>,
-    /// Largest record, key and headers included [default: 1MiB]
+    /// Largest record, headers included [default: 1MiB]
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
     /// How a key chooses its shard; murmur2 agrees with Kafka's clients [default: modulo]
@@ -133,7 +133,7 @@ pub struct StreamSet {
     /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append)
     #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
     pub timestamps: Option<String>,
-    /// Largest record, key and headers included
+    /// Largest record, headers included
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
     /// Keep records on disk (true) or only in memory (false)
