@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use felix_client::Client;
 use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
+use felix_client::{Client, PageLimits};
 use serde_json::{Map, Value};
 
 use super::connect::connect;
@@ -116,14 +116,32 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         "size_bytes".into(),
         shards.iter().map(|it| it.bytes).sum::<u64>().into(),
     );
-    let mut newest = None;
+    let (mut records, mut newest) = (0_u64, None);
     for (index, shard) in (0..).zip(&shards) {
         let last = tail::last_records(client, &name, (index, shard.high_watermark), 1)
             .await
             .ok()?;
-        newest = newest.max(last.back().map(|(_, micros)| micros / 1_000));
+        let Some(&(last, micros)) = last.back() else {
+            continue;
+        };
+        // A replicated log begins with a control record, and may end with one.
+        let limits = PageLimits {
+            records: 1,
+            ..PageLimits::default()
+        };
+        let page = client
+            .stream_read(&name, index, shard.start, limits)
+            .await
+            .ok()?;
+        let first = page
+            .records
+            .first()
+            .map_or(page.next_offset, |it| it.offset);
+        records += (last + 1).saturating_sub(first);
+        newest = newest.max(i64::try_from(micros / 1_000).ok());
     }
-    stream.insert("newest".into(), show_time(newest?.try_into().ok()?).into());
+    stream.insert("records".into(), Value::from(records));
+    stream.insert("newest".into(), newest.map(show_time).into());
     Some(())
 }
 

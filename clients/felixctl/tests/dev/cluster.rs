@@ -35,6 +35,11 @@ fn a_single_node_grows_into_a_cluster_that_survives_its_first_broker() {
         assert_eq!(made["consistency"], consistency, "{args}");
     }
     until("the copies are made", || shard()["state"] == "ok");
+    cluster.ok(&["pub", "new", "x"]);
+    assert_eq!(
+        cluster.json(&["stream", "info", "new", "--timeout", "60s"])["records"],
+        1
+    );
 
     let first = cluster.ready()["nodes"][0].clone();
     let pid = Pid::from_raw(first["pid"].as_i64().expect("a number") as i32);

@@ -66,6 +66,14 @@ fn sub_follows_several_streams_and_prefixes() {
     node.sh("sub asia.*").says(3, &["matches asia.*"]);
 }
 
+#[test]
+fn an_export_includes_a_tombstone_at_the_very_end() {
+    let node = Node::ephemeral();
+    node.feed("pub orders --ndjson", r#"{"key":"gone","value":null}"#)
+        .ok();
+    assert_eq!(node.json(&["read", "orders"])["key"], "gone");
+}
+
 fn sorted(text: &str) -> String {
     let mut lines: Vec<_> = text.split_inclusive('\n').collect();
     lines.sort_unstable();

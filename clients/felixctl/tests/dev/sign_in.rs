@@ -60,6 +60,24 @@ async fn a_strict_provider_is_understood_and_its_demand_for_interaction_is_expla
         .says(4, &["https://example.com/device", "interaction_required", "sign in again"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hint_for_a_user_without_a_role_names_the_principal_of_the_mapped_claim() {
+    let node = Node::ephemeral();
+    let issuer = node.ready()["issuer_url"].as_str().unwrap().to_owned();
+    node.sh(&format!(
+        "idp add {issuer} --audience felix-dev --subject-claim email --groups-claim none"
+    ))
+    .ok();
+    node.sh("rbac policy add role:w stream:dev/default/orders stream.publish")
+        .ok();
+    let flags = format!("--issuer {issuer} --client-id felix-dev");
+    let refused = login(&node, &flags).await;
+    refused.says(4, &["felixctl rbac grouping add"]);
+    let (_, hint) = refused.stderr.rsplit_once("felixctl ").unwrap();
+    node.sh(&hint.replace("ROLE", "role:w")).ok();
+    login(&node, &flags).await.ok();
+}
+
 type Fields = Form<HashMap<String, String>>;
 
 /// Like Google: wants the client's id in the body, refuses `offline_access`, says `verification_url`.
