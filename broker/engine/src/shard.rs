@@ -89,6 +89,18 @@ impl Shard {
         }
     }
 
+    /// For a recovered log that holds only control batches from `visible_end` on.
+    #[must_use]
+    pub fn with_visible_end(mut self, visible_end: Offset) -> Self {
+        self.visible_end = visible_end.min(self.end);
+        self
+    }
+
+    /// The end of the last committed record that readers are sent. Control batches may follow it.
+    pub fn visible_end(&self) -> Offset {
+        self.visible_end
+    }
+
     /// Advances by one input and pushes what must be done. `now` must not go back.
     pub fn handle(&mut self, now: TimeMs, input: Input, effects: &mut Vec<Effect>) {
         match input {

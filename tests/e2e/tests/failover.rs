@@ -258,6 +258,15 @@ async fn all_brokers_killed_at_once_come_back_with_everything() -> Outcome {
     }
     cluster.in_sync("s").await?;
     assert_eq!(cluster.home.payloads("s").await?, ["kept"]);
+    // The log now ends in a generation-start record, which a reader must not wait for.
+    let mut history = cluster
+        .client(0)
+        .await?
+        .subscribe("s")
+        .from_earliest()
+        .await?;
+    history.next().await?;
+    assert_eq!(history.position(), history.live_offset());
     Ok(())
 }
 
@@ -307,7 +316,7 @@ async fn lowering_the_replication_and_deleting_a_stream_free_the_disks() -> Outc
         until(async || {
             match cluster
                 .home
-                .segments("/s/")?
+                .segments("/s@")?
                 .iter()
                 .filter(|path| path.to_string_lossy().contains("/data/"))
                 .count()

@@ -14,7 +14,7 @@ use felix_journal::{
     LogHandle, LogOptions, LogReader, OpenRefused, ReadRefused, RetentionPolicy, RollFailed,
     SyncFailed, SyncMode, WriteFailure,
 };
-use felix_model::{Generation, Offset, TimeMs};
+use felix_model::{BatchHeader, Generation, Offset, TimeMs};
 use felix_replication::{Leader, LogId, Storage};
 
 use super::cluster::{Cluster, NotServed, Role};
@@ -80,6 +80,21 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
+    /// Where the control batches at the end of the log begin. A reader that waits for the end itself would wait
+    /// forever, because it is never sent them. Blocking.
+    pub(crate) fn visible_end(&self) -> Offset {
+        let (reader, mut end) = (self.log.reader(), self.end);
+        while end > self.start
+            && let Ok(page) = reader.read(Offset(end.0 - 1), 1, end)
+            && let Some(Ok(last)) = page.batches.first().map(|batch| BatchHeader::parse(batch))
+            && last.is_control()
+            && last.base() < end
+        {
+            end = last.base();
+        }
+        end
+    }
+
     /// The options of a core that continues this log.
     pub(crate) fn shard_options(&self) -> ShardOptions {
         let mut options = ShardOptions::durable(self.commit);
@@ -433,7 +448,7 @@ pub(crate) fn replay(
             page => page?,
         };
         for batch in &page.batches {
-            if !felix_model::BatchHeader::parse(batch)?.is_control() {
+            if !BatchHeader::parse(batch)?.is_control() {
                 each(batch)?;
             }
         }

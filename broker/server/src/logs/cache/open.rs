@@ -57,7 +57,8 @@ impl Caches {
             }
             Ok(())
         })?;
-        let core = Shard::new(opened.shard_options(), ProducerTable::new(0));
+        let core = Shard::new(opened.shard_options(), ProducerTable::new(0))
+            .with_visible_end(opened.visible_end());
         let core = CacheShard::new(core, options, fold);
         let cell = Cell::new(core, Some(opened.log.clone()), self.runtime.clone());
         opened.log.report_to(&cell);

@@ -51,7 +51,7 @@ impl Streams {
             }
         }
         let cell = Cell::new(
-            Shard::new(options, producers),
+            Shard::new(options, producers).with_visible_end(opened.visible_end()),
             state,
             Some(log.clone()),
             self.runtime.clone(),
