@@ -119,26 +119,32 @@ async fn groups_recover_when_a_schedule_fell_due_while_their_shard_opened_on_a_f
         return;
     };
     let node = home.start().await.unwrap();
-    let schedule = node.client().await.unwrap().schedule("orders").unwrap();
-    let due = SystemTime::now() + Duration::from_secs(2);
-    schedule.add(due, "job").await.unwrap();
+    // The failed write races with the opening, so many shards are needed to meet the bad order.
+    home.ok(&["stream", "create", "jobs", "--shards", "32"])
+        .await
+        .unwrap();
+    let schedule = node.client().await.unwrap().schedule("jobs").unwrap();
+    let due = SystemTime::now() + Duration::from_secs(4);
+    for key in 0..64 {
+        let job = felix_client::Record::new("job").key(key.to_string());
+        schedule.add(due, job).await.unwrap();
+    }
     node.stop().await.unwrap();
     // There is room to open the logs, but less than the reserve that a write must leave.
     let space = rustix::fs::statvfs(&broker).unwrap();
     let ballast = broker.join("ballast");
     std::fs::write(
         &ballast,
-        vec![0; (space.f_bavail * space.f_frsize) as usize - 128 * 1024],
+        vec![0; (space.f_bavail * space.f_frsize) as usize - 400_000],
     )
     .unwrap();
     eventually(async || due.elapsed().ok()).await.unwrap();
     let _node = home.start().await.unwrap();
-    // A read waits until the shard is open.
-    home.payloads("orders").await.unwrap();
+    // A read waits until the shards are open.
+    home.payloads("jobs").await.unwrap();
     std::fs::remove_file(&ballast).unwrap();
-    let poll = ["group", "poll", "orders", "g", "--wait", "30s"];
-    assert_eq!(home.ok(&poll).await.unwrap(), "job\n");
-    assert_eq!(home.payloads("orders").await.unwrap(), ["job"]);
+    let fired = async || Some(home.payloads("jobs").await.ok()?.len()).filter(|jobs| *jobs >= 64);
+    assert_eq!(eventually(fired).await, Some(64));
 }
 
 #[tokio::test]

@@ -55,12 +55,20 @@ async fn work(
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let delay = args.delay.map(|time| capped_delay(app, time));
+    // A printed record is acknowledged while the next one is claimed, which saves a round trip.
+    let mut printed: Option<Job> = None;
     for _ in 0..args.count.unwrap_or(u64::MAX) {
-        let job = tokio::select! {
-            biased;
-            () = signals.stopping() => break,
-            job = worker.next() => job.map_err(failed)?,
+        let next = async {
+            tokio::select! {
+                biased;
+                () = signals.stopping() => Ok::<_, Failure>(None),
+                job = worker.next() => Ok(Some(job)),
+            }
         };
+        let ((), Some(job)) = tokio::try_join!(ack(printed.take()), next)? else {
+            break;
+        };
+        let job = job.map_err(failed)?;
         let outcome = match &args.exec {
             Some(command) => exec::run(args, command, &job, signals).await,
             None => print_record(app, args, &job, signals).await,
@@ -68,6 +76,10 @@ async fn work(
         let label = format!("shard {} offset {}", job.shard, job.offset);
         let settled = match &outcome {
             Ok(Outcome::Done) if args.ack == AckMode::None => continue,
+            Ok(Outcome::Done) if args.exec.is_none() => {
+                printed = Some(job);
+                continue;
+            }
             Ok(Outcome::Done) => job.ack().await,
             Ok(Outcome::Failed { status, reason }) => {
                 let attempt = job.attempts;
@@ -90,11 +102,24 @@ async fn work(
             Err(_) => job.release().await,
         };
         outcome?;
-        match settled {
-            Err(SettleFailed::Call(error)) => return Err(failed(error)),
-            Err(stale) => note(&format!("{label}: {stale}")),
-            Ok(()) => {}
-        }
+        check(settled)?;
+    }
+    ack(printed).await
+}
+
+async fn ack(job: Option<Job>) -> Result<(), Failure> {
+    match job {
+        Some(job) => check(job.ack().await),
+        None => Ok(()),
+    }
+}
+
+/// A lost claim is reported, and the worker goes on.
+fn check(settled: Result<(), SettleFailed>) -> Result<(), Failure> {
+    match settled {
+        Err(SettleFailed::Call(error)) => return Err(failed(error)),
+        Err(stale) => note(&stale.to_string()),
+        Ok(()) => {}
     }
     Ok(())
 }
