@@ -39,6 +39,7 @@ step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafk
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
 step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests/kafka/recovery.py "$bin"
 step kafka-differential full  clients  15 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin"
+step kafka-cluster      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/cluster.py "$bin"
 step kafka-clients      full  clients  25 'programs python kafka' "$kafka_python" tests/kafka/matrix.py "$bin"
 step kafka-interop      full  clients  10 'programs python kafka' "$python" tests/kafka/interop.py "$bin"
 step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"

@@ -438,6 +438,21 @@ pub(crate) fn replay(
     range: Range<Offset>,
     mut each: impl FnMut(&Bytes) -> Result<(), RecoveryError>,
 ) -> Result<(), RecoveryError> {
+    replay_all(reader, range, |batch| {
+        if BatchHeader::parse(batch)?.is_control() {
+            Ok(())
+        } else {
+            each(batch)
+        }
+    })
+}
+
+/// Like [`replay`], with control batches.
+pub(crate) fn replay_all(
+    reader: &LogReader,
+    range: Range<Offset>,
+    mut each: impl FnMut(&Bytes) -> Result<(), RecoveryError>,
+) -> Result<(), RecoveryError> {
     let mut from = range.start;
     while from < range.end {
         let page = match reader.read(from, REPLAY_PAGE_BYTES, range.end) {
@@ -447,11 +462,7 @@ pub(crate) fn replay(
             }
             page => page?,
         };
-        for batch in &page.batches {
-            if !BatchHeader::parse(batch)?.is_control() {
-                each(batch)?;
-            }
-        }
+        page.batches.iter().try_for_each(&mut each)?;
         if page.next <= from {
             return Err(format!("the log cannot be read past offset {from}").into());
         }

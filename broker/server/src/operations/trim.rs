@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
-use felix_engine::{AppendRefused, Draft};
+use felix_engine::AppendRefused;
 use felix_journal::Disk;
 use felix_meta::Cleanup;
 use felix_model::{Offset, ShardIndex, StreamId};
@@ -14,15 +14,12 @@ use tokio::sync::oneshot;
 
 use super::permissions::{forbidden, may};
 use super::shared::Shared;
-use crate::clock::now;
 use crate::errors::{NotPublished, not_appended};
+use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
 use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{Kind, StreamSpec, log_start};
-
-/// The type of a trim's control record, far above those that Kafka uses.
-const TRIM_RECORD: i16 = 100;
 
 /// Every reader that comes too late is sent a trim's headers.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
@@ -78,11 +75,17 @@ impl Trim {
     }
 
     /// Deletes the records below `before`, which must be committed. Returns the new start.
-    pub(crate) async fn delete(
-        self,
-        before: Offset,
-        headers: Option<Bytes>,
-    ) -> Result<Offset, Failure> {
+    pub(crate) async fn delete(self, before: Offset) -> Result<Offset, Failure> {
+        let is_replicated = self.cell.log().is_some_and(|log| log.role() != Role::Alone);
+        if is_replicated && before > self.marks().start {
+            self.append_record(before, None, &[])
+                .await
+                .map_err(NotPublished::into_failure)?;
+        }
+        self.raise_start(before, None).await
+    }
+
+    async fn raise_start(self, before: Offset, headers: Option<Bytes>) -> Result<Offset, Failure> {
         let raising = tokio::task::spawn_blocking(move || {
             log_start::raise_start(
                 self.disk.as_ref(),
@@ -130,12 +133,22 @@ impl Trim {
         if before <= marks.start {
             return Ok((None, marks.start));
         }
-        let record = record(before, payload)
+        self.append_record(before, Some(expected), payload).await?;
+        Ok((Some(expected), self.raise_start(before, headers).await?))
+    }
+
+    async fn append_record(
+        &self,
+        before: Offset,
+        expected: Option<Offset>,
+        headers: &[u8],
+    ) -> Result<(), NotPublished> {
+        let record = log_start::trim_record(before, headers)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         let (done, outcome) = oneshot::channel();
         self.cell.append(
             record,
-            Some(expected),
+            expected,
             None,
             Box::new(move |outcome, _| {
                 // The caller may have disconnected.
@@ -146,7 +159,7 @@ impl Trim {
             .await
             .unwrap_or(Err(AppendRefused::OutcomeUnknown))
             .map_err(not_appended)?;
-        Ok((Some(expected), self.delete(before, headers).await?))
+        Ok(())
     }
 }
 
@@ -171,13 +184,6 @@ fn location(
 ) -> Option<(Arc<dyn Disk>, PathBuf)> {
     let directory = shared.shards.log_spec(spec, shard).ok()?.directory;
     Some((Arc::clone(&shared.shards.store.as_ref()?.disk), directory))
-}
-
-/// A trim record. Its value is `version u16 (0) | before u64 | headers`.
-fn record(before: Offset, headers: &[u8]) -> Result<Draft, Box<dyn std::error::Error>> {
-    let value = [&[0, 0][..], &before.0.to_be_bytes(), headers].concat();
-    let batch = felix_model::batch::control_batch(TRIM_RECORD, now().0.cast_signed(), &value)?;
-    Ok(Draft::from_log(batch)?)
 }
 
 fn invalid(reason: &str, message: &str) -> Failure {

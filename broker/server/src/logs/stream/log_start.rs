@@ -1,23 +1,62 @@
 //! Deletes records below an offset.
 //!
 //! The journal removes only whole segments, so the exact start offset is stored in a small file beside the log. A second
-//! file holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian.
+//! file holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian. Replicas learn of
+//! a deletion from a control record, whose value is `version u16 (0) | offset u64 | headers`.
 
+use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use felix_journal::{Disk, DiskError, RetentionPolicy, durable};
-use felix_model::Offset;
-use felix_model::batch::checksum;
+use bytes::{Buf, Bytes};
+use felix_engine::Draft;
+use felix_journal::{Disk, DiskError, LogReader, RetentionPolicy, durable};
+use felix_model::batch::{checksum, control_batch};
+use felix_model::{BatchHeader, Offset, Records};
 
 use super::shard::Cell;
 use crate::clock::now;
-use crate::logs::log::RecoveryError;
+use crate::logs::log::{RecoveryError, replay_all};
 use crate::logs::registry::OpenShard;
 
 const START: &str = "start";
 const HEADERS: &str = "trim-headers";
+
+/// The type of a trim's control record, far above those that Kafka uses.
+const TRIM_RECORD: u8 = 100;
+
+/// The control record of a deletion below `before`.
+pub(crate) fn trim_record(before: Offset, headers: &[u8]) -> Result<Draft, RecoveryError> {
+    let value = [&[0, 0][..], &before.0.to_be_bytes(), headers].concat();
+    let batch = control_batch(TRIM_RECORD.into(), now().0.cast_signed(), &value)?;
+    Ok(Draft::from_log(batch)?)
+}
+
+/// Stores the highest start that the trim records in a committed range name. Blocking.
+pub(crate) fn replay_trims(
+    disk: &dyn Disk,
+    log_directory: &Path,
+    log: &LogReader,
+    range: Range<Offset>,
+) -> Result<(), RecoveryError> {
+    let mut highest: Option<(Offset, Bytes)> = None;
+    replay_all(log, range, |batch| {
+        if BatchHeader::parse(batch)?.is_control()
+            && let Some(record) = Records::new(batch)?.next().transpose()?
+            && record.key.as_deref() == Some(&[0, 0, 0, TRIM_RECORD][..])
+        {
+            let mut value = record.value.unwrap_or_default();
+            let _version = value.try_get_u16()?;
+            let before = Offset(value.try_get_u64()?);
+            highest = highest.take().max(Some((before, value)));
+        }
+        Ok(())
+    })?;
+    if let Some((before, headers)) = highest {
+        store(disk, log_directory, before, &headers)?;
+    }
+    Ok(())
+}
 
 /// The stored start of a log that was recovered up to `end`. Blocking.
 pub(crate) fn recover_start(
@@ -59,23 +98,13 @@ pub(crate) fn raise_start(
     headers: Option<&[u8]>,
 ) -> Result<Offset, RecoveryError> {
     let log = cell.log().ok_or("the shard has no log")?;
-    // One at a time, or the file could end up below a start that was acknowledged.
-    let _one = cell.trimming();
     let start = cell.marks().start;
     if before <= start {
         return Ok(start);
     }
     // A caller may delete because a later record replaces these. A power cut must not keep the deletion and lose that.
     log.flush()?;
-    if let Some(headers) = headers {
-        write(
-            disk,
-            &log_directory.with_file_name(HEADERS),
-            before,
-            headers,
-        )?;
-    }
-    write(disk, &log_directory.with_file_name(START), before, &[])?;
+    store(disk, log_directory, before, headers.unwrap_or_default())?;
     cell.trimmed(before);
     let everything = RetentionPolicy {
         max_bytes: Some(0),
@@ -85,6 +114,26 @@ pub(crate) fn raise_start(
         tracing::warn!(%error, "segments of deleted records stay until the next sweep");
     }
     Ok(cell.marks().start)
+}
+
+/// Raises the stored start, and never lowers it.
+fn store(
+    disk: &dyn Disk,
+    log_directory: &Path,
+    start: Offset,
+    headers: &[u8],
+) -> Result<(), DiskError> {
+    // Requests and replays may race. Deletions are rare enough for one lock.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _one = crate::logs::lock(&WRITING);
+    let path = log_directory.with_file_name(START);
+    if read(disk, &path)?.is_some_and(|(stored, _)| stored >= start) {
+        return Ok(());
+    }
+    if !headers.is_empty() {
+        write(disk, &log_directory.with_file_name(HEADERS), start, headers)?;
+    }
+    write(disk, &path, start, &[])
 }
 
 fn write(disk: &dyn Disk, path: &Path, offset: Offset, payload: &[u8]) -> Result<(), DiskError> {

@@ -33,14 +33,14 @@ impl Streams {
         let opened = self.open_log(handle, shard)?;
         let (log, end) = (&opened.log, opened.end);
         let mut options = opened.shard_options();
-        let kept = recover_start(store.disk.as_ref(), &directory, end)?;
-        options.start = opened.start.max(kept);
         // Followers write their markers late, so the tail of a log in a cluster may hold anything.
         let producers = if self.cluster().is_some() || Marker::Producers.is_at(store, &directory) {
             handle.recover_producers(store, shard, &log.reader(), &options)?
         } else {
             ProducerTable::new(options.limits.producers_max)
         };
+        let kept = recover_start(store.disk.as_ref(), &directory, end)?;
+        options.start = opened.start.max(kept);
         let mut state = None;
         if Marker::Commits.is_at(store, &directory) {
             state =

@@ -9,6 +9,7 @@ use felix_engine::{CommitWhen, ProducerSnapshot, ProducerTable, Shard, ShardOpti
 use felix_journal::{LogReader, durable};
 use felix_model::{BatchHeader, Offset, ShardIndex};
 
+use super::log_start::replay_trims;
 use super::marker::Marker;
 use super::producers::rebuild;
 use super::shard::Cell;
@@ -147,6 +148,7 @@ fn recover(
         }
         None => {}
     }
+    replay_trims(disk, directory, log, *saved..options.end)?;
     if rebuild(log, *saved..options.end, &mut producers)? {
         Marker::Commits.set(store, directory)?;
     }

@@ -42,8 +42,6 @@ pub(crate) struct Cell {
     told_of_commits: AtomicBool,
     /// It has groups, and they could not be opened.
     owes_groups: AtomicBool,
-    /// Held by whoever writes down where it begins.
-    trimming: Mutex<()>,
 }
 
 /// Gets the outcome of an append and the log's start offset, on any thread. It must not block or call the shard.
@@ -123,7 +121,6 @@ impl Cell {
             groups: RwLock::default(),
             told_of_commits: AtomicBool::new(false),
             owes_groups: AtomicBool::new(false),
-            trimming: Mutex::new(()),
         })
     }
 
@@ -241,9 +238,11 @@ impl Cell {
         *self.groups.write().unwrap_or_else(PoisonError::into_inner) = Some(groups);
     }
 
-    /// For whoever writes down where it begins, one at a time.
-    pub(crate) fn trimming(&self) -> MutexGuard<'_, ()> {
-        self.trimming.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Resolves when the shard, which is open now, has been closed.
+    pub(crate) fn closed(&self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.lock().closed.push(sender);
+        receiver
     }
 
     /// Says whether its groups could not be opened and are to be opened later.

@@ -68,6 +68,7 @@ enum Then {
 impl Lane {
     /// Reads the groups of a shard, and begins to serve them.
     pub(super) async fn open(cell: Arc<Cell>, options: GroupOptions) -> Result<Arc<Self>, Failure> {
+        let closed = cell.closed();
         let reading = Arc::clone(&cell);
         let read = tokio::task::spawn_blocking(move || read(&reading, options));
         let core = read
@@ -81,7 +82,7 @@ impl Lane {
             wake: Notify::new(),
             written,
         });
-        tokio::spawn(run(Arc::clone(&lane), finished));
+        tokio::spawn(run(Arc::clone(&lane), finished, closed));
         Ok(lane)
     }
 
@@ -163,6 +164,9 @@ impl Lane {
     ) {
         let ticket = {
             let mut calls = self.parked();
+            if calls.closed {
+                return caller.answer(Ok(parked.answer(Err(MembershipRefused::NotCoordinator))));
+            }
             calls.next += 1;
             let ticket = Ticket(calls.next);
             calls.calls.insert(ticket, (parked, caller));
@@ -339,7 +343,11 @@ impl Then {
 }
 
 /// Tells the core of time and of what was written, until the shard is another's.
-async fn run(lane: Arc<Lane>, mut finished: mpsc::UnboundedReceiver<Written>) {
+async fn run(
+    lane: Arc<Lane>,
+    mut finished: mpsc::UnboundedReceiver<Written>,
+    mut closed: oneshot::Receiver<()>,
+) {
     loop {
         let deadline = lane.core().next_deadline();
         let wait = deadline.map(|due| Duration::from_millis(due.0.saturating_sub(now().0)));
@@ -355,6 +363,10 @@ async fn run(lane: Arc<Lane>, mut finished: mpsc::UnboundedReceiver<Written>) {
                 Some(written) => lane.finish(written),
                 None => return,
             },
+            _ = &mut closed => {
+                lane.close();
+                break;
+            }
             () = lane.wake.notified() => {
                 if lane.parked().closed {
                     break;

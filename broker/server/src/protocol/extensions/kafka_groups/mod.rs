@@ -93,13 +93,14 @@ impl KafkaGroups {
         if let Some(lane) = self.current(handle, shard) {
             return Ok(lane);
         }
+        // Outside the lock, so that a shard that waits for its replicas holds up no other.
+        shared.shards.open(handle, shard).await?;
         // Two coordinators of one shard would each miss what the other writes.
         let _opening = self.opening.lock().await;
         if let Some(lane) = self.current(handle, shard) {
             return Ok(lane);
         }
-        let cell = shared.shards.open(handle, shard).await;
-        let cell = cell.map_err(|error| error.failure())?;
+        let cell = shared.shards.open(handle, shard).await?;
         let lane = Lane::open(cell, OPTIONS).await?;
         let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
         lanes.retain(|(at, before)| {

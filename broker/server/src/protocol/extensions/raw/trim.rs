@@ -49,5 +49,5 @@ async fn delete(
             message,
         ));
     }
-    trim.delete(before, None).await
+    trim.delete(before).await
 }

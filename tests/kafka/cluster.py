@@ -1,0 +1,135 @@
+"""Checks Kafka clients against three brokers, one of which is killed.
+
+    python tests/kafka/cluster.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
+
+Needs tests/kafka/requirements.txt, and the Java part of tests/kafka/install in $FELIX_KAFKA_CLIENTS.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import os
+import signal
+import struct
+from collections.abc import Iterator
+
+import harness
+import protocol
+import robot
+from clients import confluent, java
+from clients.rows import fresh, until
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+from harness import check
+from node import Node, running, scratch, wait_for
+from protocol import Member, Partition, Reader
+from robot import Wire, array, text
+
+PARTITIONS = 6
+
+
+@contextlib.contextmanager
+def start() -> Iterator[list[Node]]:
+    """Yields one `Node` for each broker, with its process id and the address of its listener."""
+    with scratch() as directory:
+        ready, data = directory / "ready.json", directory / "node"
+        options = ["--nodes", "3", "--data-dir", str(data), "--ready-file", str(ready), "--port-base", "0"]
+        with running(directory, ["felixctl", "dev", *options], {}) as process:
+            fields = wait_for(process, lambda: json.loads(ready.read_text()))
+            known = {key: fields[key] for key in Node.__dataclass_fields__ if key in fields}
+            whole = Node(secret_file=data / "bootstrap.secret", **known)
+            brokers = zip(fields["nodes"], whole.kafka_bootstrap.split(","), strict=True)
+            yield [dataclasses.replace(whole, pid=one["pid"], kafka_bootstrap=address) for one, address in brokers]
+
+
+def create(wire: Wire) -> list[Partition]:
+    topic = fresh("topic")
+    assert Partition(wire, topic).create(PARTITIONS, replicas=-1) == {"error": 0}
+    partitions = [Partition(wire, topic, index) for index in range(PARTITIONS)]
+    until(lambda: all(one.metadata()["error"] == 0 for one in partitions))
+    return partitions
+
+
+def group_at(node: Node) -> str:
+    """A new group that this node coordinates."""
+    with Wire(node) as wire:
+        while True:
+            group = fresh("group")
+            found = Reader(wire.ask(robot.FIND_COORDINATOR, 0, text(group))).skip(6).fields(host="text", port="i")
+            if f"{found['host']}:{found['port']}" == node.kafka_bootstrap:
+                return group
+
+
+@check
+def a_topic_gets_three_quorum_replicas_by_default(nodes: list[Node]) -> None:
+    with Wire(nodes[0]) as wire:
+        partitions = create(wire)
+        described = [one.metadata() for one in partitions]
+        assert Partition(wire, fresh("topic")).create(replicas=4) == {"error": 38}
+    assert len({one["leader"] for one in described}) > 1 and all(len(one["replicas"]) == 3 for one in described)
+    stream = nodes[0].request("GET", f"/v1/tenants/dev/namespaces/default/streams/{partitions[0].topic}")
+    assert (stream["replication_factor"], stream["consistency"]) == (3, "Quorum"), stream
+
+
+@check
+def one_listener_serves_the_partitions_and_groups_of_all_brokers(nodes: list[Node]) -> None:
+    with Wire(nodes[0]) as wire, Wire(nodes[1]) as reader:
+        partitions = create(wire)
+        for partition in partitions:
+            ends = (struct.pack(">iqi", one.index, one.list_offsets(-1)["offset"], 2**20) for one in partitions)
+            fetch = struct.pack(">iiiib", -1, 30_000, 1, 2**20, 0) + array(text(partition.topic) + array(*ends))
+            reader.send(robot.FETCH, 4, fetch)
+            assert partition.produce(protocol.batch([(1, b"payload")]))["error"] == 0
+            # A fetch that spans brokers may come back early and empty.
+            assert b"payload" in reader.receive()[1] or b"payload" in reader.ask(robot.FETCH, 4, fetch)
+        groups = [group_at(node) for node in nodes]
+        until(lambda: all(partitions[0].commit(Member(group), 1) == {"error": 0} for group in groups))
+    admin = AdminClient({"bootstrap.servers": nodes[0].kafka_bootstrap})
+    assert sorted(one.group_id for one in admin.list_consumer_groups().result(60).valid) == sorted(groups)
+
+
+@check
+def clients_groups_and_deletions_outlive_the_only_bootstrap_broker(nodes: list[Node]) -> None:
+    victim, acknowledged, read = nodes[1], [], []
+    with Wire(victim) as wire:
+        topic, trimmed = create(wire)[0].topic, create(wire)
+        starts = [one.produce(protocol.batch([(1, b"value")] * 10))["offset"] + 5 for one in trimmed]
+        assert [one.delete_records(starts[one.index])["start"] for one in trimmed] == starts
+    client = confluent.Client(victim)
+    producer = Producer({**client.base, "enable.idempotence": True, "batch.num.messages": 5})
+    consumer = client.members(topic, group_at(victim), 1)[0]
+
+    def send(numbers: range) -> None:
+        for number in numbers:
+            value, partition = str(number), number % PARTITIONS
+            producer.produce(topic, value, partition=partition, on_delivery=lambda error, _: acknowledged.append(error))
+
+    def has_read(count: int) -> bool:
+        read.extend(int(one.value()) for one in client.good(consumer.consume(500, 0.1)))
+        return len(read) >= count and member.taken() >= count
+
+    with contextlib.closing(java.Client(victim)) as jvm, contextlib.closing(consumer):
+        member = jvm.join(topic, group_at(victim))
+        send(range(600))
+        until(lambda: has_read(600))
+        committed = consumer.commit(asynchronous=False)
+        send(range(600, 1200))
+        os.kill(victim.pid, signal.SIGKILL)
+        send(range(1200, 1800))
+        assert producer.flush(90) == 0 and acknowledged == [None] * 1800
+        until(lambda: has_read(1800))
+        for partition in range(PARTITIONS):
+            assert [one for one in read if one % PARTITIONS == partition] == list(range(partition, 1800, PARTITIONS))
+        found = consumer.committed([TopicPartition(topic, one.partition) for one in committed], timeout=60)
+        assert [one.offset for one in found] == [one.offset for one in committed]
+        member.commit(topic, 1)
+        assert (member.taken(), member.look()["rebalances"]) == (1800, 1)
+        assert len(producer.list_topics(timeout=60).brokers) == 2
+    with Wire(nodes[0]) as wire:
+        until(lambda: [Partition(wire, one.topic, one.index).list_offsets(-2)["offset"] for one in trimmed] == starts)
+
+
+if __name__ == "__main__":
+    raise SystemExit(harness.main(start))
