@@ -52,14 +52,14 @@ def create(wire: Wire) -> list[Partition]:
     return partitions
 
 
-def group_at(node: Node) -> str:
-    """A new group that this node coordinates."""
+def new_groups(node: Node) -> dict[str, list[str]]:
+    """Unused group names, by the address of their coordinator."""
+    groups: dict[str, list[str]] = {}
     with Wire(node) as wire:
-        while True:
-            group = fresh("group")
+        for group in (fresh("group") for _ in range(40)):
             found = Reader(wire.ask(robot.FIND_COORDINATOR, 0, text(group))).skip(6).fields(host="text", port="i")
-            if f"{found['host']}:{found['port']}" == node.kafka_bootstrap:
-                return group
+            groups.setdefault(f"{found['host']}:{found['port']}", []).append(group)
+    return groups
 
 
 @check
@@ -84,22 +84,24 @@ def one_listener_serves_the_partitions_and_groups_of_all_brokers(nodes: list[Nod
             assert partition.produce(protocol.batch([(1, b"payload")]))["error"] == 0
             # A fetch that spans brokers may come back early and empty.
             assert b"payload" in reader.receive()[1] or b"payload" in reader.ask(robot.FETCH, 4, fetch)
-        groups = [group_at(node) for node in nodes]
-        until(lambda: all(partitions[0].commit(Member(group), 1) == {"error": 0} for group in groups))
+        groups = [names[0] for names in new_groups(nodes[0]).values()]
+        until(lambda: all(Partition(reader, partitions[0].topic).commit(Member(group), 1) == {"error": 0} for group in groups))
     admin = AdminClient({"bootstrap.servers": nodes[0].kafka_bootstrap})
     assert sorted(one.group_id for one in admin.list_consumer_groups().result(60).valid) == sorted(groups)
 
 
 @check
 def clients_groups_and_deletions_outlive_the_only_bootstrap_broker(nodes: list[Node]) -> None:
-    victim, acknowledged, read = nodes[1], [], []
+    address, groups = max(new_groups(nodes[0]).items(), key=lambda item: len(item[1]))
+    victim, survivor, _ = sorted(nodes, key=lambda node: node.kafka_bootstrap != address)
+    acknowledged, read = [], []
     with Wire(victim) as wire:
         topic, trimmed = create(wire)[0].topic, create(wire)
         starts = [one.produce(protocol.batch([(1, b"value")] * 10))["offset"] + 5 for one in trimmed]
         assert [one.delete_records(starts[one.index])["start"] for one in trimmed] == starts
     client = confluent.Client(victim)
     producer = Producer({**client.base, "enable.idempotence": True, "batch.num.messages": 5})
-    consumer = client.members(topic, group_at(victim), 1)[0]
+    consumer = client.members(topic, groups[0], 1)[0]
 
     def send(numbers: range) -> None:
         for number in numbers:
@@ -111,7 +113,7 @@ def clients_groups_and_deletions_outlive_the_only_bootstrap_broker(nodes: list[N
         return len(read) >= count and member.taken() >= count
 
     with contextlib.closing(java.Client(victim)) as jvm, contextlib.closing(consumer):
-        member = jvm.join(topic, group_at(victim))
+        member = jvm.join(topic, groups[1])
         send(range(600))
         until(lambda: has_read(600))
         committed = consumer.commit(asynchronous=False)
@@ -127,7 +129,7 @@ def clients_groups_and_deletions_outlive_the_only_bootstrap_broker(nodes: list[N
         member.commit(topic, 1)
         assert (member.taken(), member.look()["rebalances"]) == (1800, 1)
         assert len(producer.list_topics(timeout=60).brokers) == 2
-    with Wire(nodes[0]) as wire:
+    with Wire(survivor) as wire:
         until(lambda: [Partition(wire, one.topic, one.index).list_offsets(-2)["offset"] for one in trimmed] == starts)
 
 

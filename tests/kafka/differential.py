@@ -37,6 +37,8 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
     return lambda kafka, felix: kafka["error"] != 0 and felix["error"] in ours
 
 
+# Two more are out of reach of these requests: after a lost tail OffsetFetch gives librdkafka the cut, and a batch of
+# several records may exceed a max.message.bytes below the default.
 INTENDED = [
     Difference(
         "produce",

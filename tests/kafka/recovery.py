@@ -66,15 +66,26 @@ def a_group_that_committed_beyond_a_lost_tail_resumes_at_the_cut(machine: Machin
         consumer.commit(asynchronous=False)
     machine.cut_power(lose)
     append(connect(machine, log.topic), 50)
-    with contextlib.closing(client.members(log.topic, group, 1, auto_offset_reset="error")[0]) as consumer:
-        error = until(lambda: consumer.consume(1, 0.1))[0].error()
-        assert error and "truncation" in error.str(), error
     with contextlib.closing(client.members(log.topic, group, 1)[0]) as consumer:
         assert offsets(consumer, 109) == list(range(60, 110))
     with contextlib.closing(java.Client(machine.node)) as jvm:
         member = jvm.join(log.topic, group)
         until(member.taken)
         assert member.look()["first"] == 60
+
+
+@check
+def librdkafka_reports_a_truncation_when_it_may_not_reset(machine: Machine) -> None:
+    log, client = connect(machine, machine.node.create_stream()), confluent.Client(machine.node)
+    append(log, 60)
+    lose = machine.checkpoint(log.topic)
+    append(log, 40)
+    with contextlib.closing(client.consumer(auto_offset_reset="error")) as consumer:
+        consumer.assign([TopicPartition(log.topic, 0, 0)])
+        offsets(consumer, 99)
+        machine.cut_power(lose)
+        error = until(lambda: consumer.consume(1, 0.1))[0].error()
+        assert error and "truncation" in error.str(), error
 
 
 @check

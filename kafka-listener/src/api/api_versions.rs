@@ -2,8 +2,9 @@
 //! is agreed, and some of them cannot read tagged fields that say what is so anyway.
 
 use bytes::{BufMut, BytesMut};
+use kafka_protocol::messages::ApiVersionsRequest;
 
-use super::{Answer, Call, Head, Unreadable, answer_head, set_length};
+use super::{Answer, Call, Head, Unreadable, answer_head, decode, set_length};
 use crate::wire::api::Api;
 use crate::wire::codes::{NONE, UNSUPPORTED_VERSION};
 use crate::wire::guard;
@@ -35,6 +36,15 @@ pub(crate) fn answer(call: &Call) -> Result<Answer, Unreadable> {
     let length = out.len() - 4;
     set_length(&mut out, length);
     Ok(Answer::of(out.freeze()))
+}
+
+/// Whether the client says that it is librdkafka or one of its bindings.
+pub(crate) fn names_librdkafka(call: &Call) -> bool {
+    call.head.api.serves(call.head.version)
+        && decode::<ApiVersionsRequest>(call).is_ok_and(|request| {
+            let name = request.client_software_name.as_str();
+            name.contains("rdkafka") || name.starts_with("confluent-kafka")
+        })
 }
 
 fn plain(out: &mut BytesMut, version: i16) {

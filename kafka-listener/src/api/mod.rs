@@ -29,6 +29,7 @@ pub use self::readable::readable;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -70,6 +71,8 @@ pub(crate) struct Ctx {
     pub(crate) peer: SocketAddr,
     /// Held while the batches of one request are put on their way, so that those of the next stay behind them.
     pub(crate) turn: tokio::sync::Mutex<()>,
+    /// Whether the client named librdkafka in its ApiVersions request.
+    pub(crate) is_librdkafka: AtomicBool,
 }
 
 /// An answer as it is sent.
@@ -101,6 +104,7 @@ impl Ctx {
             who,
             peer,
             turn: tokio::sync::Mutex::new(()),
+            is_librdkafka: AtomicBool::new(false),
         })
     }
 

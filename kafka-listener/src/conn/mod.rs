@@ -8,6 +8,7 @@ mod room;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -72,6 +73,7 @@ struct Conn {
     exchange: Exchange,
     /// The version of the last SaslHandshake.
     handshake_version: i16,
+    is_librdkafka: bool,
     pending: Pending<Finished>,
     outbox: Outbox,
     clock: Clock,
@@ -106,6 +108,7 @@ impl Conn {
             ctx,
             exchange: Exchange::default(),
             handshake_version: 1,
+            is_librdkafka: false,
             pending: Pending::new(|finished| finished.answer.bytes(), UNSENT_BYTES_MAX),
             outbox: Outbox::default(),
             clock: Clock::new(),
@@ -306,6 +309,7 @@ impl Conn {
             why: why.to_string(),
         };
         if api == Api::ApiVersions {
+            self.is_librdkafka = api::api_versions::names_librdkafka(&call);
             // In any version: that is how clients find out which ones there are.
             return api::api_versions::answer(&call)
                 .map(Begun::Now)
@@ -344,6 +348,8 @@ impl Conn {
         if !ctx.who.stands(&self.shared.names, now()) {
             return Err(Closed::Revoked);
         }
+        ctx.is_librdkafka
+            .store(self.is_librdkafka, Ordering::Relaxed);
         api::begin(ctx, call).map(Begun::Later).map_err(malformed)
     }
 

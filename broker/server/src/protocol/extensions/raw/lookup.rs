@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use felix_journal::{LogReader, ReadRefused};
-use felix_model::{BatchHeader, Offset, ShardIndex};
+use felix_model::{BatchHeader, Generation, Offset, ShardIndex};
 use felix_wire::error::Failure;
 use felix_wire::extension::Refused;
 use felix_wire::extension::raw::{
@@ -310,29 +310,18 @@ async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd,
     blocking(move || end_of(&reader, of, marks.start, marks.committed)).await
 }
 
-/// Where the last generation that is not above `of` ended. Generations do not fall along a log, so halving finds it.
+/// Where the last generation that is not above `of` ended.
 pub(super) fn end_of(
     reader: &LogReader,
     of: u64,
     start: Offset,
     end: Offset,
 ) -> Result<EpochEnd, ReadRefused> {
-    let is_above = |header: &BatchHeader| {
-        let generation = header.generation();
-        generation.is_some_and(|generation| u64::from(generation.0) > of)
-    };
-    // The first offset whose batch is above lies in `low..=high`.
-    let (mut low, mut high) = (start, end);
-    while low < high {
-        let middle = Offset(low.0 + (high.0 - low.0) / 2);
-        match header_at(reader, middle, end)? {
-            Some(header) if !is_above(&header) => low = header.next_offset().max(middle.plus(1)),
-            Some(header) => high = header.base().max(low).min(middle),
-            None => high = middle,
-        }
-    }
+    let asked = Generation(u32::try_from(of).unwrap_or(u32::MAX));
+    let low = reader.generation_end(asked, start..end)?;
+    // In a gap that compaction left, the batch found is a later one.
     let before = match low > start {
-        true => generation_at(reader, Offset(low.0 - 1), end)?,
+        true => generation_at(reader, Offset(low.0 - 1), end)?.filter(|found| *found <= asked.0),
         false => None,
     };
     Ok(EpochEnd {
