@@ -415,7 +415,9 @@ async fn fetched_none(raw: &Raw, offset: u64) -> Option<RawError> {
 #[tokio::test]
 async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
     let (home, node, client) = started().await;
-    home.ok(&["stream", "create", "times"]).await.unwrap();
+    home.ok(&["stream", "create", "times", "--sync", "none"])
+        .await
+        .unwrap();
     let stream = client.raw().stream("default", "times").unwrap();
     // Times go back and forth.
     for times in [[10, 12], [30, 5], [20, 21]] {
@@ -460,6 +462,13 @@ async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
     let end = stream.epoch_end(ends.clone()).await.unwrap().ends;
     let end = end.iter().next().unwrap();
     assert_eq!((end.error, end.generation, end.end), (0, 0, 6));
+    // The deletion synced the log. Only an unsynced record makes the kill begin a new generation.
+    base(
+        &stream,
+        &built(BatchOptions::default(), &[(TIME, None, "v")]),
+    )
+    .await;
+    let after = [7, 3, -1, 3, -1, 3, 4, 4, -1];
     client.close().await;
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
@@ -470,7 +479,7 @@ async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
     base(&stream, &plain(&["new"])).await;
     let end = stream.epoch_end(ends).await.unwrap().ends;
     let end = end.iter().next().unwrap();
-    assert_eq!((end.error, end.generation, end.end), (0, 0, 6));
+    assert_eq!((end.error, end.generation, end.end), (0, 0, 7));
     // A reader that has more of the old generation than there is of it here is told where they part, and no records.
     let parted = async |offset| {
         let fetched = client
@@ -482,8 +491,8 @@ async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
         assert_eq!(shard.error, 0);
         (shard.diverging, shard.diverging_end, records.is_empty())
     };
-    assert_eq!(parted(7).await, (Some(0), 6, true));
-    assert_eq!(parted(6).await, (None, 0, false));
+    assert_eq!(parted(8).await, (Some(0), 7, true));
+    assert_eq!(parted(7).await, (None, 0, false));
 }
 
 #[tokio::test]
