@@ -73,8 +73,10 @@ test('a new generation that lost nothing is no gap, and neither is resuming in i
 
 test('after the log lost its tail a subscriber is told and resumes at the cut, and a watch shows the new value', async () => {
   const [logs, copy] = [`${node.dataDirectory}/broker`, `${node.dataDirectory}-copy`];
+  await setKey('before');
   node.process.child.kill('SIGSTOP');
-  cpSync(logs, copy, { recursive: true });
+  // A power cut changes the boot id, so the marks no longer prove that nothing was lost. Leaving them out does the same.
+  cpSync(logs, copy, { recursive: true, filter: (path) => !path.includes('durable.mark') });
   node.process.child.kill('SIGCONT');
   await publish('lost');
   await receives('3 lost');

@@ -2,6 +2,7 @@ import { h, s } from "./dom.js";
 const ROWS_MAX = 1000;
 const ROW_HEIGHT = 26;
 const ROWS_DRAWN = 30;
+const ROWS_SHORT = 100;
 export class LiveList {
     onFrame;
     #above = s("svg", { height: 0, "aria-hidden": "true" });
@@ -45,8 +46,9 @@ export class LiveList {
         const atEnd = scrollTop + clientHeight >= scrollHeight - 2;
         const top = Math.max(0, atEnd ? this.#rows.length * ROW_HEIGHT - clientHeight : scrollTop - this.#evicted * ROW_HEIGHT);
         this.#evicted = 0;
-        const first = Math.max(0, Math.floor(top / ROW_HEIGHT) - 2);
-        const visible = this.#rows.slice(first, first + ROWS_DRAWN).map((row) => {
+        const isShort = this.#rows.length <= ROWS_SHORT;
+        const first = isShort ? 0 : Math.max(0, Math.floor(top / ROW_HEIGHT) - 2);
+        const visible = this.#rows.slice(first, isShort ? undefined : first + ROWS_DRAWN).map((row) => {
             row.element ??= row.build();
             return row.element;
         });

@@ -7,6 +7,8 @@ const ROWS_MAX = 1000;
 const ROW_HEIGHT = 26;
 /** Fills the tallest `.tail`, with a few rows to spare. */
 const ROWS_DRAWN = 30;
+/** A list this short is drawn whole, so that the browser's own search finds every row. */
+const ROWS_SHORT = 100;
 
 interface Row {
   build(): HTMLElement;
@@ -63,8 +65,9 @@ export class LiveList {
     const atEnd = scrollTop + clientHeight >= scrollHeight - 2;
     const top = Math.max(0, atEnd ? this.#rows.length * ROW_HEIGHT - clientHeight : scrollTop - this.#evicted * ROW_HEIGHT);
     this.#evicted = 0;
-    const first = Math.max(0, Math.floor(top / ROW_HEIGHT) - 2);
-    const visible = this.#rows.slice(first, first + ROWS_DRAWN).map((row) => {
+    const isShort = this.#rows.length <= ROWS_SHORT;
+    const first = isShort ? 0 : Math.max(0, Math.floor(top / ROW_HEIGHT) - 2);
+    const visible = this.#rows.slice(first, isShort ? undefined : first + ROWS_DRAWN).map((row) => {
       row.element ??= row.build();
       return row.element;
     });

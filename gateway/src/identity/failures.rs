@@ -201,7 +201,9 @@ mod tests {
         for number in 0..ACCOUNTS_MAX + 100 {
             let who = shown(&number.to_string(), 0);
             match failures.attempt(&who, TimeMs(0)) {
-                Ok(attempt) => attempt.refused(&no(), TimeMs(0)),
+                Ok(attempt) if number < REFUSED_MAX + 100 => attempt.refused(&no(), TimeMs(0)),
+                // An unfinished attempt fills the accounts too, without a scan of the full table.
+                Ok(_) => {}
                 Err(failed) => assert!(matches!(failed, Failed::Undecided(_))),
             }
         }

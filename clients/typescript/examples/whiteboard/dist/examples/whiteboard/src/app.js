@@ -83,6 +83,7 @@ export class App {
         const client = new FelixClient({ ...visitor.client, scope: { field: "board", value: board } });
         this.#client = client;
         client.on("unauthorized", (error) => this.onSignedOut(error));
+        client.on("reset", () => this.timeline.close());
         client.on("state", () => this.#refresh());
         this.#room = new Room(client, {
             board: (whole) => this.#showBoard(whole),
