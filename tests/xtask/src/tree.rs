@@ -64,7 +64,7 @@ impl Tree {
             let kind = entry.file_type()?;
             if kind.is_dir() && !SKIPPED.contains(&name.as_str()) {
                 self.read_directory(&entry.path(), &format!("{prefix}{name}/"))?;
-            } else if kind.is_file() {
+            } else if kind.is_file() && name != ".git" {
                 let path = format!("{prefix}{name}");
                 match String::from_utf8(std::fs::read(entry.path())?) {
                     Ok(text) => drop(self.files.insert(path, text)),

@@ -2,7 +2,7 @@
 //! functions under a fuzzer.
 
 #[cfg(test)]
-#[path = "../entry/mod.rs"]
+#[path = "entry.rs"]
 mod entry;
 
 #[cfg(test)]

@@ -26,10 +26,12 @@ pub(crate) fn imports_point_down(tree: &Tree) -> Vec<Complaint> {
         };
         let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
         let own = module.split('/').next().unwrap_or(module);
-        let code = Source::scan(text).code;
-        for (at, name) in names_at_root(&code, module.split('/').count()) {
+        let source = Source::scan(text);
+        // A test may use a higher layer in its setup.
+        let tests = source.test_ranges();
+        for (at, name) in names_at_root(&source.code, module.split('/').count()) {
             let target = exporter(&root, name).unwrap_or(name);
-            if rank(target) < rank(own) {
+            if rank(target) < rank(own) && !tests.iter().any(|test| test.contains(&at)) {
                 let what = format!(
                     "`{own}` imports `{target}`, a higher layer; move the shared code down"
                 );
@@ -125,6 +127,7 @@ mod tests {
             ("logs/mod.rs", "mod a { use super::protocol; }", 0),
             ("logs/a.rs", "pub(crate) mod server; // crate::server", 0),
             ("protocol/a.rs", "use crate::{logs, protocol, limits};", 0),
+            ("logs/a.rs", "#[cfg(test)] mod t { use crate::server; }", 0),
             ("server.rs", "use crate::transport;", 0),
         ] {
             let tree = Tree::of(&[
