@@ -3,10 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use felix_model::{Record, Records, TimeMs};
+use felix_model::{Record, Records};
 
 use super::io::FeedId;
-use super::limits;
 use crate::batch::Batch;
 
 /// A cursor of a group in the stream's shard, with what it delivered and nobody took yet.
@@ -16,7 +15,6 @@ pub(super) struct Feed {
     /// The offset after the last record that was taken.
     pub(super) position: u64,
     pub(super) asked: Asked,
-    pub(super) asked_at: TimeMs,
     /// Where what was delivered ends.
     end: u64,
     /// Bytes of what nobody took yet.
@@ -42,7 +40,6 @@ impl Feed {
             id,
             position,
             asked: Asked::No,
-            asked_at: TimeMs(0),
             end: position,
             bytes: 0,
             batches: VecDeque::new(),
@@ -68,16 +65,6 @@ impl Feed {
             && self.end < tail
             && at_hand < most as u64
             && self.bytes < bytes_max
-    }
-
-    /// Whether polls should stop waiting for the last pull. A read that finds only control batches is never answered.
-    pub(super) fn is_overdue(&self, now: TimeMs) -> bool {
-        self.asked == Asked::Yes && now.since(self.asked_at) >= limits::FETCH_MS_MAX
-    }
-
-    /// Whether every record of the log was taken.
-    pub(super) fn is_drained(&self) -> bool {
-        self.asked == Asked::Parked && self.position >= self.end
     }
 
     pub(super) fn has_next(&mut self) -> bool {

@@ -277,13 +277,8 @@ impl Group {
         let tail = core.moment.tail;
         let open = self.fold.open.len();
         let ahead: u64 = self.fold.ahead.iter().map(|run| run.count).sum();
-        // Only control batches lie between a drained feed and the tail.
-        let never = if self.feed.as_ref().is_some_and(Feed::is_drained) {
-            0
-        } else {
-            tail.0
-                .saturating_sub(self.fold.next.max(core.moment.start.0))
-        };
+        let first_new = self.fold.next.max(core.moment.start.0);
+        let never = core.moment.visible_end.0.saturating_sub(first_new);
         Description {
             group: self.name.clone(),
             committed: self.fold.persisted.then(|| Offset(self.fold.position())),

@@ -28,6 +28,8 @@ pub struct Moment {
     pub start: Offset,
     /// Committed mark of the stream's log. Exclusive.
     pub tail: Offset,
+    /// Where the last record for readers ends. Only control batches lie between it and `tail`.
+    pub visible_end: Offset,
 }
 
 /// Where a record is.

@@ -58,9 +58,7 @@ impl Group {
     /// Answers a poll that does not want to wait, unless records are on their way to it.
     fn send_away(&mut self, core: &mut Core, ticket: Ticket) {
         let coming = self.feed.as_ref().is_some_and(|feed| {
-            feed.asked == Asked::Yes
-                && !feed.is_overdue(core.now())
-                && feed.position < core.moment.tail.0
+            feed.asked == Asked::Yes && feed.position < core.moment.visible_end.0
         });
         if coming {
             return;
@@ -103,9 +101,8 @@ impl Group {
                 continue;
             }
             let space = bytes_max(first) as u64;
-            let tail = core.moment.tail.0;
-            let is_short =
-                |feed: &Feed| feed.is_short(most, space, tail) && !feed.is_overdue(core.now());
+            let tail = core.moment.visible_end.0;
+            let is_short = |feed: &Feed| feed.is_short(most, space, tail);
             if self.room(core) > 0 && self.feed.as_ref().is_some_and(is_short) {
                 return self.ask_for_more(core);
             }
@@ -434,7 +431,6 @@ impl Group {
             && feed.asked == Asked::No
         {
             feed.asked = Asked::Yes;
-            feed.asked_at = core.now();
             core.effects.push(Effect::Pull { feed: feed.id });
         }
     }
@@ -446,8 +442,6 @@ impl Group {
         {
             feed.asked = Asked::Parked;
         }
-        // Polls may have waited for a fuller answer, where the log ends in control batches.
-        self.serve(core);
         self.dismiss(core);
     }
 

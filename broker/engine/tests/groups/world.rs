@@ -44,6 +44,7 @@ impl World {
             wall: TimeMs(0),
             start: Offset(0),
             tail: Offset(0),
+            visible_end: Offset(0),
         };
         Self {
             options,
@@ -76,6 +77,11 @@ impl World {
             wall: TimeMs(self.now.saturating_sub(self.set_back)),
             start: Offset(self.start),
             tail: Offset(self.tail),
+            visible_end: self
+                .stream
+                .values()
+                .next_back()
+                .map_or(Offset(0), |batch| batch.end),
         }
     }
 

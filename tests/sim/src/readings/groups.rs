@@ -120,6 +120,7 @@ impl Reading for Workers {
             wall: clock(machine),
             start: data.start,
             tail: data.end,
+            visible_end: data.end,
         };
         // What was written and not answered before is there from here on.
         self.checker.appended(data.end.0);
@@ -291,6 +292,7 @@ impl Serving {
             wall: clock(machine),
             start: Offset::ZERO,
             tail: self.tail,
+            visible_end: self.tail,
         }
     }
 }

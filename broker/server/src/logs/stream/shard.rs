@@ -215,6 +215,11 @@ impl Cell {
         })
     }
 
+    /// Where the last record for readers ends.
+    pub(crate) fn visible_end(&self) -> Offset {
+        self.lock().core.visible_end()
+    }
+
     /// Takes a group's cursor away, if it is still there.
     pub(crate) fn unsubscribe_group(self: &Arc<Self>, reader: ReaderId, feed: FeedId) {
         self.with(|inner| {

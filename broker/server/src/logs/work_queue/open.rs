@@ -196,6 +196,7 @@ impl Streams {
             wall: now(),
             start: marks.start,
             tail: marks.committed,
+            visible_end: cell.visible_end().min(marks.committed),
         };
         let cut_path = cut_path(&spec.directory);
         let cut = read_cut(store, &cut_path)?;

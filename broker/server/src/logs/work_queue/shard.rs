@@ -243,6 +243,7 @@ impl Inner {
             wall: now(),
             start: marks.start,
             tail: marks.committed,
+            visible_end: data.visible_end().min(marks.committed),
         };
         let mut effects = std::mem::take(&mut self.effects);
         let mut woken = false;
