@@ -18,7 +18,6 @@ from collections.abc import Iterator
 import harness
 import protocol
 import robot
-from clients import confluent, java
 from clients.rows import fresh, until
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
@@ -26,6 +25,8 @@ from harness import check
 from node import Node, running, scratch, wait_for
 from protocol import Member, Partition, Reader
 from robot import Wire, array, text
+
+from clients import confluent, java
 
 PARTITIONS = 6
 
@@ -50,6 +51,13 @@ def create(wire: Wire) -> list[Partition]:
     partitions = [Partition(wire, topic, index) for index in range(PARTITIONS)]
     until(lambda: all(one.metadata()["error"] == 0 for one in partitions))
     return partitions
+
+
+def create_led_with(wire: Wire, group: str) -> list[Partition]:
+    """Creates topics until one has a partition that the group's coordinator leads."""
+    coordinator = Reader(wire.ask(robot.FIND_COORDINATOR, 0, text(group))).skip(2).number("i")
+    topics = (create(wire) for _ in range(20))
+    return next(topic for topic in topics if any(one.metadata()["leader"] == coordinator for one in topic))
 
 
 def new_groups(node: Node) -> dict[str, list[str]]:
@@ -96,7 +104,7 @@ def clients_groups_and_deletions_outlive_the_only_bootstrap_broker(nodes: list[N
     victim, survivor, _ = sorted(nodes, key=lambda node: node.kafka_bootstrap != address)
     acknowledged, read = [], []
     with Wire(victim) as wire:
-        topic, trimmed = create(wire)[0].topic, create(wire)
+        topic, trimmed = create_led_with(wire, groups[0])[0].topic, create_led_with(wire, groups[0])
         starts = [one.produce(protocol.batch([(1, b"value")] * 10))["offset"] + 5 for one in trimmed]
         assert [one.delete_records(starts[one.index])["start"] for one in trimmed] == starts
     client = confluent.Client(victim)

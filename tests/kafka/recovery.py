@@ -13,12 +13,13 @@ import subprocess
 
 import harness
 import restartable
-from clients import confluent, java, remote
 from clients.rows import count, fresh, until
 from confluent_kafka import Consumer, TopicPartition
 from harness import check
 from restartable import Machine
 from restarts import append, connect
+
+from clients import confluent, java, remote
 
 
 def offsets(consumer: Consumer, last: int) -> list[int]:
