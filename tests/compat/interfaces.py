@@ -107,7 +107,7 @@ def flags(text: str) -> Iterator[str]:
 
 def table(kind: str) -> Iterator[str]:
     """Reads the first two columns of the manual's generated tables. `cargo xtask tidy` keeps those equal to the code."""
-    manual = (ROOT / "docs/OPERATING.md").read_text()
+    manual = (ROOT / "docs/reference/configuration.md").read_text()
     for program, rows in re.findall(rf"<!-- generated:{kind} ([\w-]+)(.*?)<!-- end -->", manual, re.S):
         for name, second in re.findall(r"^\| `(.+?)` \|(.*?)\|", rows, re.M):
             yield from [f"{program} {name} {word}" for word in re.findall(r"\w+", second)]

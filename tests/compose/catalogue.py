@@ -28,10 +28,10 @@ NAME = re.compile(r"\b(felix_[a-z0-9_]+)\b")
 
 
 def known():
-    """Every metric of docs/OPERATING.md, whose tables are generated from the code."""
+    """Every metric of docs/reference/configuration.md, whose tables are generated from the code."""
     table = re.compile(r"^\| `(felix_[a-z0-9_]+)` \| (\w+) \|", re.MULTILINE)
     names = set()
-    for name, kind in table.findall((ROOT / "docs/OPERATING.md").read_text()):
+    for name, kind in table.findall((ROOT / "docs/reference/configuration.md").read_text()):
         names |= {name + end for end in SERIES} if kind == "histogram" else {name}
     return names
 

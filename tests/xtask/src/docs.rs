@@ -1,4 +1,4 @@
-//! The tables of OPERATING.md that are made from the code: configuration keys and metrics.
+//! The tables of reference/configuration.md that are made from the code: configuration keys and metrics.
 //!
 //! A table stands between `<!-- generated:KIND FILE -->` and `<!-- end -->`, where KIND is `config` or `metrics`.
 
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::rust::Source;
 use crate::tree::{Complaint, Tree};
 
-const OPERATING: &str = "docs/OPERATING.md";
+const OPERATING: &str = "docs/reference/configuration.md";
 const END: &str = "<!-- end -->";
 
 /// Documents whose tables are not what the code says, with the text they should have.

@@ -6,8 +6,8 @@ use crate::metadata::Workspace;
 use crate::rust::Source;
 use crate::tree::{Complaint, Tree};
 
-const OPERATING: &str = "docs/OPERATING.md";
-const PROTOCOL: &str = "docs/PROTOCOL.md";
+const OPERATING: &str = "docs/reference/configuration.md";
+const PROTOCOL: &str = "docs/reference/PROTOCOL.md";
 /// The map stays short enough to be read in one sitting.
 const ARCHITECTURE_LINES_MAX: usize = 250;
 
@@ -129,7 +129,7 @@ pub(crate) fn decisions(tree: &Tree) -> Vec<Complaint> {
     found
 }
 
-/// Every environment variable and every configuration key stands in OPERATING.md.
+/// Every environment variable and every configuration key stands in reference/configuration.md.
 pub(crate) fn knobs(tree: &Tree) -> Vec<Complaint> {
     let operating = tree.text(OPERATING);
     let mut found = Vec::new();
@@ -187,7 +187,7 @@ fn config_keys(code: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Every metric stands in OPERATING.md. They are named in the `metrics.rs` or `stats.rs` of each process.
+/// Every metric stands in reference/configuration.md. They are named in the `metrics.rs` or `stats.rs` of each process.
 pub(crate) fn metrics(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let crates: BTreeSet<String> = workspace
         .names()
