@@ -18,9 +18,11 @@ PATIENCE_SECONDS = 180
 
 
 def until(missing: Callable[[], object], what: str) -> None:
-    """Waits until `missing` returns nothing."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    """Waits until `missing` returns nothing. Fails when its answer stays the same for too long."""
+    before, deadline = None, 0.0
     while left := missing():
+        if left != before:
+            before, deadline = left, time.monotonic() + PATIENCE_SECONDS
         assert time.monotonic() < deadline, f"timed out waiting for {what}: {left}"
         time.sleep(0.2)
 

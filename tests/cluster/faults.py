@@ -85,7 +85,10 @@ def acknowledged_records_are_stored_once_and_in_order(load: Load, log: list[str]
 
 
 def every_reader_saw_the_log(load: Load, log: list[str]) -> None:
-    until(lambda: [name for name, values in load.seen().items() if set(log) - set(values)], "readers to catch up")
+    def behind() -> dict[str, int]:
+        return {name: len(left) for name, values in load.seen().items() if (left := set(log) - set(values))}
+
+    until(behind, "readers to catch up")
     seen = load.seen()
     for name in ("python-sub", "felixctl-sub"):
         assert_equal(seen[name], log, name)
