@@ -156,6 +156,29 @@ impl Drop for Broker {
     }
 }
 
+/// Kills a stream's leader `count` times. Returns, sorted, how long a publisher at another broker waited each time.
+pub async fn failover_pauses(home: Home, count: u32) -> Outcome<Vec<Duration>> {
+    let mut cluster = Cluster::start(home).await?;
+    let mut pauses = Vec::new();
+    for _ in 0..count {
+        let leader = cluster.in_sync("orders").await?;
+        let client = cluster.client((leader + 1) % 3).await?;
+        let producer = client.idempotent_producer("orders").await?;
+        producer.publish("before").await?;
+        let broker = cluster.brokers.get_mut(leader).ok_or("no such broker")?;
+        let killed = std::time::Instant::now();
+        broker.kill().await?;
+        producer.publish("after").await?;
+        pauses.push(killed.elapsed());
+        broker.restart()?;
+    }
+    if cluster.home.payloads("orders").await? != ["before", "after"].repeat(pauses.len()) {
+        return Err("records were lost or repeated".into());
+    }
+    pauses.sort();
+    Ok(pauses)
+}
+
 /// Repeats `attempt` until it succeeds. After [`PATIENCE`] its last error is returned.
 pub async fn until<T>(mut attempt: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
     let started = std::time::Instant::now();

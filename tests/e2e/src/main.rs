@@ -38,6 +38,12 @@ enum Command {
     },
     /// Serves as a broker that the environment configures; for tests that need one beside a node's own
     Broker,
+    /// Measures how long a publisher waits when the leader of its shard is killed
+    Failover {
+        /// How many kills
+        #[arg(long, default_value_t = 50)]
+        count: u32,
+    },
     /// Measures how soon what rests on something that is revoked has ended
     Revocation,
     /// Measures what connections cost that say nothing after they authenticated
@@ -91,6 +97,7 @@ async fn main() -> ExitCode {
         Command::Kills { count, seed, .. } => readings_campaign(count, seed).await,
         Command::Queue(plan) => work_queue(&plan).await,
         Command::Broker => felix_e2e::broker::serve().await,
+        Command::Failover { count } => failover(count).await,
         Command::Revocation => revocation().await,
         Command::IdleConnections { count } => idle_connections(count).await,
         Command::Browsers {
@@ -174,6 +181,16 @@ async fn work_queue(plan: &queue::Plan) -> Result<(), String> {
         return Err("jobs were lost, repeated or dead-lettered".into());
     }
     println!("1 passed, 0 failed");
+    Ok(())
+}
+
+async fn failover(count: u32) -> Result<(), String> {
+    let pauses = felix_e2e::cluster::failover_pauses(home()?, count)
+        .await
+        .map_err(|error| error.to_string())?;
+    if let (Some(median), Some(longest)) = (pauses.get(pauses.len() / 2), pauses.last()) {
+        println!("{count} kills: median pause {median:.0?}, longest {longest:.0?}");
+    }
     Ok(())
 }
 
