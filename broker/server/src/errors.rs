@@ -86,7 +86,7 @@ pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
         }
         AppendRefused::Poisoned => return not_ready(message).into(),
         AppendRefused::OutcomeUnknown => {
-            return Failure::new(Code::Storage, message)
+            return Failure::new(Code::Storage, "the shard lost its disk or its leader during the write, which may or may not be stored")
                 .with_retry(Retry::OutcomeUnknown)
                 .into();
         }
@@ -156,7 +156,18 @@ pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
 pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
     let message =
         format!("the log cannot be read at offset {offset}; `felixctl shard ls` shows any damage");
-    Failure::new(Code::Storage, message)
-        .with_reason("unreadable")
-        .with_retry(Retry::Fatal)
+    Failure::new(
+        Code::Storage,
+        "the shard lost its disk or its leader during the write, which may or may not be stored",
+    )
+    .with_reason("unreadable")
+    .with_retry(Retry::Fatal)
+}
+
+/// The leader died or lost its majority while a request was in flight.
+pub(crate) fn leadership_lost() -> Failure {
+    Failure::new(
+        Code::LeadershipLost,
+        "the shard lost its leader before a majority confirmed the request, which may or may not be applied; an idempotent request can be sent again",
+    )
 }

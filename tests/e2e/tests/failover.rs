@@ -194,7 +194,10 @@ async fn a_leader_without_a_majority_acknowledges_nothing_and_recovers_by_itself
     tokio::pin!(read);
     tokio::select! {
         read = &mut read => return Err(format!("a read was answered without a majority: {read:?}").into()),
-        published = client.publish("s", "in doubt") => assert_eq!(published.map_err(|error| error.retry()), Err(Retry::OutcomeUnknown)),
+        published = client.publish("s", "in doubt") => {
+            let error = published.err().ok_or("acknowledged without a majority")?;
+            assert_eq!((error.code(), error.retry()), ("leadership_lost", Retry::OutcomeUnknown));
+        }
     }
 
     cluster.brokers[(leader + 1) % 3].restart()?;

@@ -7,8 +7,10 @@ use felix_journal::durable;
 use felix_model::ShardIndex;
 
 use super::cluster::{Cluster, NotServed, Role, is_replicated};
+use super::handle::Handle;
 use super::log::LogSpec;
-use super::registry::{Handle, OpenShard, Registry, Spec};
+use super::registry::Registry;
+use super::spec::{OpenShard, Spec};
 
 impl<S: Spec> Registry<S> {
     /// `None` on a standalone broker.

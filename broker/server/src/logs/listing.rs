@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use felix_journal::data_dir::lane_beside;
 use serde::Serialize;
 
-use super::registry::{OpenShard, Registry, Spec};
+use super::registry::Registry;
+use super::spec::{OpenShard, Spec};
 
 /// One line of the shard listing.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -6,11 +6,14 @@ mod assign;
 pub(crate) mod cache;
 pub(crate) mod cluster;
 mod commit_wait;
+pub(crate) mod handle;
 pub(crate) mod listing;
 pub(crate) mod log;
 pub(crate) mod mailbox;
+pub(crate) mod open_failed;
 pub(crate) mod position;
 pub(crate) mod registry;
+pub(crate) mod spec;
 pub(crate) mod stream;
 pub(crate) mod work_queue;
 

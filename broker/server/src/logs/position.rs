@@ -10,7 +10,7 @@ use felix_model::{Generation, Incarnation, Offset};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::message::{LogId, LogReset, ResetCause};
 
-use super::registry::OpenShard;
+use super::spec::OpenShard;
 
 /// A random incarnation for a shard in memory, whose offsets start over whenever it is opened. It stays below 2^53,
 /// so JavaScript reads it exactly.

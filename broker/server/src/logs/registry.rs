@@ -3,267 +3,26 @@
 //! A shard opens on first use. Each shard has one lock for opening and closing, so its log is never open twice.
 
 use std::collections::HashMap;
-use std::fmt::{Debug, Display};
-use std::hash::Hash;
-use std::path::{Path, PathBuf};
+use std::fmt::Debug;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use felix_engine::CloseReason;
-use felix_journal::{DiskError, OpenRefused, SyncMode, durable};
-use felix_meta::ResourceId;
+use felix_journal::durable;
 use felix_model::{Incarnation, ShardIndex};
-use felix_wire::error::{Code, Failure, Retry};
-use metrics::Gauge;
-use tokio::sync::oneshot;
 
-use super::cluster::{NotServed, Role, ShardKey};
+use super::cluster::Role;
+use super::handle::Handle;
 use super::lock;
-use super::log::{Log, LogSpec, Marks, Opened, RecoveryError, Store};
-use crate::errors::closed;
+use super::log::{LogSpec, Opened, RecoveryError, Store};
+use super::open_failed::OpenFailed;
+use super::spec::{OpenShard, Spec};
 use crate::metrics::Metrics;
 
 /// The first and the longest pause before a closed shard is opened again.
 const REOPEN_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-
-/// The settings of a stream or a cache, and how to build its shards.
-pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
-    /// `stream` or `cache`, for messages.
-    const NOUN: &'static str;
-    type Id: Clone + Debug + Display + Eq + Hash + Send + Sync;
-    type Shard: OpenShard;
-    /// State of one shard that outlives a reopening.
-    type PerShard: Debug + Default + Send + Sync;
-    /// State that all shards of this kind share.
-    type Common: Debug + Default + Send + Sync;
-
-    fn id(&self) -> &Self::Id;
-    fn resource(&self) -> ResourceId;
-    fn incarnation(&self) -> Incarnation;
-    fn key(&self, shard: ShardIndex) -> ShardKey {
-        ShardKey {
-            resource: self.resource(),
-            incarnation: self.incarnation(),
-            shard,
-        }
-    }
-    /// The logs of a durable shard.
-    fn logs(
-        registry: &Registry<Self>,
-        spec: &Self,
-        shard: ShardIndex,
-    ) -> Result<Vec<LogSpec>, OpenFailed> {
-        Ok(vec![registry.log_spec(spec, shard)?])
-    }
-    fn shards(&self) -> u32;
-    /// `None` when the data is in memory only.
-    fn sync(&self) -> Option<SyncMode>;
-    fn segment_bytes(&self) -> u64;
-    fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf;
-    /// The name in listings and messages.
-    fn label(id: &Self::Id) -> String;
-    fn open_gauge(metrics: &Metrics) -> &Gauge;
-    /// Lists the logs of this kind in the data directory. Blocking.
-    fn on_disk(store: &Store) -> Result<Vec<OnDisk<Self::Id>>, DiskError>;
-    /// Builds a shard, from [`Registry::open_log`] if it is durable. Blocking.
-    fn recover(
-        registry: &Arc<Registry<Self>>,
-        handle: &Arc<Handle<Self>>,
-        shard: ShardIndex,
-    ) -> Result<Arc<Self::Shard>, RecoveryError>;
-    /// Writes the snapshots that make the next start quick. Blocking.
-    fn snapshot(
-        registry: &Registry<Self>,
-        handle: &Handle<Self>,
-        shard: ShardIndex,
-        cell: &Self::Shard,
-    );
-    /// A remark for the shard listing.
-    fn remark(&self, _cell: &Self::Shard) -> Option<String> {
-        None
-    }
-}
-
-/// A shard that is being served.
-pub(crate) trait OpenShard: Debug + Send + Sync + 'static {
-    /// The log of a durable shard.
-    fn log(&self) -> Option<Log>;
-    /// Start, committed mark and end of the log.
-    fn marks(&self) -> Marks;
-    /// Refuses new requests and ends the readers. Resolves when every write in flight is settled.
-    fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()>;
-    /// Stops the shard's consumer groups and returns their log for closing.
-    fn stop_groups(&self) -> Option<Log> {
-        None
-    }
-}
-
-/// A log found in the data directory.
-pub(crate) struct OnDisk<Id> {
-    pub(crate) id: Id,
-    pub(crate) incarnation: Incarnation,
-    pub(crate) shard: ShardIndex,
-    pub(crate) directory: PathBuf,
-}
-
-/// One incarnation of a stream or cache. Requests may keep it until it is gone.
-#[derive(Debug)]
-pub(crate) struct Handle<S: Spec> {
-    spec: RwLock<Arc<S>>,
-    gone: AtomicBool,
-    slots: Box<[Slot<S>]>,
-}
-
-#[derive(Debug)]
-struct Slot<S: Spec> {
-    cell: RwLock<Option<Arc<S::Shard>>>,
-    opening: tokio::sync::Mutex<()>,
-    state: S::PerShard,
-}
-
-impl<S: Spec> Handle<S> {
-    fn new(spec: S) -> Arc<Self> {
-        let slot = |_| Slot {
-            cell: RwLock::default(),
-            opening: tokio::sync::Mutex::default(),
-            state: S::PerShard::default(),
-        };
-        Arc::new(Self {
-            gone: AtomicBool::new(false),
-            slots: (0..spec.shards()).map(slot).collect(),
-            spec: RwLock::new(Arc::new(spec)),
-        })
-    }
-
-    pub(crate) fn spec(&self) -> Arc<S> {
-        Arc::clone(&self.spec.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Whether it was deleted or recreated, so that a request must look the name up again.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::Acquire)
-    }
-
-    /// Checks a shard number that a client sent.
-    pub(crate) fn index(&self, shard: u32) -> Result<ShardIndex, Failure> {
-        let (noun, shards) = (S::NOUN, self.slots.len());
-        if (shard as usize) < shards {
-            return Ok(ShardIndex(shard));
-        }
-        let message = format!("shard {shard} is out of range: the {noun} has {shards} shards");
-        Err(Failure::new(Code::InvalidRequest, message))
-    }
-
-    /// The shard, if it is open.
-    pub(crate) fn open_cell(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
-        let cell = self.slot(shard)?.cell.read();
-        cell.unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(super) fn open_cells(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {
-        self.indexes()
-            .filter_map(|shard| Some((shard, self.open_cell(shard)?)))
-            .collect()
-    }
-
-    /// Takes the lock under which a shard is opened and closed.
-    pub(super) async fn opening(
-        &self,
-        shard: ShardIndex,
-    ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        Some(self.slot(shard)?.opening.lock().await)
-    }
-
-    pub(super) fn state(&self, shard: ShardIndex) -> Option<&S::PerShard> {
-        Some(&self.slot(shard)?.state)
-    }
-
-    pub(crate) fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<S> {
-        (0..self.spec().shards()).map(ShardIndex)
-    }
-
-    fn slot(&self, shard: ShardIndex) -> Option<&Slot<S>> {
-        self.slots.get(shard.0 as usize)
-    }
-
-    fn replace(&self, shard: ShardIndex, cell: Option<Arc<S::Shard>>) -> Option<Arc<S::Shard>> {
-        let current = self.slot(shard)?.cell.write();
-        std::mem::replace(&mut *current.unwrap_or_else(PoisonError::into_inner), cell)
-    }
-}
-
-/// Why a shard is not served.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum OpenFailed {
-    #[error("the {0} was deleted")]
-    Gone(&'static str),
-    #[error("the broker is shutting down")]
-    Stopping,
-    #[error("this broker has no data directory and serves in-memory {0}s only")]
-    NoStore(&'static str),
-    #[error("shard {shard} of {name} is not served: {source}")]
-    Recovery {
-        name: String,
-        shard: u32,
-        source: RecoveryError,
-    },
-    #[error("opening was interrupted")]
-    Interrupted,
-    #[error(transparent)]
-    NotServed(#[from] NotServed),
-}
-
-impl OpenFailed {
-    pub(super) fn recovery<S: Spec>(spec: &S, shard: ShardIndex, source: RecoveryError) -> Self {
-        if let Some(why) = source.downcast_ref::<NotServed>() {
-            return why.clone().into();
-        }
-        match source.downcast::<Self>() {
-            Ok(failed) => *failed,
-            Err(source) => Self::Recovery {
-                name: S::label(spec.id()),
-                shard: shard.0,
-                source,
-            },
-        }
-    }
-
-    /// Whether another attempt may succeed.
-    pub(crate) fn may_pass(&self) -> bool {
-        match self {
-            Self::Gone(_) | Self::Stopping | Self::NoStore(_) | Self::NotServed(_) => false,
-            Self::Recovery { source, .. } => {
-                !matches!(source.downcast_ref(), Some(OpenRefused::Damaged(_)))
-            }
-            Self::Interrupted => true,
-        }
-    }
-
-    /// The error for a client.
-    pub(crate) fn failure(&self) -> Failure {
-        let unavailable = Failure::new(Code::ShardUnavailable, self.to_string());
-        match self {
-            Self::Gone(_) => Failure::new(Code::NotFound, self.to_string()),
-            Self::Stopping => closed(CloseReason::Stopping),
-            Self::NotServed(NotServed::Elsewhere(_, owner)) => Failure::not_leader(owner.clone()),
-            Self::NotServed(why) => unavailable.with_reason(why.reason()),
-            Self::NoStore(_) => unavailable.with_reason("no_storage"),
-            Self::Recovery { .. } if !self.may_pass() => {
-                unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
-            }
-            Self::Recovery { .. } | Self::Interrupted => unavailable
-                .with_reason("not_ready")
-                .with_retry_after_ms(1_000),
-        }
-    }
-}
-
-impl From<OpenFailed> for Failure {
-    fn from(failed: OpenFailed) -> Self {
-        failed.failure()
-    }
-}
 
 /// An open shard with its stream or cache.
 pub(crate) type Served<S> = (Arc<Handle<S>>, ShardIndex, Arc<<S as Spec>::Shard>);
@@ -305,7 +64,7 @@ impl<S: Spec> Registry<S> {
             if known.incarnation() == spec.incarnation() && known.shards() == spec.shards() {
                 // In-memory data would not survive a reopening, so its settings wait for the next start.
                 let reopen = known.sync() != spec.sync();
-                *handle.spec.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(spec);
+                handle.set_spec(spec);
                 handle
                     .indexes()
                     .for_each(|shard| self.reconcile(handle, shard));
@@ -526,7 +285,7 @@ impl<S: Spec> Registry<S> {
     }
 
     fn delete(self: &Arc<Self>, handle: &Arc<Handle<S>>) {
-        handle.gone.store(true, Ordering::Release);
+        handle.set_gone();
         for (_, cell) in handle.open_cells() {
             drop(cell.close(CloseReason::Deleted));
         }

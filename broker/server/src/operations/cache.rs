@@ -14,7 +14,7 @@ use super::quotas::{Exceeded, TenantUse, User};
 use crate::logs::cache::shard::{Cell, Request};
 use crate::logs::cache::values::{Done, Outcome};
 use crate::logs::cache::{CacheHandle, Caches};
-use crate::logs::registry::OpenFailed;
+use crate::logs::open_failed::OpenFailed;
 
 /// Reaches the shards of caches for one client.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ use felix_wire::message::{
 };
 
 use super::shared::Shared;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{Kind, StreamSpec};
 

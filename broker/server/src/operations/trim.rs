@@ -17,7 +17,7 @@ use super::shared::Shared;
 use crate::errors::{NotPublished, not_appended};
 use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{Kind, StreamSpec, log_start};
 

@@ -23,7 +23,10 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::login::Login;
 use crate::logs::cluster::{NotServed, RECHECK};
-use crate::logs::registry::{Handle, OpenFailed, Registry, Spec};
+use crate::logs::handle::Handle;
+use crate::logs::open_failed::OpenFailed;
+use crate::logs::registry::Registry;
+use crate::logs::spec::Spec;
 
 /// Opens tunnels to other brokers. The transport implements it.
 pub(crate) trait Dialer: Debug + Send + Sync {

@@ -17,9 +17,9 @@ use super::answers::AnswerSlot;
 use super::forward::Destination;
 use super::stream::{Route, StreamState};
 use super::{forward, forward_publish};
-use crate::errors::{NotPublished, closed, not_appended};
+use crate::errors::{NotPublished, closed, leadership_lost, not_appended};
 use crate::logs::cluster::Role;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::publish::{Admitted, Content, append, draft, measure, produced};
 
@@ -193,12 +193,14 @@ async fn try_publish(
         started,
     };
     let durable = matches!(spec.kind, Kind::Durable { .. });
-    let early = durable
-        && !shared.config.ack_on_commit
+    let replicated = shared.shards.cluster().is_some()
         && batch
             .cell
             .log()
-            .is_some_and(|log| log.role() == Role::Alone)
+            .is_some_and(|log| log.role() != Role::Alone);
+    let early = durable
+        && !shared.config.ack_on_commit
+        && !replicated
         && !batch.idempotent
         && batch.expected.is_none()
         && !stream.peer.has(Features::ACK_ON_COMMIT);
@@ -213,6 +215,7 @@ async fn try_publish(
             Ok(appended) => Ok(appended.base().filter(|_| durable)),
             // A client that cannot read this refusal is told that its batch is stored.
             Err(AppendRefused::SequenceReused { base, .. }) if !reads_reused => Ok(Some(base)),
+            Err(AppendRefused::OutcomeUnknown) if replicated => Err(leadership_lost().into()),
             Err(refused) => Err(not_appended(refused)),
         });
         true

@@ -9,7 +9,7 @@ use felix_model::ShardIndex;
 use serde::Serialize;
 
 use crate::logs::log::Log;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::marker::Marker;
 use crate::operations::shared::Shared;
 

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::errors::leadership_lost;
 use crate::limits::AUTHENTICATION_TIMEOUT;
 use crate::logs::cluster::Cluster;
 use crate::logs::lock;
@@ -153,14 +154,11 @@ async fn relay(
         () = writing => {}
     }
     queued.close();
-    let unknown = Failure::new(
-        Code::LeadershipLost,
-        "the shard's leader was lost before it answered; the request may or may not have been applied",
-    );
+
     let unanswered = std::mem::take(&mut *lock(&unanswered));
     unanswered
         .into_values()
-        .for_each(|on_answer| on_answer(Err(unknown.clone())));
+        .for_each(|on_answer| on_answer(Err(leadership_lost())));
     while let Some(request) = queued.recv().await {
         (request.on_answer)(Err(unreachable()));
     }

@@ -12,7 +12,7 @@ use felix_model::{BatchHeader, Offset, Record, ShardIndex, TimeMs};
 use super::shard::{Cell, Fate};
 use super::{CacheHandle, Caches};
 use crate::logs::log::Log;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 /// A log below it is left alone: compacting it would save nothing that counts.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;

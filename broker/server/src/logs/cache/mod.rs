@@ -17,8 +17,10 @@ use felix_model::{CacheId, Incarnation, ShardIndex};
 use metrics::Gauge;
 
 use self::shard::Cell;
+use super::handle::Handle;
 use super::log::{RecoveryError, Store};
-use super::registry::{Handle, OnDisk, OpenShard, Registry, Spec};
+use super::registry::Registry;
+use super::spec::{OnDisk, OpenShard, Spec};
 use super::sync_mode;
 use crate::metrics::Metrics;
 

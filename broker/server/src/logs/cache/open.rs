@@ -12,7 +12,7 @@ use felix_model::{Records, ShardIndex};
 use super::shard::Cell;
 use super::{CacheHandle, CacheSpec, Caches, Kind, snapshot};
 use crate::logs::log::RecoveryError;
-use crate::logs::registry::Spec;
+use crate::logs::spec::Spec;
 
 /// The file beside a log that holds its index.
 const INDEX: &str = "index";
@@ -97,7 +97,7 @@ mod tests {
     use felix_model::{CacheId, Incarnation};
 
     use super::*;
-    use crate::logs::registry::OpenFailed;
+    use crate::logs::open_failed::OpenFailed;
     use crate::metrics::Metrics;
 
     fn spec(cache: &str) -> CacheSpec {

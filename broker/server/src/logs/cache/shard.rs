@@ -26,7 +26,7 @@ use crate::logs::cluster::Role;
 use crate::logs::log::{Core, Log, Marks, WriteReport};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position::memory_incarnation;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 /// A cache's shard that is being served.
 pub(crate) struct Cell {

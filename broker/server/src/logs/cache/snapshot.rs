@@ -12,7 +12,7 @@ use felix_model::Offset;
 
 use super::shard::Cell;
 use crate::logs::log::Log;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 /// Rows taken at once under the shard's mutex: a fraction of a millisecond.
 const ROWS_PER_CHUNK: usize = 2048;

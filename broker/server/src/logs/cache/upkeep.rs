@@ -10,7 +10,7 @@ use super::open::index_file;
 use super::shard::Cell;
 use super::{CacheHandle, Caches, snapshot};
 use crate::logs::log::Log;
-use crate::logs::registry::{OpenShard, Spec};
+use crate::logs::spec::{OpenShard, Spec};
 
 /// Memory for values that could as well be read from their logs, of all durable caches together.
 const VALUE_BYTES_TOTAL: u64 = 512 * 1024 * 1024;

@@ -11,7 +11,7 @@ use felix_wire::error::{Code, Failure, Retry};
 use super::shard::{Answered, Cell};
 use crate::clock::steady_now;
 use crate::errors::cache_refused;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 /// What came of one op. Values are there: what was not in memory was read.
 pub(crate) type Outcome = Result<CacheAnswer, Failure>;

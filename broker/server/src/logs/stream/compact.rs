@@ -17,7 +17,7 @@ use crate::clock::now;
 use crate::limits::COMPACTION_RETRY;
 use crate::logs::lock;
 use crate::logs::log::Log;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 /// Why a log was not compacted. It is tried again later.
 #[derive(Debug, thiserror::Error)]

@@ -17,7 +17,7 @@ use felix_model::{BatchHeader, Offset, Records};
 use super::shard::Cell;
 use crate::clock::now;
 use crate::logs::log::{RecoveryError, replay_all};
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 const START: &str = "start";
 const HEADERS: &str = "trim-headers";

@@ -10,7 +10,7 @@ use felix_wire::error::{Code, Failure, Retry};
 
 use super::{StreamHandle, Streams};
 use crate::logs::log::Store;
-use crate::logs::registry::Spec;
+use crate::logs::spec::Spec;
 
 /// What a log holds beside plain records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use super::marker::Marker;
 use super::shard::Cell;
 use super::{Kind, StreamHandle, Streams, state_snapshot};
 use crate::logs::log::RecoveryError;
-use crate::logs::registry::Spec;
+use crate::logs::spec::Spec;
 
 /// Bound of what an in-memory stream holds per shard.
 const MEMORY_RING_BYTES: u64 = 64 * 1024 * 1024;

@@ -17,7 +17,7 @@ use super::{StreamHandle, Streams};
 use crate::logs::lock;
 use crate::logs::log::{RecoveryError, Store};
 use crate::logs::position::cut_below;
-use crate::logs::registry::{OpenShard, Spec};
+use crate::logs::spec::{OpenShard, Spec};
 
 /// A snapshot is due when about this much log would have to be replayed.
 const UNSAVED_BYTES_MAX: u64 = 8 * 1024 * 1024;

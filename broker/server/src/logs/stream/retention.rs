@@ -5,7 +5,7 @@ use felix_meta::Cleanup;
 
 use super::{Kind, StreamHandle, StreamSpec, Streams};
 use crate::clock::now;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 
 impl Streams {
     /// Applies retention to every open durable shard that is not compacted instead. A log without bounds only notes

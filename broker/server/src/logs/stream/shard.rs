@@ -25,7 +25,7 @@ use crate::clock::now;
 use crate::logs::log::{Core, Log, Marks, WriteReport};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position::memory_incarnation;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::work_queue::shard::GroupCell;
 
 pub(crate) use self::commits::{KeptState, Saved, read_commit};

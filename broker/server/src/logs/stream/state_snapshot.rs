@@ -14,7 +14,7 @@ use felix_model::{BatchHeader, Offset, Records, ShardIndex};
 use super::shard::{Cell, KeptState, Saved};
 use super::{StreamHandle, StreamSpec, Streams};
 use crate::logs::log::{Opened, RecoveryError, Store};
-use crate::logs::registry::{OpenShard, Spec};
+use crate::logs::spec::{OpenShard, Spec};
 
 /// How much of the values of one shard's state may be in memory.
 const VALUE_BYTES: u64 = 32 * 1024 * 1024;

@@ -14,7 +14,8 @@ use super::timers::steady;
 use crate::clock::now;
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, LogSpec, RecoveryError, Store};
-use crate::logs::registry::{OpenFailed, OpenShard, Spec};
+use crate::logs::open_failed::OpenFailed;
+use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::shard::Cell;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
 

@@ -22,7 +22,7 @@ use super::timers::{Due, Timers, steady};
 use crate::clock::now;
 use crate::logs::log::{Core, Log, WriteReport};
 use crate::logs::mailbox::ReaderEvent;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 
 /// Bytes of a log read at once while single records are looked for.

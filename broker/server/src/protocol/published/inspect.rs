@@ -13,7 +13,9 @@ use felix_wire::message::{
 };
 
 use crate::logs::cluster::{Cluster, ShardKey};
-use crate::logs::registry::{Handle, OpenShard, Registry, Spec};
+use crate::logs::handle::Handle;
+use crate::logs::registry::Registry;
+use crate::logs::spec::{OpenShard, Spec};
 use crate::protocol::stream::StreamState;
 
 /// Rows of one page when the caller names no number, and at most.

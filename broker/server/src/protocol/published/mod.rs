@@ -25,7 +25,7 @@ use felix_wire::publish::Producer;
 use super::publish::{Reply, Request, json_reply, publish};
 use super::stream::{Route, StreamState};
 use crate::logs::cluster::{Cluster, ShardKey};
-use crate::logs::registry::OpenFailed;
+use crate::logs::open_failed::OpenFailed;
 use crate::operations::publish::Content;
 
 /// Carries a request out. `true` when the stream ends after its answers.

@@ -16,7 +16,7 @@ use super::subscribe::open_shard;
 use crate::errors::unreadable_at;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
 use crate::logs::log::Log;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::operations::permissions::check_stream;
 use crate::protocol::events::{NotDeliverable, micros};

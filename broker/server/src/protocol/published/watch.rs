@@ -33,7 +33,7 @@ use crate::logs::cache::values::{read_current, unreadable, value_of};
 use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::operations::cache::shard_of_key;
 use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
 use crate::protocol::connection::{Conn, OpenSubscription};

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::answers::{Parked, Reply, not_committed};
 use crate::clock::now;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::protocol::extensions::calls::Caller;
 

@@ -17,7 +17,7 @@ use felix_wire::publish::Names;
 use super::{Shard, failure, same_generation};
 use crate::clock::now;
 use crate::errors::append_failure;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::publish;
 use crate::operations::publish::{Admitted, Size};

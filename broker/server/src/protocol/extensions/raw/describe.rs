@@ -13,7 +13,7 @@ use felix_wire::publish::Names;
 
 use super::lookup::{cell, list};
 use super::{Shard, answer, own_tenant};
-use crate::logs::registry::{OpenShard, Spec};
+use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::may;
 use crate::operations::shared::Shared;

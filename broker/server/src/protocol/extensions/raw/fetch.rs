@@ -23,7 +23,7 @@ use super::watch::Watch;
 use super::{Shard, own_tenant, same_generation};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_SHARDS_MAX, FETCH_WAIT_MAX, FETCHED_UNREAD_BYTES};
 use crate::logs::log::Marks;
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::operations::shared::Shared;
 use crate::protocol::events::log;

@@ -14,7 +14,7 @@ use felix_wire::extension::requests::{List, Reply};
 use felix_wire::publish::Names;
 
 use super::{Shard, answer, own_tenant, same_generation, signed};
-use crate::logs::registry::OpenShard;
+use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::Cell;
 use crate::operations::shared::Shared;
 use crate::protocol::extensions::calls::Caller;

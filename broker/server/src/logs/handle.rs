@@ -1,0 +1,108 @@
+//! Holds the settings and the open shards of one stream or cache.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use felix_model::ShardIndex;
+use felix_wire::error::{Code, Failure};
+
+use super::spec::Spec;
+
+/// One incarnation of a stream or cache. Requests may keep it until it is gone.
+#[derive(Debug)]
+pub(crate) struct Handle<S: Spec> {
+    spec: RwLock<Arc<S>>,
+    gone: AtomicBool,
+    slots: Box<[Slot<S>]>,
+}
+
+#[derive(Debug)]
+struct Slot<S: Spec> {
+    cell: RwLock<Option<Arc<S::Shard>>>,
+    opening: tokio::sync::Mutex<()>,
+    state: S::PerShard,
+}
+
+impl<S: Spec> Handle<S> {
+    pub(super) fn new(spec: S) -> Arc<Self> {
+        let slot = |_| Slot {
+            cell: RwLock::default(),
+            opening: tokio::sync::Mutex::default(),
+            state: S::PerShard::default(),
+        };
+        Arc::new(Self {
+            gone: AtomicBool::new(false),
+            slots: (0..spec.shards()).map(slot).collect(),
+            spec: RwLock::new(Arc::new(spec)),
+        })
+    }
+
+    pub(crate) fn spec(&self) -> Arc<S> {
+        Arc::clone(&self.spec.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether it was deleted or recreated, so that a request must look the name up again.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_spec(&self, spec: S) {
+        *self.spec.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(spec);
+    }
+
+    pub(super) fn set_gone(&self) {
+        self.gone.store(true, Ordering::Release);
+    }
+
+    /// Checks a shard number that a client sent.
+    pub(crate) fn index(&self, shard: u32) -> Result<ShardIndex, Failure> {
+        let (noun, shards) = (S::NOUN, self.slots.len());
+        if (shard as usize) < shards {
+            return Ok(ShardIndex(shard));
+        }
+        let message = format!("shard {shard} is out of range: the {noun} has {shards} shards");
+        Err(Failure::new(Code::InvalidRequest, message))
+    }
+
+    /// The shard, if it is open.
+    pub(crate) fn open_cell(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
+        let cell = self.slot(shard)?.cell.read();
+        cell.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn open_cells(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {
+        self.indexes()
+            .filter_map(|shard| Some((shard, self.open_cell(shard)?)))
+            .collect()
+    }
+
+    /// Takes the lock under which a shard is opened and closed.
+    pub(super) async fn opening(
+        &self,
+        shard: ShardIndex,
+    ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        Some(self.slot(shard)?.opening.lock().await)
+    }
+
+    pub(super) fn state(&self, shard: ShardIndex) -> Option<&S::PerShard> {
+        Some(&self.slot(shard)?.state)
+    }
+
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<S> {
+        (0..self.spec().shards()).map(ShardIndex)
+    }
+
+    fn slot(&self, shard: ShardIndex) -> Option<&Slot<S>> {
+        self.slots.get(shard.0 as usize)
+    }
+
+    pub(super) fn replace(
+        &self,
+        shard: ShardIndex,
+        cell: Option<Arc<S::Shard>>,
+    ) -> Option<Arc<S::Shard>> {
+        let current = self.slot(shard)?.cell.write();
+        std::mem::replace(&mut *current.unwrap_or_else(PoisonError::into_inner), cell)
+    }
+}

@@ -1,0 +1,85 @@
+//! Says why a shard is not served.
+
+use std::fmt::Debug;
+
+use felix_engine::CloseReason;
+use felix_journal::OpenRefused;
+use felix_model::ShardIndex;
+use felix_wire::error::{Code, Failure, Retry};
+
+use super::cluster::NotServed;
+use super::log::RecoveryError;
+use super::spec::Spec;
+use crate::errors::closed;
+
+/// Why a shard is not served.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenFailed {
+    #[error("the {0} was deleted")]
+    Gone(&'static str),
+    #[error("the broker is shutting down")]
+    Stopping,
+    #[error("this broker has no data directory and serves in-memory {0}s only")]
+    NoStore(&'static str),
+    #[error("shard {shard} of {name} is not served: {source}")]
+    Recovery {
+        name: String,
+        shard: u32,
+        source: RecoveryError,
+    },
+    #[error("opening was interrupted")]
+    Interrupted,
+    #[error(transparent)]
+    NotServed(#[from] NotServed),
+}
+
+impl OpenFailed {
+    pub(super) fn recovery<S: Spec>(spec: &S, shard: ShardIndex, source: RecoveryError) -> Self {
+        if let Some(why) = source.downcast_ref::<NotServed>() {
+            return why.clone().into();
+        }
+        match source.downcast::<Self>() {
+            Ok(failed) => *failed,
+            Err(source) => Self::Recovery {
+                name: S::label(spec.id()),
+                shard: shard.0,
+                source,
+            },
+        }
+    }
+
+    /// Whether another attempt may succeed.
+    pub(crate) fn may_pass(&self) -> bool {
+        match self {
+            Self::Gone(_) | Self::Stopping | Self::NoStore(_) | Self::NotServed(_) => false,
+            Self::Recovery { source, .. } => {
+                !matches!(source.downcast_ref(), Some(OpenRefused::Damaged(_)))
+            }
+            Self::Interrupted => true,
+        }
+    }
+
+    /// The error for a client.
+    pub(crate) fn failure(&self) -> Failure {
+        let unavailable = Failure::new(Code::ShardUnavailable, self.to_string());
+        match self {
+            Self::Gone(_) => Failure::new(Code::NotFound, self.to_string()),
+            Self::Stopping => closed(CloseReason::Stopping),
+            Self::NotServed(NotServed::Elsewhere(_, owner)) => Failure::not_leader(owner.clone()),
+            Self::NotServed(why) => unavailable.with_reason(why.reason()),
+            Self::NoStore(_) => unavailable.with_reason("no_storage"),
+            Self::Recovery { .. } if !self.may_pass() => {
+                unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
+            }
+            Self::Recovery { .. } | Self::Interrupted => unavailable
+                .with_reason("not_ready")
+                .with_retry_after_ms(1_000),
+        }
+    }
+}
+
+impl From<OpenFailed> for Failure {
+    fn from(failed: OpenFailed) -> Self {
+        failed.failure()
+    }
+}

@@ -1,0 +1,100 @@
+//! Defines what streams and caches provide to be served by the shared log shell.
+
+use std::fmt::{Debug, Display};
+use std::hash::Hash;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use felix_engine::CloseReason;
+use felix_journal::{DiskError, SyncMode};
+use felix_meta::ResourceId;
+use felix_model::{Incarnation, ShardIndex};
+use metrics::Gauge;
+use tokio::sync::oneshot;
+
+use super::cluster::ShardKey;
+use super::handle::Handle;
+use super::log::{Log, LogSpec, Marks, RecoveryError, Store};
+use super::open_failed::OpenFailed;
+use super::registry::Registry;
+use crate::metrics::Metrics;
+
+/// The settings of a stream or a cache, and how to build its shards.
+pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
+    /// `stream` or `cache`, for messages.
+    const NOUN: &'static str;
+    type Id: Clone + Debug + Display + Eq + Hash + Send + Sync;
+    type Shard: OpenShard;
+    /// State of one shard that outlives a reopening.
+    type PerShard: Debug + Default + Send + Sync;
+    /// State that all shards of this kind share.
+    type Common: Debug + Default + Send + Sync;
+
+    fn id(&self) -> &Self::Id;
+    fn resource(&self) -> ResourceId;
+    fn incarnation(&self) -> Incarnation;
+    fn key(&self, shard: ShardIndex) -> ShardKey {
+        ShardKey {
+            resource: self.resource(),
+            incarnation: self.incarnation(),
+            shard,
+        }
+    }
+    /// The logs of a durable shard.
+    fn logs(
+        registry: &Registry<Self>,
+        spec: &Self,
+        shard: ShardIndex,
+    ) -> Result<Vec<LogSpec>, OpenFailed> {
+        Ok(vec![registry.log_spec(spec, shard)?])
+    }
+    fn shards(&self) -> u32;
+    /// `None` when the data is in memory only.
+    fn sync(&self) -> Option<SyncMode>;
+    fn segment_bytes(&self) -> u64;
+    fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf;
+    /// The name in listings and messages.
+    fn label(id: &Self::Id) -> String;
+    fn open_gauge(metrics: &Metrics) -> &Gauge;
+    /// Lists the logs of this kind in the data directory. Blocking.
+    fn on_disk(store: &Store) -> Result<Vec<OnDisk<Self::Id>>, DiskError>;
+    /// Builds a shard, from [`Registry::open_log`] if it is durable. Blocking.
+    fn recover(
+        registry: &Arc<Registry<Self>>,
+        handle: &Arc<Handle<Self>>,
+        shard: ShardIndex,
+    ) -> Result<Arc<Self::Shard>, RecoveryError>;
+    /// Writes the snapshots that make the next start quick. Blocking.
+    fn snapshot(
+        registry: &Registry<Self>,
+        handle: &Handle<Self>,
+        shard: ShardIndex,
+        cell: &Self::Shard,
+    );
+    /// A remark for the shard listing.
+    fn remark(&self, _cell: &Self::Shard) -> Option<String> {
+        None
+    }
+}
+
+/// A shard that is being served.
+pub(crate) trait OpenShard: Debug + Send + Sync + 'static {
+    /// The log of a durable shard.
+    fn log(&self) -> Option<Log>;
+    /// Start, committed mark and end of the log.
+    fn marks(&self) -> Marks;
+    /// Refuses new requests and ends the readers. Resolves when every write in flight is settled.
+    fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()>;
+    /// Stops the shard's consumer groups and returns their log for closing.
+    fn stop_groups(&self) -> Option<Log> {
+        None
+    }
+}
+
+/// A log found in the data directory.
+pub(crate) struct OnDisk<Id> {
+    pub(crate) id: Id,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) shard: ShardIndex,
+    pub(crate) directory: PathBuf,
+}
