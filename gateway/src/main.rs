@@ -11,7 +11,7 @@ use felix_process::{log_to_stderr, stop_signal};
 #[derive(Debug, Parser)]
 #[command(version, about)]
 struct Cli {
-    /// TOML file; its keys are in docs/OPERATING.md, and an unknown one is refused.
+    /// TOML file; its keys are in docs/reference/configuration.md, and an unknown one is refused.
     #[arg(long, env = "GATEWAY_CONFIG")]
     config: Option<PathBuf>,
     /// Shows the configuration that would be used, and stops.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::app::App;
 
-/// Every metric a gateway exports: kind, name, help. `docs/OPERATING.md` is compared with it.
+/// Every metric a gateway exports: kind, name, help. `docs/reference/configuration.md` is compared with it.
 pub const CATALOGUE: &[(&str, &str, &str)] = &[
     (
         "counter",

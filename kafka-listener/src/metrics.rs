@@ -4,7 +4,7 @@ use felix_controlplane_client::CredentialEvent;
 use felix_process::Export;
 use metrics::{Counter, Gauge, Histogram};
 
-/// Every metric a Kafka listener exports: kind, name, help. `docs/OPERATING.md` is compared with it.
+/// Every metric a Kafka listener exports: kind, name, help. `docs/reference/configuration.md` is compared with it.
 pub const CATALOGUE: &[(&str, &str, &str)] = &[
     (
         "counter",

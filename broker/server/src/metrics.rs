@@ -16,7 +16,7 @@ const TOP_LAG: (&str, &str, &str) = (
 );
 const TOP_LAG_GROUPS: usize = 100;
 
-/// Every metric a broker exports: kind, name, help. `docs/OPERATING.md` is compared with it.
+/// Every metric a broker exports: kind, name, help. `docs/reference/configuration.md` is compared with it.
 pub const CATALOGUE: &[(&str, &str, &str)] = &[
     (
         "counter",

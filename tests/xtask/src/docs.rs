@@ -170,6 +170,7 @@ impl Keys<'_> {
         } else {
             prefixes.max_by_key(|text| text.len())
         };
+        let prefix = prefix.filter(|_| !key.contains('.'));
         prefix.map(|prefix| format!("{prefix}{}", key.to_uppercase()))
     }
 
@@ -268,7 +269,7 @@ fn humane(expression: &str, limits: &str) -> String {
         .split(" * ")
         .map(|factor| factor.replace('_', "").parse::<u64>().ok())
         .product();
-    if expression == "None" || expression.ends_with("::default()") {
+    if matches!(name, "None" | "default()" | "new()") {
         "unset".to_owned()
     } else if let Some(text) = expression.split('"').nth(1) {
         format!("`{text}`")
@@ -391,6 +392,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[("FELIX_BIND", "listen"), ("FELIX_RATE", 
             ("loopback(8443)", "`127.0.0.1:8443`"),
             ("PathBuf::from(\"/var/lib/x\")", "`/var/lib/x`"),
             ("Secret::default()", "unset"),
+            ("String::new()", "unset"),
             ("LogFormat::Auto", "`auto`"),
             ("64 * 1024 * 1024", "64 MiB"),
             ("5000", "`5000`"),
