@@ -156,12 +156,9 @@ pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
 pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
     let message =
         format!("the log cannot be read at offset {offset}; `felixctl shard ls` shows any damage");
-    Failure::new(
-        Code::Storage,
-        "the shard lost its disk or its leader during the write, which may or may not be stored",
-    )
-    .with_reason("unreadable")
-    .with_retry(Retry::Fatal)
+    Failure::new(Code::Storage, message)
+        .with_reason("unreadable")
+        .with_retry(Retry::Fatal)
 }
 
 /// The leader died or lost its majority while a request was in flight.

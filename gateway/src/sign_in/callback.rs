@@ -68,10 +68,6 @@ impl SignIn {
     }
 }
 
-#[expect(
-    clippy::result_large_err,
-    reason = "a refusal is an answer, made once and handed on"
-)]
 pub(super) fn secret_field(request: &Parts, name: &str) -> Result<Option<Secret>, Response> {
     let value = field(request, name)?;
     match value {

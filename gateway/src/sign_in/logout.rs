@@ -75,10 +75,6 @@ pub(super) async fn done(State(sign_in): State<Arc<SignIn>>, request: Parts) -> 
     sign_in.returned(&request).unwrap_or_else(|refused| refused)
 }
 
-#[expect(
-    clippy::result_large_err,
-    reason = "a refusal is an answer, made once and handed on"
-)]
 impl SignIn {
     fn proceed(&self, request: &Parts) -> Result<Response, Response> {
         let back = return_to::of(request)?;
@@ -100,10 +96,6 @@ impl SignIn {
     }
 }
 
-#[expect(
-    clippy::result_large_err,
-    reason = "a refusal is an answer, made once and handed on"
-)]
 fn leaving_browser(request: &Parts) -> Result<Secret, Response> {
     cookie::read(&request.headers, cookie::LOGOUT).ok_or_else(nothing_under_way)
 }

@@ -13,10 +13,6 @@ const PATH_BYTES_MAX: usize = 2_048;
 ///
 /// # Errors
 /// The refusal of what is no path of this site.
-#[expect(
-    clippy::result_large_err,
-    reason = "a refusal is an answer, made once and handed on"
-)]
 pub(super) fn of(request: &Parts) -> Result<String, Response> {
     let back = field(request, "return_to")?.unwrap_or_else(|| "/".into());
     path(&back).map(str::to_owned).ok_or_else(|| {
