@@ -38,6 +38,9 @@ class Api:
             yield f"{path}({self.show(inputs)}) -> {self.show([inner['sig']['output'], inner['generics'], header])}"
         elif kind == "struct_field":
             yield f"{path}: {self.show(inner)}"
+        elif kind == "assoc_const" and self.may_grow and item["name"] == "ALL" and "array" in inner["type"]:
+            # The list of an enum's variants grows with the enum.
+            yield f"{path}: array({self.show(inner['type']['array']['type'])})"
         elif kind in ("constant", "static", "type_alias", "assoc_const", "assoc_type"):
             yield f"{path}: {self.show(inner['type'])}"
         elif kind == "trait":

@@ -115,6 +115,10 @@ pub struct Watched {
     tell: mpsc::WeakSender<Told>,
 }
 
+// Callers may rely on these. `watch` only starts tasks, so a caller's panic cannot leave it half changed.
+impl std::panic::UnwindSafe for Watched {}
+impl std::panic::RefUnwindSafe for Watched {}
+
 impl Watch {
     pub(super) fn key(cache: Cache, key: &str) -> Self {
         let what = What::Key(key.to_owned());
