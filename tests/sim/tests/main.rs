@@ -3,5 +3,6 @@
 mod cluster;
 mod ledger;
 mod readings;
+mod replica_races;
 mod seeds;
 mod twins;
