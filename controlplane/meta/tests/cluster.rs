@@ -40,7 +40,13 @@ fn replicas_are_spread_over_zones_and_brokers() {
     for id in 1..=6 {
         let load = world.0.cluster().load(BrokerId(id));
         assert!(
-            (102..=103).contains(&load.leaders) && (295..=320).contains(&load.replicas),
+            world
+                .shards("s")
+                .iter()
+                .filter(|shard| shard.leader.0 == id)
+                .count()
+                == 100
+                && (295..=320).contains(&load.replicas),
             "{load:?}"
         );
     }
@@ -61,7 +67,7 @@ fn one_event_moves_every_shard_that_can_move() {
                 .count()
         })
     };
-    assert_eq!(led(&world), [25, 1, 1]);
+    assert_eq!(led(&world), [20, 1, 1]);
     world.down(2);
     assert_eq!(led(&world), [0, 1, 0]);
     assert!(

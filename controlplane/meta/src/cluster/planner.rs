@@ -60,12 +60,14 @@ pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>)
     let mut planner = Planner {
         cluster,
         loads: cluster.loads.clone(),
+        own: Loads::default(),
     };
     let (mut assigned, mut count) = (Vec::new(), 0);
     for demand in demands {
         if !cluster.is_formed() || count >= ASSIGNMENTS_PER_EVENT {
             break;
         }
+        planner.own = Loads::default();
         let shards: Vec<_> = (0..demand.shards)
             .map(ShardIndex)
             .filter_map(|shard| Some((shard, planner.change(&demand, shard)?)))
@@ -86,6 +88,8 @@ struct Planner<'a> {
     cluster: &'a Cluster,
     /// Includes the assignments planned so far.
     loads: Loads,
+    /// Only those of the stream or cache being planned. Its shards are busy together, so they are spread first.
+    own: Loads,
 }
 
 impl Planner<'_> {
@@ -104,6 +108,7 @@ impl Planner<'_> {
             }
         };
         self.loads.count(&next, 1);
+        self.own.count(&next, 1);
         Some(next)
     }
 
@@ -187,7 +192,13 @@ impl Planner<'_> {
     }
 
     fn best_leader(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
-        candidates.min_by_key(|id| (!self.cluster.is_live(*id), self.loads.of(*id).leaders))
+        candidates.min_by_key(|id| {
+            (
+                !self.cluster.is_live(*id),
+                self.own.of(*id).leaders,
+                self.loads.of(*id).leaders,
+            )
+        })
     }
 
     fn all_brokers(&self) -> impl Iterator<Item = BrokerId> {
