@@ -18,6 +18,7 @@
 
 mod batch;
 pub mod cache;
+mod deprecated;
 mod effect;
 pub mod groups;
 mod input;
@@ -39,6 +40,7 @@ mod window;
 pub use felix_model::native::payload_digest;
 
 pub use batch::{BATCH_FRAME_SLOTS, Batch, BatchKind, Draft, Run};
+pub use deprecated::teams;
 pub use effect::{Appended, Effect};
 pub use input::{AckWhen, Append, CloseReason, Input, Page, Produced, ReaderId, Start, Ticket};
 pub use kafka_producers::{KafkaObserved, KafkaProduced};

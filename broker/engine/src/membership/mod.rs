@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use felix_model::TimeMs;
 
+pub use crate::deprecated::membership::*;
 pub use assign::balance;
 pub use classic::{
     ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions,
