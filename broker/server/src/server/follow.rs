@@ -50,10 +50,10 @@ pub(crate) async fn follow_changes(service: &Service) {
     // Taken before the look at the disk, so that a deletion in the meantime is seen as one.
     let mut before = shared.names.catalogue();
     apply_assignments(shared, &felix_meta::Cluster::default(), &before);
-    // Opening every log can take minutes, and revocations must not wait for it.
+    // Opening every log can take minutes, and revocations and failovers must not wait for it.
     tokio::select! {
         () = shared.verify_shards() => {}
-        () = follow_access(service) => return,
+        () = follow_urgent_changes(service) => return,
     }
     while changes.changed().await.is_ok() {
         let after = Arc::clone(&changes.borrow_and_update());
@@ -97,14 +97,15 @@ pub(crate) async fn follow_changes(service: &Service) {
     }
 }
 
-/// Applies changes of the catalogue to logins and quotas only.
-async fn follow_access(service: &Service) {
+/// Applies changes of the catalogue to logins, quotas and assignments only.
+async fn follow_urgent_changes(service: &Service) {
     let mut changes = service.shared.names.follower().watch();
     let mut before = Arc::new(Catalogue::default());
     loop {
         let after = Arc::clone(&changes.borrow_and_update());
         service.enforce(&before, &after);
         service.shared.quotas.follow(&after);
+        apply_assignments(&service.shared, before.cluster(), &after);
         before = after;
         if changes.changed().await.is_err() {
             return;
