@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use felix_auth::fetch::HttpFetch;
 use felix_auth::oidc::{Fetch, Verifier};
+use felix_meta::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::{Index, Notebook};
@@ -64,6 +65,37 @@ impl App {
     pub(crate) fn with_member(self, member: Option<&Arc<Core>>) -> Self {
         let member = member.map(Arc::downgrade);
         Self { member, ..self }
+    }
+
+    /// Gives new streams and caches the configured `sync`. Repeating the creation of an existing one stays harmless.
+    pub(crate) fn with_default_sync(&self, mut command: Command) -> Command {
+        if let Command::CreateResources {
+            tenant_id,
+            namespace,
+            streams,
+            caches,
+        } = &mut command
+        {
+            let (tenant, namespace) = (tenant_id.as_str(), namespace.as_str());
+            let (catalogue, sync) = (self.authority.catalogue(), self.config.durable_fsync_mode);
+            for spec in streams {
+                if catalogue
+                    .stream(tenant, namespace, spec.stream.as_str())
+                    .is_none()
+                {
+                    spec.sync.get_or_insert(sync);
+                }
+            }
+            for spec in caches {
+                if catalogue
+                    .cache(tenant, namespace, spec.cache.as_str())
+                    .is_none()
+                {
+                    spec.sync.get_or_insert(sync);
+                }
+            }
+        }
+        command
     }
 
     /// Lets go of everything else.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use felix_auth::oidc::{AddressRules, Algorithms};
+use felix_meta::SyncMode;
 use felix_model::ClusterId;
 use figment::Figment;
 use figment::providers::{Env, Format, Serialized, Toml};
@@ -108,6 +109,9 @@ pub struct Config {
     /// How long to go on serving, marked not ready, before connections are closed at a shutdown, in ms. Raise it when
     /// balancers notice late.
     pub shutdown_predrain_ms: u64,
+    /// The `sync` of streams and caches that are created without one: `on_commit`, `periodic` or `none`.
+    /// Rooms follow their template.
+    pub durable_fsync_mode: SyncMode,
     /// How logs are written: `text`, `json`, or `auto`, which is text on a terminal.
     pub log_format: LogFormat,
 }
@@ -236,6 +240,7 @@ impl Default for Config {
             oidc_ca: None,
             delegate_unbound_tokens: false,
             shutdown_predrain_ms: 5000,
+            durable_fsync_mode: SyncMode::Periodic,
             log_format: LogFormat::Auto,
         }
     }
@@ -297,6 +302,7 @@ const KNOWN: &[&str] = &[
     "exchange_token_ttl_seconds",
     "refresh_token_ttl_seconds",
     "shutdown_predrain_ms",
+    "durable_fsync_mode",
     "raft_node_id",
     "raft_peers",
     "raft_bind_addr",

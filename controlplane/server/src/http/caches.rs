@@ -64,12 +64,12 @@ pub(crate) async fn create(
         &resource(&tenant, &namespace, spec.cache.as_ref()),
     )?;
     let cache = spec.cache.clone();
-    let command = Command::CreateResources {
+    let command = app.with_default_sync(Command::CreateResources {
         tenant_id: name("tenant_id", &tenant)?,
         namespace: name("namespace", &namespace)?,
         streams: vec![],
         caches: vec![spec],
-    };
+    });
     let event = app.authority.submit(command).await?;
     if let Some(Event::ResourcesCreated { caches, .. }) = event
         && let Some(made) = caches.into_iter().next()

@@ -64,12 +64,12 @@ pub(crate) async fn create(
         &resource(&tenant, &namespace, spec.stream.as_ref()),
     )?;
     let stream = spec.stream.clone();
-    let command = Command::CreateResources {
+    let command = app.with_default_sync(Command::CreateResources {
         tenant_id: name("tenant_id", &tenant)?,
         namespace: name("namespace", &namespace)?,
         streams: vec![spec],
         caches: vec![],
-    };
+    });
     let event = app.authority.submit(command).await?;
     if let Some(Event::ResourcesCreated { streams, .. }) = event
         && let Some(made) = streams.into_iter().next()
