@@ -189,7 +189,7 @@ async fn failover(count: u32) -> Result<(), String> {
         .await
         .map_err(|error| error.to_string())?;
     if let (Some(median), Some(longest)) = (pauses.get(pauses.len() / 2), pauses.last()) {
-        println!("{count} kills: median pause {median:.0?}, longest {longest:.0?}");
+        println!("{count} kills: median pause {median:.2?}, longest {longest:.2?}");
     }
     Ok(())
 }
