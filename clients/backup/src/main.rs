@@ -1,0 +1,3 @@
+//! Backs up a running cluster, and restores it.
+
+fn main() {}
