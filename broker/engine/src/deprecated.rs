@@ -15,6 +15,7 @@ pub mod teams {
     renamed! { kafka_groups:
         Kept = GroupRecord, KeptMember = MemberRecord, TeamAnswer = GroupAnswer, TeamEffect = GroupEffect,
         TeamId = GroupId, TeamOptions = GroupOptions, TeamState = GroupState, TeamView<'a> = GroupView,
+        CommitAsk = OffsetCommit, Held = MemberAssignment, NotHeld = HeartbeatRefused,
     }
 }
 
@@ -24,5 +25,11 @@ pub(crate) mod membership {
         AssignedInput = NativeInput, AssignedOptions = NativeOptions, JoinLed = ClassicJoin, Led = ClassicGroup,
         LedAnswer = ClassicAnswer, LedEffect = ClassicEffect, LedInput = ClassicInput, LedOptions = ClassicOptions,
         LedState = ClassicState, SyncLed = ClassicSync,
+    }
+}
+
+pub(crate) mod groups {
+    renamed! { groups:
+        Ask = GroupRequest, LaneRefused = GroupLogRefused, LetterView = DeadLetterView, Place = LogKind,
     }
 }

@@ -18,7 +18,7 @@ use crate::producers::ProducerTable;
 use crate::stats::Stats;
 use crate::window::Window;
 
-use append::Held;
+use append::BlockedAppends;
 use commit::Answers;
 use overflow::Kept;
 use readers::Readers;
@@ -50,7 +50,7 @@ pub struct Shard {
     /// Batches that left the window and are still owed to a slow reader (`overflow: drop_new`).
     kept: Kept,
     /// Appends that wait for slow readers (`overflow: block`).
-    held: Held,
+    held: BlockedAppends,
     readers: Readers,
     stats: Stats,
 }
@@ -83,7 +83,7 @@ impl Shard {
             producers,
             window: Window::new(end),
             kept: Kept::default(),
-            held: Held::default(),
+            held: BlockedAppends::default(),
             readers: Readers::default(),
             stats: Stats::default(),
         }

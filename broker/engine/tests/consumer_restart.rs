@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use felix_engine::kafka_groups::{
-    Beat, Change, ConsumerOptions, Coordinator, GroupEffect, GroupId, GroupOptions, Held, NotHeld,
-    Partition, Replay, Topic, TopicName,
+    Beat, Change, ConsumerOptions, Coordinator, GroupEffect, GroupId, GroupOptions,
+    HeartbeatRefused, MemberAssignment, Partition, Replay, Topic, TopicName,
 };
 use felix_engine::membership::{ClassicOptions, Who};
 use felix_model::TimeMs;
@@ -85,7 +85,7 @@ impl Member {
         }
     }
 
-    fn hear(&mut self, held: Held) {
+    fn hear(&mut self, held: MemberAssignment) {
         self.epoch = held.epoch;
         self.held = held.assigned.unwrap_or_else(|| self.held.clone());
     }
@@ -118,7 +118,11 @@ impl Served {
     }
 
     /// What is to be written before the member hears the answer.
-    fn ask(&mut self, now: u64, member: &Member) -> (Result<Held, NotHeld>, Vec<Change>) {
+    fn ask(
+        &mut self,
+        now: u64,
+        member: &Member,
+    ) -> (Result<MemberAssignment, HeartbeatRefused>, Vec<Change>) {
         let mut effects = Vec::new();
         let answer = self
             .core

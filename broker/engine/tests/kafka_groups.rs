@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use felix_engine::kafka_groups::{
-    Assignor, Beat, Change, CommitAsk, Consumer, ConsumerOptions, Coordinator, GroupEffect,
-    GroupId, GroupOptions, Held, NotHeld, Partition, Position, Replay, Topic, TopicName,
+    Assignor, Beat, Change, Consumer, ConsumerOptions, Coordinator, GroupEffect, GroupId,
+    GroupOptions, HeartbeatRefused, MemberAssignment, OffsetCommit, Partition, Position, Replay,
+    Topic, TopicName,
 };
 use felix_engine::membership::{ClassicInput, ClassicOptions, Who};
 use felix_engine::{Ticket, membership::ClassicJoin};
@@ -78,7 +79,7 @@ struct Client {
 }
 
 impl Client {
-    fn hear(&mut self, held: Held) {
+    fn hear(&mut self, held: MemberAssignment) {
         self.epoch = held.epoch;
         if let Some(assigned) = held.assigned {
             self.told = self.held != assigned;
@@ -187,7 +188,7 @@ proptest! {
     }
 }
 
-fn settle(answer: Result<Held, NotHeld>, client: &mut Client) {
+fn settle(answer: Result<MemberAssignment, HeartbeatRefused>, client: &mut Client) {
     match answer {
         Ok(held) => client.hear(held),
         // It gives everything up and joins again.
@@ -216,8 +217,8 @@ const PARTITION: Partition = Partition {
     shard: 2,
 };
 
-fn commit(who: &Who, generation: i64, offset: u64) -> CommitAsk {
-    CommitAsk {
+fn commit(who: &Who, generation: i64, offset: u64) -> OffsetCommit {
+    OffsetCommit {
         who: who.clone(),
         generation,
         positions: vec![(PARTITION, position(offset, 1))],
@@ -410,12 +411,12 @@ fn an_instance_that_is_away_comes_back_to_its_share_and_no_other_takes_its_name(
     let first = group.beat(TimeMs(1), with("one", 0), &topic).unwrap();
     assert_eq!(first.assigned.unwrap().len(), 8);
     let taken = group.beat(TimeMs(2), with("two", 0), &topic);
-    assert_eq!(taken, Err(NotHeld::Unreleased));
+    assert_eq!(taken, Err(HeartbeatRefused::Unreleased));
     group.beat(TimeMs(3), with("one", -2), &topic).unwrap();
     let before = group.epoch();
     let back = group.beat(TimeMs(4), with("two", 0), &topic).unwrap();
     assert_eq!(back.assigned.unwrap().len(), 8);
     assert_eq!(group.epoch(), before, "nobody else noticed");
     let fenced = group.beat(TimeMs(5), with("one", 1), &topic).unwrap_err();
-    assert!(matches!(fenced, NotHeld::Membership(_)));
+    assert!(matches!(fenced, HeartbeatRefused::Membership(_)));
 }

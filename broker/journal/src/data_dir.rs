@@ -318,9 +318,9 @@ pub fn cache_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<CachePlace>, DiskE
 }
 
 /// What the directories four levels below `top` are called, and where the log of each is.
-type Place<T> = fn(&str, &str, &str, &str, &Path) -> Option<T>;
+type ParsePath<T> = fn(&str, &str, &str, &str, &Path) -> Option<T>;
 
-fn walk<T: Ord>(disk: &dyn Disk, top: &Path, place: Place<T>) -> Result<Vec<T>, DiskError> {
+fn walk<T: Ord>(disk: &dyn Disk, top: &Path, place: ParsePath<T>) -> Result<Vec<T>, DiskError> {
     let mut found = Vec::new();
     for tenant in directories(disk, top)? {
         for namespace in directories(disk, &top.join(&tenant))? {

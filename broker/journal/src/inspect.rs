@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 use crate::log::{
-    Cut, Damage, DamageKind, Held, Index, Kind, Listing, OpenRefused, Scan, Stop, plan, read_mark,
-    read_seal, segment_path, valid_after,
+    Cut, Damage, DamageKind, Index, Kind, ListedSegment, Listing, OpenRefused, Scan, Stop, plan,
+    read_mark, read_seal, segment_path, valid_after,
 };
 
 /// What an open of the log would do.
@@ -331,7 +331,7 @@ impl fmt::Display for Derived {
 fn segment(
     disk: &dyn Disk,
     dir: &Path,
-    held: &Held,
+    held: &ListedSegment,
     newest: bool,
 ) -> Result<SegmentReport, DiskError> {
     let (base, bytes) = (held.base, held.bytes);

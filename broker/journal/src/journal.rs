@@ -25,15 +25,15 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
-mod cell;
 mod follow;
 mod open;
 mod pool;
 mod queue;
+mod queued_log;
 mod room;
 
-use cell::Cell;
 use pool::Pool;
+use queued_log::QueuedLog;
 
 /// When written bytes are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,9 +158,9 @@ impl Journal {
         let claim = self.pool.open_dirs().claim(dir)?;
         let (log, recovered) = Log::open_in(self.pool.files(), dir, options)?;
         let reader = log.reader();
-        let cell = Arc::new(Cell::new(log, sync, completions, claim));
+        let queued_log = Arc::new(QueuedLog::new(log, sync, completions, claim));
         let owner = Arc::new(Owner {
-            cell: Arc::clone(&cell),
+            queued_log: Arc::clone(&queued_log),
             pool: Arc::clone(&self.pool),
         });
         Ok((LogHandle { owner, reader }, recovered))
@@ -204,14 +204,14 @@ impl fmt::Debug for LogHandle {
 
 /// What all handles of a log share.
 struct Owner {
-    cell: Arc<Cell>,
+    queued_log: Arc<QueuedLog>,
     pool: Arc<Pool>,
 }
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.cell.last_handle_gone();
-        self.pool.close_later(&self.cell);
+        self.queued_log.last_handle_gone();
+        self.pool.close_later(&self.queued_log);
     }
 }
 
@@ -222,8 +222,8 @@ impl LogHandle {
         debug_assert!(
             felix_model::BatchHeader::parse(&batch).is_ok_and(|header| header.next_offset() == end)
         );
-        if self.owner.cell.push(batch) {
-            self.owner.pool.write_later(&self.owner.cell);
+        if self.owner.queued_log.push(batch) {
+            self.owner.pool.write_later(&self.owner.queued_log);
         }
     }
 
@@ -244,17 +244,17 @@ impl LogHandle {
         never_past: Offset,
     ) -> Result<Offset, DiskError> {
         // A closed log forgets nothing: its directory may have been opened again.
-        let Some(_open) = self.owner.cell.stay_open() else {
+        let Some(_open) = self.owner.queued_log.stay_open() else {
             return Ok(self.reader.start());
         };
-        let cell = &self.owner.cell;
-        let sweep = cell.log().plan_sweep(policy, now, never_past);
+        let queued_log = &self.owner.queued_log;
+        let sweep = queued_log.log().plan_sweep(policy, now, never_past);
         if sweep.rolls
-            && let Err(error) = cell.roll_open()
+            && let Err(error) = queued_log.roll_open()
         {
             tracing::warn!(%error, "segment not rolled for retention");
         }
-        cell.log().drop_segments(&sweep);
+        queued_log.log().drop_segments(&sweep);
         sweep.finish(self.reader.shared())
     }
 
@@ -263,7 +263,7 @@ impl LogHandle {
     /// # Errors
     /// See [`RollFailed`].
     pub fn roll(&self) -> Result<(), RollFailed> {
-        self.owner.cell.roll()
+        self.owner.queued_log.roll()
     }
 
     /// Replaces closed segments by ones without what `keep` lets go; blocking, while writes and reads go on. `pause` is
@@ -281,7 +281,7 @@ impl LogHandle {
     ) -> Result<Compacted, CompactFailed> {
         // Taken before the log is kept open: one that is to be closed does not wait for others.
         let _turn = self.owner.pool.compaction_turn();
-        self.owner.cell.compact(options, keep, pause)
+        self.owner.queued_log.compact(options, keep, pause)
     }
 
     /// Below it (exclusive) compaction has collapsed the history; see [`LogReader::cleaned_to`].
@@ -301,7 +301,7 @@ impl LogHandle {
     /// # Errors
     /// See [`SyncFailed`].
     pub fn flush(&self) -> Result<Offset, SyncFailed> {
-        self.owner.cell.flush(&self.owner.pool)
+        self.owner.queued_log.flush(&self.owner.pool)
     }
 
     /// Writes what is queued, makes it durable and closes; blocking. Later writes are dropped.
@@ -309,7 +309,7 @@ impl LogHandle {
     /// # Errors
     /// See [`SyncFailed`].
     pub fn close(&self) -> Result<(), SyncFailed> {
-        self.owner.cell.close(&self.owner.pool)
+        self.owner.queued_log.close(&self.owner.pool)
     }
 
     /// Copies a consistent prefix, everything durable that ends at or below `until` (exclusive), into an empty or

@@ -47,7 +47,7 @@ pub use sync::SyncJob;
 pub(crate) use compact::Pace;
 pub(crate) use end::End;
 pub(crate) use index::Index;
-pub(crate) use listing::{Held, Listing};
+pub(crate) use listing::{ListedSegment, Listing};
 pub(crate) use manifest::{Entry, Manifest, Sparse};
 pub(crate) use names::{APPEND_TIMES, Kind, path as segment_path};
 pub(crate) use plan::{Cut, plan, read_mark, read_seal};
@@ -62,7 +62,7 @@ pub(crate) fn mark_file(dir: &Path) -> PathBuf {
     dir.join(names::MARK)
 }
 
-use index::Placed;
+use index::IndexedBatch;
 use segment::Reach;
 
 /// One shard's log. Single writer; blocking.
@@ -256,7 +256,7 @@ impl Log {
         for (batch, header) in batches.iter().zip(headers) {
             let next = header.next_offset().0;
             if let Some(index) = live.index.as_mut() {
-                index.note(Placed {
+                index.note(IndexedBatch {
                     position: reach.bytes,
                     last: self.active.relative(next - 1),
                     max_timestamp: header.max_timestamp,

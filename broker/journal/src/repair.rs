@@ -8,8 +8,8 @@ use felix_model::Offset;
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 use crate::log::{
-    Damage, DamageKind, End, Held, Kind, Listing, Scan, Sparse, Stop, mark_file, read_mark,
-    segment_path,
+    Damage, DamageKind, End, Kind, ListedSegment, Listing, Scan, Sparse, Stop, mark_file,
+    read_mark, segment_path,
 };
 
 /// What a repair did.
@@ -106,7 +106,7 @@ pub fn cut(
 fn good_until(
     disk: &dyn Disk,
     dir: &Path,
-    held: &Held,
+    held: &ListedSegment,
     limit: u64,
     generation: u32,
 ) -> Result<End, RepairRefused> {

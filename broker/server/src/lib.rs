@@ -25,5 +25,12 @@ pub use config::{Config, ConfigRefused, ENVIRONMENT, PublishQuota, TenantRate};
 pub use limits::STREAM_RECORD_BYTES_MAX;
 pub use metrics::CATALOGUE as METRICS;
 pub use server::{Embedding, Running, StartRefused, Stopped, start};
-pub use transport::in_process::{Near, NearCall};
+pub use transport::in_process::{InProcess, InProcessCall};
 pub use transport::tls::{Identity, TlsRefused};
+
+/// The former name of [`InProcess`].
+#[deprecated]
+pub type Near = InProcess;
+/// The former name of [`InProcessCall`].
+#[deprecated]
+pub type NearCall = InProcessCall;

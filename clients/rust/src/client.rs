@@ -34,7 +34,7 @@ pub struct Client {
 pub(crate) struct Inner {
     pub(crate) brokers: Arc<Brokers>,
     /// The line to the broker in this process, once there was one to send.
-    pub(crate) near: tokio::sync::Mutex<Option<crate::asks::Line>>,
+    pub(crate) near: tokio::sync::Mutex<Option<crate::rpc::Line>>,
     pub(crate) widths: Mutex<Widths>,
     requests: AtomicU64,
     slots: AtomicUsize,

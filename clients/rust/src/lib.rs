@@ -6,7 +6,7 @@
 //! configuration files and environment variables, and metrics.
 //!
 //! Begin with [`Client::builder`]; then [`Client::publish`] and [`Client::subscribe`]. Inside, read `publish/pipe.rs`
-//! for the way out, `asks/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for the way in, and `brokers.rs` for what happens
+//! for the way out, `rpc/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for the way in, and `brokers.rs` for what happens
 //! when a connection is lost.
 //!
 //! ```no_run
@@ -14,7 +14,6 @@
 //! ```
 
 mod address;
-mod asks;
 mod backoff;
 mod brokers;
 mod builder;
@@ -26,16 +25,17 @@ mod flight;
 mod frames;
 mod groups;
 mod identity;
+mod in_process;
 mod keeper;
 mod keyed;
 mod limits;
 mod link;
-mod near;
 mod publish;
 pub mod raw;
 mod record;
 mod requests;
 mod router;
+mod rpc;
 mod session;
 mod subscribe;
 mod tls;
@@ -60,12 +60,12 @@ pub use self::groups::{
     GroupStanding, Job, LettersMoved, PollOptions, Position, Settled, Unsettled, Worker,
     WorkerOptions,
 };
+pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{
     Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, Entry, KeyEntry,
     ListOptions, Schedule, ScheduledRecord, State, StateEntry, StateRead, Waiting, Watch,
     WatchFrom, WatchSignal, Watched,
 };
-pub use self::near::{Near, NearCall, Opening};
 pub use self::publish::{Ack, IdempotentProducer, Published, Publisher, Receipt};
 pub use self::record::Record;
 pub use self::requests::{Page, PageLimits, Subscriptions, Width};

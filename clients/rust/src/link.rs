@@ -8,10 +8,10 @@ use quinn::{Connection, VarInt};
 use tokio::task::AbortHandle;
 
 use crate::address::Address;
-use crate::asks::Line;
 use crate::flight::Flight;
 use crate::publish::{Pipe, TokenUsed};
 use crate::router::Router;
+use crate::rpc::Line;
 use crate::session::{Granted, NotAsked, Opened, Wants, open};
 
 /// Close code of a client that goes away in good order.

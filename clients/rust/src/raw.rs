@@ -14,9 +14,9 @@ pub use felix_wire::extension::requests::{Asks, List, Text};
 use felix_wire::publish::Names;
 
 use crate::address::Address;
-use crate::asks::{Dispatched, How, Repeat};
 use crate::client::Client;
 use crate::error::{CallFailed, ConnectFailed, Retry};
+use crate::rpc::{Dispatched, How, Repeat};
 
 /// Raw calls in the name of the client's tenant. Cheap to make and to clone.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use felix_auth::oidc::{Fetch, Verifier};
 use felix_meta::Command;
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::{Index, Notebook};
+use crate::audit::{AuditBuffer, Index};
 use crate::authority::Authority;
 use crate::config::Config;
 use crate::ledger::raft::Core;
@@ -23,7 +23,7 @@ pub(crate) struct App {
     pub(crate) config: Arc<Config>,
     pub(crate) stats: Arc<Stats>,
     /// What is to be remembered and changes nothing.
-    pub(crate) notebook: Arc<Notebook>,
+    pub(crate) notebook: Arc<AuditBuffer>,
     /// Where each line of an audit is.
     pub(crate) index: Arc<Index>,
     /// The member of a raft ledger that this process is. Weak, because the ledger must be able to end.

@@ -1,13 +1,13 @@
-//! What the groups of a shard share: the lane, the claims, the clockwork, and answers on their way out.
+//! What the groups of a shard share: the group log, the claims, the clockwork, and answers on their way out.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use felix_model::{Offset, TimeMs};
 
-use super::io::{Effect, FeedId, Moment, Place, ReadId, Want};
+use super::io::{Effect, FeedId, LogKind, Moment, ReadId, Want};
 use super::limits;
-use super::log::Lane;
+use super::log::GroupLogWriter;
 use super::request::{Answer, Holder, Outcome, Poll, SettleRefused, Ticket};
 use crate::options::CommitWhen;
 
@@ -67,7 +67,7 @@ pub(super) enum Reading {
     /// Records that were set aside, for a listing.
     Letters {
         ticket: Ticket,
-        letters: Vec<(super::request::LetterView, Want)>,
+        letters: Vec<(super::request::DeadLetterView, Want)>,
         more: bool,
     },
     /// Scheduled records, for a listing.
@@ -99,9 +99,9 @@ struct Settling {
     left: usize,
 }
 
-/// An answer that waits for the lane.
+/// An answer that waits for the group log.
 #[derive(Debug)]
-struct Held {
+struct PendingAnswer {
     /// It leaves when everything below is committed.
     needs: u64,
     ticket: Ticket,
@@ -113,10 +113,10 @@ struct Held {
 pub(super) struct Core {
     pub(super) options: super::GroupOptions,
     pub(super) moment: Moment,
-    pub(super) lane: Lane,
+    pub(super) group_log: GroupLogWriter,
     committed: u64,
     pub(super) flushed: u64,
-    held: VecDeque<Held>,
+    held: VecDeque<PendingAnswer>,
     leases: BTreeMap<LeaseId, Lease>,
     pub(super) claims: usize,
     /// Open records of all groups.
@@ -129,7 +129,7 @@ pub(super) struct Core {
     pub(super) polls: BTreeMap<Ticket, GroupId>,
     timers: BTreeSet<(TimeMs, Timer)>,
     pub(super) reads: BTreeMap<ReadId, Reading>,
-    /// Reads of what the lane does not have yet, with how far it must be.
+    /// Reads of what the group log does not have yet, with how far it must be.
     early_reads: Vec<(u64, ReadId, Vec<Want>)>,
     settling: BTreeMap<SettlingId, Settling>,
     pub(super) feeds: BTreeMap<FeedId, GroupId>,
@@ -142,7 +142,7 @@ impl Core {
         Self {
             options,
             moment,
-            lane: Lane::new(lane_end, options.generation),
+            group_log: GroupLogWriter::new(lane_end, options.generation),
             committed: lane_end.0,
             flushed: lane_end.0,
             held: VecDeque::new(),
@@ -185,11 +185,11 @@ impl Core {
     /// Answers once everything decided so far is committed: also what changes nothing may have been decided by what
     /// is still on its way.
     pub(super) fn answer(&mut self, ticket: Ticket, answer: Answer) {
-        let needs = self.lane.end();
+        let needs = self.group_log.end();
         if self.held.is_empty() && needs <= self.committed {
             self.effects.push(Effect::Answer { ticket, answer });
         } else {
-            self.held.push_back(Held {
+            self.held.push_back(PendingAnswer {
                 needs,
                 ticket,
                 answer,
@@ -209,10 +209,10 @@ impl Core {
     }
 
     fn commit(&mut self, end: u64) {
-        self.committed = self.committed.max(end.min(self.lane.end()));
+        self.committed = self.committed.max(end.min(self.group_log.end()));
         let committed = self.committed;
         while let Some(held) = self.held.pop_front_if(|held| held.needs <= committed) {
-            let Held { ticket, answer, .. } = held;
+            let PendingAnswer { ticket, answer, .. } = held;
             self.effects.push(Effect::Answer { ticket, answer });
         }
         for (needs, read, wants) in std::mem::take(&mut self.early_reads) {
@@ -224,7 +224,7 @@ impl Core {
         }
     }
 
-    /// End of what the lane has as the stream promises it, exclusive.
+    /// End of what the group log has as the stream promises it, exclusive.
     pub(super) fn committed(&self) -> u64 {
         self.committed
     }
@@ -323,8 +323,8 @@ impl Core {
         wants.sort_unstable();
         wants.dedup();
         self.reads.insert(read, reading);
-        let in_lane = wants.iter().filter(|want| want.place == Place::Lane);
-        let needs = in_lane.map(|want| want.at.0 + 1).max().unwrap_or(0);
+        let in_group_log = wants.iter().filter(|want| want.place == LogKind::Lane);
+        let needs = in_group_log.map(|want| want.at.0 + 1).max().unwrap_or(0);
         if needs > self.committed {
             return self.early_reads.push((needs, read, wants));
         }

@@ -7,15 +7,15 @@ use felix_model::Offset;
 
 use super::core::{Core, Reading};
 use super::group::Group;
-use super::io::{Found, Place, Want};
+use super::io::{Found, LogKind, Want};
 use super::limits;
 use super::log::Change;
 use super::ranges::Run;
-use super::request::{Answer, LetterView, Ticket, Which};
+use super::request::{Answer, DeadLetterView, Ticket, Which};
 use super::serve::carried_bytes;
 
 impl Group {
-    pub(super) fn list_letters(
+    pub(super) fn list_dead_letters(
         &mut self,
         core: &mut Core,
         ticket: Ticket,
@@ -32,11 +32,11 @@ impl Group {
             limits::LETTERS_MAX
         };
         let limit = (limit as usize).clamp(1, most);
-        let page: Vec<(LetterView, Want)> = left
+        let page: Vec<(DeadLetterView, Want)> = left
             .by_ref()
             .take(limit)
             .map(|(&offset, letter)| {
-                let view = LetterView {
+                let view = DeadLetterView {
                     offset: Offset(offset),
                     attempts: letter.attempts,
                     reason: letter.reason.clone(),
@@ -44,11 +44,11 @@ impl Group {
                     record: None,
                 };
                 let at = if letter.bytes > 0 {
-                    letter.lane
+                    letter.group_log
                 } else {
                     u64::MAX
                 };
-                let place = Place::Lane;
+                let place = LogKind::Lane;
                 let at = Offset(at);
                 (view, Want { place, at })
             })
@@ -140,7 +140,7 @@ impl Group {
 /// A page of dead letters with the records that were read for it. Those for which there was no room go onto the next
 /// page.
 pub(super) fn page(
-    letters: Vec<(LetterView, Want)>,
+    letters: Vec<(DeadLetterView, Want)>,
     found: Vec<(Want, Found)>,
     mut more: bool,
 ) -> Answer {

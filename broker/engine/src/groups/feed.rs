@@ -14,7 +14,7 @@ pub(super) struct Feed {
     pub(super) id: FeedId,
     /// The offset after the last record that was taken.
     pub(super) position: u64,
-    pub(super) asked: Asked,
+    pub(super) asked: Demand,
     /// Where what was delivered ends.
     end: u64,
     /// Bytes of what nobody took yet.
@@ -27,7 +27,7 @@ pub(super) struct Feed {
 
 /// Whether the cursor was asked for more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum Demand {
     No,
     Yes,
     /// It has nothing and waits for the next commit.
@@ -39,7 +39,7 @@ impl Feed {
         Self {
             id,
             position,
-            asked: Asked::No,
+            asked: Demand::No,
             end: position,
             bytes: 0,
             batches: VecDeque::new(),
@@ -49,7 +49,7 @@ impl Feed {
     }
 
     pub(super) fn push(&mut self, batches: Vec<Arc<Batch>>) {
-        self.asked = Asked::No;
+        self.asked = Demand::No;
         if let Some(last) = batches.last() {
             self.end = last.end.0;
         }
@@ -61,7 +61,7 @@ impl Feed {
     /// asks for are at hand.
     pub(super) fn is_short(&self, most: usize, bytes_max: u64, tail: u64) -> bool {
         let at_hand = self.end.saturating_sub(self.position);
-        self.asked != Asked::Parked
+        self.asked != Demand::Parked
             && self.end < tail
             && at_hand < most as u64
             && self.bytes < bytes_max

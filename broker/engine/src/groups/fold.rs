@@ -1,4 +1,4 @@
-//! What is remembered of a group, and how each change changes it. Replaying the lane and deciding live go through
+//! What is remembered of a group, and how each change changes it. Replaying the group log and deciding live go through
 //! the same [`Fold::apply`], so that a restart knows what was known before.
 //!
 //! ```text
@@ -18,13 +18,13 @@ use felix_model::{RetryPolicy, TimeMs};
 
 use super::core::LeaseId;
 use super::io::ReadId;
-use super::log::{Change, Fields, NewLetter, Writer, kind};
+use super::log::{Change, Fields, NewDeadLetter, Writer, kind};
 use super::ranges::{Ranges, Run};
 
 /// The durable part of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fold {
-    /// Whether the lane knows the group.
+    /// Whether the group log knows the group.
     pub(super) persisted: bool,
     /// The first offset never handed out.
     pub(super) next: u64,
@@ -33,9 +33,9 @@ pub(super) struct Fold {
     /// Finished at or above `next`.
     pub(super) ahead: Ranges,
     /// Set aside.
-    pub(super) letters: BTreeMap<u64, Letter>,
+    pub(super) letters: BTreeMap<u64, DeadLetter>,
     /// Bytes kept of those.
-    pub(super) letter_bytes: u64,
+    pub(super) dead_letter_bytes: u64,
     pub(super) policy: Option<RetryPolicy>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Fold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Open {
     pub(super) attempts: u32,
-    /// Where the lane keeps its bytes, for one that was redriven.
+    /// Where the group log keeps its bytes, for one that was redriven.
     pub(super) kept: Option<u64>,
     pub(super) state: State,
 }
@@ -62,14 +62,14 @@ pub(super) enum State {
 
 /// One record that was set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Letter {
+pub(super) struct DeadLetter {
     pub(super) attempts: u32,
     pub(super) at: TimeMs,
     pub(super) reason: Arc<str>,
     /// Bytes kept; 0 when nothing was.
     pub(super) bytes: u64,
-    /// Where in the lane.
-    pub(super) lane: u64,
+    /// Where in the group log.
+    pub(super) group_log: u64,
 }
 
 impl Open {
@@ -92,8 +92,8 @@ impl Fold {
         }
     }
 
-    /// Takes note of a change that the lane has, or is about to have, at `lane`.
-    pub(super) fn apply(&mut self, change: &Change, lane: u64) {
+    /// Takes note of a change that the group log has, or is about to have, at `group_log`.
+    pub(super) fn apply(&mut self, change: &Change, group_log: u64) {
         self.persisted = true;
         match change {
             Change::Delivered { next, runs } => {
@@ -125,7 +125,7 @@ impl Fold {
                     }
                 }
             }
-            Change::Letter(letter) => self.set_aside(letter, lane),
+            Change::DeadLetter(letter) => self.set_aside(letter, group_log),
             Change::Redriven(runs) => {
                 for offset in runs.iter().copied().flat_map(Run::offsets) {
                     self.redrive(offset);
@@ -133,7 +133,7 @@ impl Fold {
             }
             Change::Discarded(runs) => {
                 for offset in runs.iter().copied().flat_map(Run::offsets) {
-                    self.take_letter(offset);
+                    self.take_dead_letter(offset);
                 }
             }
             Change::Moved { to } => {
@@ -170,44 +170,44 @@ impl Fold {
         }
     }
 
-    fn set_aside(&mut self, letter: &NewLetter, lane: u64) {
+    fn set_aside(&mut self, letter: &NewDeadLetter, group_log: u64) {
         self.finish(Run {
             start: letter.offset,
             count: 1,
         });
-        self.take_letter(letter.offset);
+        self.take_dead_letter(letter.offset);
         let bytes = letter.batch.len() as u64;
-        self.letter_bytes += bytes;
+        self.dead_letter_bytes += bytes;
         self.letters.insert(
             letter.offset,
-            Letter {
+            DeadLetter {
                 attempts: letter.attempts,
                 at: letter.at,
                 reason: Arc::clone(&letter.reason),
                 bytes,
-                lane,
+                group_log,
             },
         );
     }
 
     /// One that is open already, because the group was moved back, only stops being set aside.
     fn redrive(&mut self, offset: u64) {
-        let Some(letter) = self.take_letter(offset) else {
+        let Some(letter) = self.take_dead_letter(offset) else {
             return;
         };
-        let kept = (letter.bytes > 0).then_some(letter.lane);
+        let kept = (letter.bytes > 0).then_some(letter.group_log);
         let open = self.open.entry(offset).or_insert_with(|| Open::owed(0));
         open.kept = kept;
     }
 
-    fn take_letter(&mut self, offset: u64) -> Option<Letter> {
+    fn take_dead_letter(&mut self, offset: u64) -> Option<DeadLetter> {
         let letter = self.letters.remove(&offset)?;
-        self.letter_bytes -= letter.bytes;
+        self.dead_letter_bytes -= letter.bytes;
         Some(letter)
     }
 
     /// What is below `below` is gone from the stream. Claimed records are with their holders; those whose bytes the
-    /// lane has are not lost.
+    /// group log has are not lost.
     fn skip(&mut self, below: u64) {
         let lost: Vec<u64> = self.lost_below(below).collect();
         for offset in lost {
@@ -225,14 +225,14 @@ impl Fold {
             .map(|(&offset, _)| offset)
     }
 
-    /// Where the lane keeps bytes that this group needs.
-    pub(super) fn lane_refs(&self, refs: &mut BTreeSet<u64>) {
+    /// Where the group log keeps bytes that this group needs.
+    pub(super) fn group_log_refs(&self, refs: &mut BTreeSet<u64>) {
         let letters = self.letters.values().filter(|letter| letter.bytes > 0);
-        refs.extend(letters.map(|letter| letter.lane));
+        refs.extend(letters.map(|letter| letter.group_log));
         refs.extend(self.open.values().filter_map(|open| open.kept));
     }
 
-    /// The whole state as one lane record.
+    /// The whole state as one group log record.
     pub(super) fn encode(&self) -> Writer {
         let mut out = Writer::of(kind::GROUP);
         out.number(self.next);
@@ -246,7 +246,7 @@ impl Fold {
                 State::Resting(due) => due.0,
                 State::Owed | State::Fetching(_) | State::Claimed(_) | State::Burying => 0,
             });
-            out.number(open.kept.map_or(0, |lane| lane + 1));
+            out.number(open.kept.map_or(0, |group_log| group_log + 1));
         }
         out.runs(self.ahead.iter(), self.ahead.len());
         out.number(self.letters.len() as u64);
@@ -256,7 +256,7 @@ impl Fold {
             out.number(letter.at.0);
             out.bytes(letter.reason.as_bytes());
             out.number(letter.bytes);
-            out.number(letter.lane);
+            out.number(letter.group_log);
         }
         out.policy(self.policy);
         out
@@ -291,17 +291,17 @@ impl Fold {
         }
         let letters = fields.pairs(|fields| {
             let offset = fields.number()?;
-            let letter = Letter {
+            let letter = DeadLetter {
                 attempts: fields.small()?,
                 at: TimeMs(fields.number()?),
                 reason: fields.text()?,
                 bytes: fields.number()?,
-                lane: fields.number()?,
+                group_log: fields.number()?,
             };
             Some((offset, letter))
         })?;
         for (offset, letter) in letters {
-            fold.letter_bytes += letter.bytes;
+            fold.dead_letter_bytes += letter.bytes;
             fold.letters.insert(offset, letter);
         }
         // Older checkpoints end here.
@@ -321,7 +321,7 @@ impl Fold {
     }
 }
 
-/// Whether a lane record of a group may hold this many bytes beside the record it keeps.
+/// Whether a group log record of a group may hold this many bytes beside the record it keeps.
 pub(super) fn kept_bytes(batch: &Bytes, limit: u64, held: u64) -> Bytes {
     if held.saturating_add(batch.len() as u64) > limit {
         Bytes::new()

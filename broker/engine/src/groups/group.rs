@@ -79,13 +79,15 @@ impl Group {
         self.owe(core, owed);
     }
 
-    /// Decides a change: it goes into the lane and is what holds from here on. Whatever is in memory about the records
+    /// Decides a change: it goes into the group log and is what holds from here on. Whatever is in memory about the records
     /// that it takes away must be undone before, with [`Self::leave`].
     pub(super) fn commit(&mut self, core: &mut Core, change: &Change) {
         let before = self.fold.open.len();
         let now = core.now();
         let key = self.name.as_str().as_bytes();
-        let at = core.lane.push_change(now, key, change, &mut core.effects);
+        let at = core
+            .group_log
+            .push_change(now, key, change, &mut core.effects);
         self.fold.apply(change, at);
         core.open = (core.open + self.fold.open.len()).saturating_sub(before);
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use felix_model::{Offset, Record, TimeMs};
 
-use super::request::{Answer, Ask, ScheduleId, Ticket};
+use super::request::{Answer, GroupRequest, ScheduleId, Ticket};
 use crate::batch::Batch;
 use crate::refused::{AppendRefused, WriteFailure};
 
@@ -34,10 +34,10 @@ pub struct Moment {
 
 /// Where a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum LogKind {
     /// In the log of the stream.
     Data,
-    /// In the lane, among what the groups keep.
+    /// In the group log, among what the groups keep.
     Lane,
 }
 
@@ -45,7 +45,7 @@ pub enum Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Want {
     /// Which log.
-    pub place: Place,
+    pub place: LogKind,
     /// Where in it.
     pub at: Offset,
 }
@@ -86,7 +86,7 @@ pub enum Input {
         /// Comes back with the answer.
         ticket: Ticket,
         /// What.
-        ask: Ask,
+        ask: GroupRequest,
     },
     /// Nobody waits for an answer any more. A poll that still waits takes nothing.
     Forget {
@@ -119,17 +119,17 @@ pub enum Input {
         /// In the order of the wants.
         found: Vec<(Want, Found)>,
     },
-    /// The lane wrote everything below `end`.
+    /// The group log wrote everything below `end`.
     LaneWritten {
         /// Exclusive.
         end: Offset,
     },
-    /// The lane made everything below `end` survive power loss; it is written, too.
+    /// The group log made everything below `end` survive power loss; it is written, too.
     LaneFlushed {
         /// Exclusive.
         end: Offset,
     },
-    /// The lane failed. The groups stop and must be opened anew from it.
+    /// The group log failed. The groups stop and must be opened anew from it.
     LaneFailed {
         /// How.
         why: WriteFailure,
@@ -143,7 +143,7 @@ pub enum Input {
     },
     /// [`Groups::next_timeout`](super::Groups::next_timeout) has come.
     Timeout,
-    /// Write the whole state into the lane, so that what is older can go.
+    /// Write the whole state into the group log, so that what is older can go.
     Checkpoint,
     /// Stop: whoever waits is refused.
     Close,
@@ -152,11 +152,11 @@ pub enum Input {
 /// One thing to do. Carry them out in the order in which they were pushed.
 #[derive(Debug)]
 pub enum Effect {
-    /// Hand a batch to the lane, which writes in this order.
+    /// Hand a batch to the group log, which writes in this order.
     Write {
         /// Patched with its base offset and generation.
         batch: Bytes,
-        /// Where the lane ends with it, exclusive.
+        /// Where the group log ends with it, exclusive.
         end: Offset,
     },
     /// Answer a question.

@@ -1,6 +1,6 @@
 //! The record format of the group log.
 //!
-//! A lane is a log like the stream's. Every record of it says one change; its key is the group's name, or nothing when
+//! A group log is a log like the stream's. Every record of it says one change; its key is the group's name, or nothing when
 //! it is about the shard. A value begins with a version and a kind; numbers are varints (LEB128, unsigned).
 //!
 //! ```text
@@ -51,7 +51,7 @@ pub(super) enum Change {
     Redelivered(Vec<(u64, u32)>),
     Finished(Vec<Run>),
     Returned(Vec<(u64, u64)>),
-    Letter(Box<NewLetter>),
+    DeadLetter(Box<NewDeadLetter>),
     Redriven(Vec<Run>),
     Discarded(Vec<Run>),
     Moved { to: u64 },
@@ -63,7 +63,7 @@ pub(super) enum Change {
 
 /// A record that is set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NewLetter {
+pub(super) struct NewDeadLetter {
     pub(super) offset: u64,
     pub(super) attempts: u32,
     pub(super) at: TimeMs,
@@ -81,7 +81,7 @@ pub(super) enum Planned {
     Cancelled,
 }
 
-/// One record of the lane, read.
+/// One record of the group log, read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
     Group(Bytes, Change),
@@ -91,18 +91,18 @@ pub(super) enum Entry {
     ScheduleState(Bytes, Fields),
 }
 
-/// Why a record of the lane cannot be understood.
+/// Why a record of the group log cannot be understood.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LaneRefused {
+pub enum GroupLogRefused {
     /// It ends too early, or a field of it is out of bounds.
-    #[error("the record at offset {at} of the lane is malformed")]
+    #[error("the record at offset {at} of the group log is malformed")]
     Malformed {
         /// Where.
         at: Offset,
     },
     /// A newer build wrote it.
     #[error(
-        "the record at offset {at} of the lane is of version {version}, kind {kind}: start the newer build"
+        "the record at offset {at} of the group log is of version {version}, kind {kind}: start the newer build"
     )]
     Newer {
         /// Where.
@@ -113,13 +113,13 @@ pub enum LaneRefused {
         kind: u8,
     },
     /// Its batch cannot be read.
-    #[error("a batch of the lane cannot be read: {0}")]
+    #[error("a batch of the group log cannot be read: {0}")]
     Batch(#[from] felix_model::BatchRefused),
 }
 
-/// The lane as it is written.
+/// The group log as it is written.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct GroupLogWriter {
     generation: Generation,
     builder: Option<BatchBuilder>,
     /// Of the first record in the builder.
@@ -128,7 +128,7 @@ pub(super) struct Lane {
     next: u64,
 }
 
-impl Lane {
+impl GroupLogWriter {
     pub(super) fn new(end: Offset, generation: Generation) -> Self {
         Self {
             generation,
@@ -207,7 +207,10 @@ impl Lane {
             .builder
             .get_or_insert_with(|| BatchBuilder::new(options()));
         let pushed = builder.push(millis(now), key, Some(value), &[]);
-        debug_assert!(pushed.is_ok(), "a lane record fits a batch: {pushed:?}");
+        debug_assert!(
+            pushed.is_ok(),
+            "a group log record fits a batch: {pushed:?}"
+        );
         let at = self.next;
         self.next += u64::from(pushed.is_ok());
         at
@@ -228,7 +231,7 @@ impl Lane {
                     end: Offset(self.next),
                 });
             }
-            Err(error) => debug_assert!(false, "a lane batch can be built: {error}"),
+            Err(error) => debug_assert!(false, "a group log batch can be built: {error}"),
         }
     }
 }
@@ -277,10 +280,10 @@ pub(super) fn only(batch: &Bytes) -> Option<Record> {
     Records::new(batch).ok()?.next()?.ok()
 }
 
-/// The record that was kept in a lane record, if one was.
-pub(super) fn kept(at: Offset, lane: &Record) -> Option<Record> {
-    match Entry::read(at, lane).ok()? {
-        Entry::Group(_, Change::Letter(letter)) => only(&letter.batch),
+/// The record that was kept in a group log record, if one was.
+pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
+    match Entry::read(at, group_log).ok()? {
+        Entry::Group(_, Change::DeadLetter(letter)) => only(&letter.batch),
         Entry::Schedule(_, Planned::Scheduled { batch, .. }) => only(&batch),
         Entry::Group(..)
         | Entry::Schedule(..)
@@ -337,7 +340,7 @@ impl Change {
                     out.number(*due);
                 }
             }
-            Self::Letter(letter) => {
+            Self::DeadLetter(letter) => {
                 out.kind(kind::LETTER);
                 out.number(letter.offset);
                 out.number(u64::from(letter.attempts));
@@ -380,7 +383,7 @@ impl Change {
             kind::RETURNED => {
                 Self::Returned(fields.pairs(|fields| Some((fields.number()?, fields.number()?)))?)
             }
-            kind::LETTER => Self::Letter(Box::new(NewLetter {
+            kind::LETTER => Self::DeadLetter(Box::new(NewDeadLetter {
                 offset: fields.number()?,
                 attempts: fields.small()?,
                 at: TimeMs(fields.number()?),
@@ -444,13 +447,13 @@ impl Planned {
 }
 
 impl Entry {
-    /// Reads one record of a lane.
-    pub(super) fn read(at: Offset, record: &Record) -> Result<Self, LaneRefused> {
-        let malformed = || LaneRefused::Malformed { at };
+    /// Reads one record of a group log.
+    pub(super) fn read(at: Offset, record: &Record) -> Result<Self, GroupLogRefused> {
+        let malformed = || GroupLogRefused::Malformed { at };
         let mut fields = Fields(record.value.clone().ok_or_else(malformed)?);
         let version = fields.byte().ok_or_else(malformed)?;
         let kind = fields.byte().ok_or_else(malformed)?;
-        let newer = LaneRefused::Newer { at, version, kind };
+        let newer = GroupLogRefused::Newer { at, version, kind };
         if version > VERSION {
             return Err(newer);
         }
@@ -472,7 +475,7 @@ impl Entry {
     }
 }
 
-/// The value of a lane record as it grows.
+/// The value of a group log record as it grows.
 #[derive(Clone, Debug)]
 pub(super) struct Writer(pub(super) BytesMut);
 
@@ -533,7 +536,7 @@ impl Writer {
     }
 }
 
-/// The value of a lane record as it is read. Nothing is reserved for what is not there.
+/// The value of a group log record as it is read. Nothing is reserved for what is not there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fields(Bytes);
 
@@ -632,7 +635,7 @@ mod tests {
             Change::Redelivered(vec![(5, 2), (6, 5)]),
             Change::Finished(runs.clone()),
             Change::Returned(vec![(5, 0), (7, 1_700_000_000_000)]),
-            Change::Letter(Box::new(NewLetter {
+            Change::DeadLetter(Box::new(NewDeadLetter {
                 offset: 7,
                 attempts: 5,
                 at: TimeMs(8),
@@ -662,11 +665,11 @@ mod tests {
         ]
     }
 
-    fn written(push: impl FnOnce(&mut Lane, &mut Vec<Effect>)) -> Vec<Record> {
-        let mut lane = Lane::new(Offset(100), Generation(3));
+    fn written(push: impl FnOnce(&mut GroupLogWriter, &mut Vec<Effect>)) -> Vec<Record> {
+        let mut group_log = GroupLogWriter::new(Offset(100), Generation(3));
         let mut effects = Vec::new();
-        push(&mut lane, &mut effects);
-        lane.finish(&mut effects);
+        push(&mut group_log, &mut effects);
+        group_log.finish(&mut effects);
         let mut records = Vec::new();
         for effect in effects {
             let Effect::Write { batch, end } = effect else {
@@ -681,12 +684,12 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_again() {
-        let records = written(|lane, effects| {
+        let records = written(|group_log, effects| {
             for change in changes() {
-                lane.push_change(TimeMs(1), b"g", &change, effects);
+                group_log.push_change(TimeMs(1), b"g", &change, effects);
             }
             for planned in planned() {
-                lane.push_planned(TimeMs(1), b"id", &planned, effects);
+                group_log.push_planned(TimeMs(1), b"id", &planned, effects);
             }
         });
         let read: Vec<Entry> = records
@@ -706,9 +709,9 @@ mod tests {
 
     #[test]
     fn a_record_cut_anywhere_is_malformed_and_nothing_worse() {
-        let records = written(|lane, effects| {
+        let records = written(|group_log, effects| {
             for change in changes() {
-                lane.push_change(TimeMs(1), b"g", &change, effects);
+                group_log.push_change(TimeMs(1), b"g", &change, effects);
             }
         });
         for record in records {
@@ -719,7 +722,7 @@ mod tests {
                     ..record.clone()
                 };
                 let read = Entry::read(cut.offset, &cut);
-                assert_eq!(read, Err(LaneRefused::Malformed { at: cut.offset }));
+                assert_eq!(read, Err(GroupLogRefused::Malformed { at: cut.offset }));
             }
         }
     }

@@ -1,12 +1,12 @@
 //! The consumer groups of one shard, and the records scheduled for it, as a state machine.
 //!
 //! A group is a position that several workers share. It hands out records, remembers who has which until when, and
-//! moves on as they are finished. What a restart must not forget is written to the *lane*, a log beside the stream's,
+//! moves on as they are finished. What a restart must not forget is written to the *group log*, a log beside the stream's,
 //! before anybody is answered: what was handed out and how often, what was finished, what was set aside with its
 //! bytes. Claims live in memory: after a restart their records are owed at once, with the attempts they had.
 //!
 //! [`Groups::handle`] takes one [`Input`] and pushes the [`Effect`]s that follow; [`Groups::finish`] ends a turn and
-//! hands over what the turn has for the lane as one batch. Answers leave when everything decided before them is
+//! hands over what the turn has for the group log as one batch. Answers leave when everything decided before them is
 //! committed there. `fold.rs` is what is remembered and how changes change it, live and in replay alike; `serve.rs`
 //! hands out, `settle.rs` takes back, `retry.rs` retries,
 //! `log.rs` draws what is written, `schedule.rs` appends records at their time.
@@ -35,13 +35,14 @@ use std::collections::BTreeMap;
 
 use felix_model::{Generation, Offset, TimeMs};
 
-pub use io::{Effect, FeedEnd, FeedId, Found, Input, Moment, Place, ReadId, Want};
-pub use log::LaneRefused;
+pub use crate::deprecated::groups::*;
+pub use io::{Effect, FeedEnd, FeedId, Found, Input, LogKind, Moment, ReadId, Want};
+pub use log::GroupLogRefused;
 pub use replay::{Keeping, Replay};
 pub use request::{
-    Answer, Ask, BadGroupName, Delivery, Description, GroupName, GroupRefused, Holder, Item,
-    LetterView, Outcome, Poll, ScheduleId, ScheduleView, SeekTo, Settle, SettleRefused, Ticket,
-    Verb, Which,
+    Answer, BadGroupName, DeadLetterView, Delivery, Description, GroupName, GroupRefused,
+    GroupRequest, Holder, Item, Outcome, Poll, ScheduleId, ScheduleView, SeekTo, Settle,
+    SettleRefused, Ticket, Verb, Which,
 };
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
@@ -57,12 +58,12 @@ use crate::refused::WriteFailure;
 /// What the groups of a shard are opened with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOptions {
-    /// What commits a batch of the lane: as the stream has it.
+    /// What commits a batch of the group log: as the stream has it.
     pub commit: CommitWhen,
     /// What must have happened to a schedule's mark before its record is appended. `Flushed`, unless the stream never
     /// flushes: only then is the record there once also after a power cut.
     pub fire: CommitWhen,
-    /// Written into every batch of the lane.
+    /// Written into every batch of the group log.
     pub generation: Generation,
     /// How often a record is handed out before it is set aside.
     pub attempts_max: u32,
@@ -111,7 +112,7 @@ pub struct Groups {
     groups: BTreeMap<GroupId, Group>,
     names: BTreeMap<GroupName, GroupId>,
     schedules: Schedules,
-    /// Where the newest checkpoint is in the lane.
+    /// Where the newest checkpoint is in the group log.
     checkpoint: u64,
     /// When cursors that nobody uses are looked for next.
     idle_at: TimeMs,
@@ -132,10 +133,10 @@ impl Groups {
         *effects = std::mem::take(&mut self.core.effects);
     }
 
-    /// Ends a turn: what its inputs have for the lane becomes one batch.
+    /// Ends a turn: what its inputs have for the group log becomes one batch.
     pub fn finish(&mut self, effects: &mut Vec<Effect>) {
         if self.stopped.is_none() {
-            self.core.lane.finish(effects);
+            self.core.group_log.finish(effects);
         }
     }
 
@@ -157,14 +158,14 @@ impl Groups {
         self.schedules.next_due()
     }
 
-    /// Whether the lane failed, and the groups must be opened anew from it.
+    /// Whether the group log failed, and the groups must be opened anew from it.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()
     }
 
-    /// The end of what the lane has, or is about to have. Exclusive.
+    /// The end of what the group log has, or is about to have. Exclusive.
     pub fn lane_end(&self) -> Offset {
-        Offset(self.core.lane.end())
+        Offset(self.core.group_log.end())
     }
 
     /// Sums over all groups.
@@ -302,7 +303,7 @@ impl Groups {
         for group in self.groups.values_mut() {
             group.drop_feed(&mut self.core);
         }
-        // What is in the lane's inbox may still be written; whoever waits for it cannot be told that it was.
+        // What is in the group log's inbox may still be written; whoever waits for it cannot be told that it was.
         self.core.refuse_held(refused);
         let refused = refused.untouched();
         for (ticket, _) in std::mem::take(&mut self.core.polls) {
@@ -322,16 +323,16 @@ impl Groups {
         }
     }
 
-    fn ask(&mut self, ticket: Ticket, ask: Ask) {
+    fn ask(&mut self, ticket: Ticket, ask: GroupRequest) {
         match ask {
-            Ask::Poll(poll) => self.poll(ticket, poll, false),
-            Ask::Wait(poll) => self.poll(ticket, poll, true),
-            Ask::Policy { group } => {
+            GroupRequest::Poll(poll) => self.poll(ticket, poll, false),
+            GroupRequest::Wait(poll) => self.poll(ticket, poll, true),
+            GroupRequest::Policy { group } => {
                 let policy = self.find(&group).and_then(|(group, _)| group.fold.policy);
                 self.core.answer(ticket, Answer::Policy(policy));
             }
-            Ask::SetPolicy { group, policy } => self.set_policy(ticket, &group, policy),
-            Ask::Settle(settle) => {
+            GroupRequest::SetPolicy { group, policy } => self.set_policy(ticket, &group, policy),
+            GroupRequest::Settle(settle) => {
                 let count = settle.items.len();
                 if count > limits::MOVED_MAX {
                     return self.refuse(ticket, too_many(count));
@@ -341,47 +342,49 @@ impl Groups {
                     group.settle(core, ticket, settle);
                 });
             }
-            Ask::Letters {
+            GroupRequest::Letters {
                 group,
                 after,
                 limit,
                 payloads,
             } => match self.find(&group) {
-                Some((group, core)) => group.list_letters(core, ticket, after, limit, payloads),
+                Some((group, core)) => {
+                    group.list_dead_letters(core, ticket, after, limit, payloads)
+                }
                 None => {
                     let (letters, more) = (Vec::new(), false);
                     self.core.answer(ticket, Answer::Letters { letters, more });
                 }
             },
-            Ask::Redrive { group, which } | Ask::Discard { group, which }
+            GroupRequest::Redrive { group, which } | GroupRequest::Discard { group, which }
                 if which.len() > limits::MOVED_MAX =>
             {
                 let _ = group;
                 self.refuse(ticket, too_many(which.len()));
             }
-            Ask::Redrive { group, which } => match self.find(&group) {
+            GroupRequest::Redrive { group, which } => match self.find(&group) {
                 Some((group, core)) => group.redrive(core, ticket, &which),
-                None => self.no_letters(ticket, &which),
+                None => self.no_dead_letters(ticket, &which),
             },
-            Ask::Discard { group, which } => match self.find(&group) {
+            GroupRequest::Discard { group, which } => match self.find(&group) {
                 Some((group, core)) => group.discard(core, ticket, &which),
-                None => self.no_letters(ticket, &which),
+                None => self.no_dead_letters(ticket, &which),
             },
-            Ask::Seek { group, to, if_new } => self.seek(ticket, &group, to, if_new),
-            Ask::Describe { group } => {
+            GroupRequest::Seek { group, to, if_new } => self.seek(ticket, &group, to, if_new),
+            GroupRequest::Describe { group } => {
                 let description = match self.find(&group) {
                     Some((group, core)) => group.describe(core),
                     None => self.unknown(group),
                 };
                 self.core.answer(ticket, Answer::Description(description));
             }
-            Ask::Delete { group } => self.delete(ticket, &group),
-            Ask::List { after, limit } => self.list(ticket, after.as_ref(), limit),
-            Ask::Schedule { id, due, batch } => {
+            GroupRequest::Delete { group } => self.delete(ticket, &group),
+            GroupRequest::List { after, limit } => self.list(ticket, after.as_ref(), limit),
+            GroupRequest::Schedule { id, due, batch } => {
                 self.schedules.add(&mut self.core, ticket, id, due, batch);
             }
-            Ask::Cancel { id } => self.schedules.cancel(&mut self.core, ticket, &id),
-            Ask::Schedules {
+            GroupRequest::Cancel { id } => self.schedules.cancel(&mut self.core, ticket, &id),
+            GroupRequest::Schedules {
                 after,
                 limit,
                 records,
@@ -396,7 +399,7 @@ impl Groups {
         self.core.answer(ticket, Answer::Refused(refused));
     }
 
-    fn no_letters(&mut self, ticket: Ticket, which: &Which) {
+    fn no_dead_letters(&mut self, ticket: Ticket, which: &Which) {
         let missing = match which {
             Which::These(offsets) => offsets.clone(),
             Which::All => Vec::new(),

@@ -1,4 +1,4 @@
-//! From the lane to the groups and back: replay, checkpoints, and what compaction may drop.
+//! From the group log to the groups and back: replay, checkpoints, and what compaction may drop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,12 @@ use super::core::{Core, GroupId};
 use super::fold::Fold;
 use super::group::Group;
 use super::io::Moment;
-use super::log::{self, Change, Entry, LaneRefused, Writer};
+use super::log::{self, Change, Entry, GroupLogRefused, Writer};
 use super::request::{GroupName, ScheduleId};
 use super::schedule::{InDoubt, Schedules};
 use super::{GroupOptions, Groups};
 
-/// Reads a lane from its beginning to its end.
+/// Reads a group log from its beginning to its end.
 #[derive(Debug)]
 pub struct Replay {
     options: GroupOptions,
@@ -45,8 +45,8 @@ impl Replay {
     /// Reads the next batch. Compaction may have left out records, and batches.
     ///
     /// # Errors
-    /// [`LaneRefused`]: the lane is not what groups write, or is newer than this build.
-    pub fn batch(&mut self, batch: &Bytes) -> Result<(), LaneRefused> {
+    /// [`GroupLogRefused`]: the group log is not what groups write, or is newer than this build.
+    pub fn batch(&mut self, batch: &Bytes) -> Result<(), GroupLogRefused> {
         // Replication writes control batches. They say nothing about groups.
         if BatchHeader::parse(batch)?.is_control() {
             return Ok(());
@@ -57,9 +57,9 @@ impl Replay {
         Ok(())
     }
 
-    fn record(&mut self, record: &Record) -> Result<(), LaneRefused> {
+    fn record(&mut self, record: &Record) -> Result<(), GroupLogRefused> {
         let at = record.offset;
-        let malformed = || LaneRefused::Malformed { at };
+        let malformed = || GroupLogRefused::Malformed { at };
         match Entry::read(at, record)? {
             Entry::Group(name, change) => {
                 let name = group(&name).ok_or_else(malformed)?;
@@ -96,7 +96,7 @@ impl Replay {
         self.schedules.in_doubt()
     }
 
-    /// The groups, once everything was read. `lane_end` is where the lane ends; `appended` are those of
+    /// The groups, once everything was read. `lane_end` is where the group log ends; `appended` are those of
     /// [`Self::in_doubt`] that the stream has.
     ///
     /// What lies at or above the end of the stream's log, see [`Self::cut`], was lost with the power: it is forgotten here, so that what
@@ -151,7 +151,7 @@ fn group(name: &[u8]) -> Option<GroupName> {
     GroupName::new(std::str::from_utf8(name).ok()?).ok()
 }
 
-/// What compaction of the lane keeps.
+/// What compaction of the group log keeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keeping {
     /// Everything from here on is needed: the newest checkpoint.
@@ -160,7 +160,7 @@ pub struct Keeping {
 }
 
 impl Keeping {
-    /// Whether the record at this offset of the lane is needed.
+    /// Whether the record at this offset of the group log is needed.
     pub fn keeps(&self, at: Offset) -> bool {
         at >= self.from || self.refs.contains(&at.0)
     }
@@ -173,21 +173,21 @@ impl Keeping {
 }
 
 impl Groups {
-    /// What of the lane is needed, as of the newest checkpoint. Before anything is dropped by it, the lane must be
+    /// What of the group log is needed, as of the newest checkpoint. Before anything is dropped by it, the group log must be
     /// durable up to [`Groups::lane_end`] as it was when this was asked.
     pub fn keeping(&self) -> Keeping {
         let mut refs = BTreeSet::new();
         for group in self.groups.values() {
-            group.fold.lane_refs(&mut refs);
+            group.fold.group_log_refs(&mut refs);
         }
-        self.schedules.lane_refs(&mut refs);
+        self.schedules.group_log_refs(&mut refs);
         Keeping {
             from: Offset(self.checkpoint),
             refs,
         }
     }
 
-    /// About how many bytes of the lane are needed: the records it keeps, and a checkpoint.
+    /// About how many bytes of the group log are needed: the records it keeps, and a checkpoint.
     pub fn live_bytes(&self) -> u64 {
         const GROUP: u64 = 64;
         const OPEN: u64 = 8;
@@ -199,7 +199,7 @@ impl Groups {
                 let fold = &group.fold;
                 let letters = fold.letters.len() as u64;
                 let open = (fold.open.len() + fold.ahead.len()) as u64;
-                GROUP + fold.letter_bytes + letters * ENTRY + open * OPEN
+                GROUP + fold.dead_letter_bytes + letters * ENTRY + open * OPEN
             })
             .sum();
         groups + self.schedules.bytes() + self.schedules.len() as u64 * ENTRY
@@ -214,14 +214,17 @@ impl Groups {
         self.schedules.encode(&mut states);
         let now = self.core.now();
         let core = &mut self.core;
-        // One too large for a batch is left out; the lane grows until there is less to say.
-        if let Ok(at) = core.lane.push_checkpoint(now, &states, &mut core.effects) {
+        // One too large for a batch is left out; the group log grows until there is less to say.
+        if let Ok(at) = core
+            .group_log
+            .push_checkpoint(now, &states, &mut core.effects)
+        {
             self.checkpoint = at;
         }
     }
 
-    /// The record that a lane record keeps: of a dead letter, or of a schedule.
-    pub fn kept(at: Offset, lane: &Record) -> Option<Record> {
-        log::kept(at, lane)
+    /// The record that a group log record keeps: of a dead letter, or of a schedule.
+    pub fn kept(at: Offset, group_log: &Record) -> Option<Record> {
+        log::kept(at, group_log)
     }
 }

@@ -90,7 +90,7 @@ impl ScheduleId {
 
 /// One question.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum GroupRequest {
     /// Records to work on. Answered by [`Answer::Records`].
     Poll(Poll),
     /// Waits until this poll would find a record, and claims nothing. Answered by empty [`Answer::Records`].
@@ -303,7 +303,7 @@ pub enum Answer {
     /// A page of the records that were set aside, ascending.
     Letters {
         /// The page.
-        letters: Vec<LetterView>,
+        letters: Vec<DeadLetterView>,
         /// There are more above.
         more: bool,
     },
@@ -375,7 +375,7 @@ pub struct Delivery {
 
 /// One record that was set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LetterView {
+pub struct DeadLetterView {
     /// The record.
     pub offset: Offset,
     /// How often it had been handed out.
@@ -518,7 +518,7 @@ pub enum GroupRefused {
     /// It is being appended at this moment, and can no longer be taken back.
     #[error("the scheduled record is being appended")]
     BeingAppended,
-    /// A record of the stream, or of the lane, cannot be read.
+    /// A record of the stream, or of the group log, cannot be read.
     #[error("the log cannot be read at offset {offset}")]
     Unreadable {
         /// Where.
@@ -527,7 +527,7 @@ pub enum GroupRefused {
     /// Try again when there is space. Nothing was done.
     #[error("the disk is full")]
     StorageFull,
-    /// The lane failed; whether it was done is not known.
+    /// The group log failed; whether it was done is not known.
     #[error("a write failed; whether it was done is not known")]
     OutcomeUnknown,
     /// The shard's groups are closed here.

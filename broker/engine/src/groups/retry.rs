@@ -10,7 +10,7 @@ use super::fold::State;
 use super::group::{Group, attempts_reason};
 use super::log::Change;
 use super::request::{Answer, GroupName, GroupRefused, Holder, Item, Outcome, Ticket};
-use super::settle::{Standing, at_once};
+use super::settle::{RecordState, at_once};
 use super::{Groups, limits};
 
 impl Groups {
@@ -63,30 +63,31 @@ impl Group {
         for (index, &item) in items.iter().enumerate() {
             let offset = item.offset.0;
             let attempts = self.attempts(offset);
-            results.push(
-                self.standing(core, item, holder)
-                    .map(|standing| match standing {
-                        Standing::Claimed(_) if attempts >= self.attempts_max(core) => {
-                            burials.entry(offset).or_insert_with(|| Burial {
-                                offset,
-                                reason: reason
-                                    .map_or_else(|| attempts_reason(attempts), Arc::clone),
-                                told: Some((id, index)),
-                            });
-                            Outcome::DeadLetter
-                        }
-                        Standing::Claimed(_) | Standing::Open(State::Owed | State::Resting(_)) => {
-                            let ms = delay_ms.unwrap_or_else(|| self.backoff_ms(core, offset));
-                            let ms = ms.min(limits::DELAY_MS_MAX);
-                            retries.insert(offset, if ms == 0 { 0 } else { core.now().plus(ms).0 });
-                            Outcome::Retry(ms)
-                        }
-                        Standing::Done if self.fold.letters.contains_key(&offset) => {
-                            Outcome::DeadLetter
-                        }
-                        Standing::Open(_) | Standing::Done | Standing::Inherited => Outcome::Done,
-                    }),
-            );
+            results.push(self.record_state(core, item, holder).map(
+                |record_state| match record_state {
+                    RecordState::Claimed(_) if attempts >= self.attempts_max(core) => {
+                        burials.entry(offset).or_insert_with(|| Burial {
+                            offset,
+                            reason: reason.map_or_else(|| attempts_reason(attempts), Arc::clone),
+                            told: Some((id, index)),
+                        });
+                        Outcome::DeadLetter
+                    }
+                    RecordState::Claimed(_)
+                    | RecordState::Open(State::Owed | State::Resting(_)) => {
+                        let ms = delay_ms.unwrap_or_else(|| self.backoff_ms(core, offset));
+                        let ms = ms.min(limits::DELAY_MS_MAX);
+                        retries.insert(offset, if ms == 0 { 0 } else { core.now().plus(ms).0 });
+                        Outcome::Retry(ms)
+                    }
+                    RecordState::Done if self.fold.letters.contains_key(&offset) => {
+                        Outcome::DeadLetter
+                    }
+                    RecordState::Open(_) | RecordState::Done | RecordState::Inherited => {
+                        Outcome::Done
+                    }
+                },
+            ));
         }
         for &offset in retries.keys().chain(burials.keys()) {
             self.leave(core, offset);
@@ -116,14 +117,14 @@ impl Group {
         let mut results = Vec::with_capacity(items.len());
         let mut released = BTreeMap::new();
         for &item in items {
-            let standing = self.standing(core, item, holder);
+            let record_state = self.record_state(core, item, holder);
             // Without a claim, only the attempt's number keeps a repeated request from lowering the count twice.
-            let lapsed = standing == Ok(Standing::Open(State::Owed)) && item.attempts > 0;
-            if lapsed || matches!(standing, Ok(Standing::Claimed(_))) {
+            let lapsed = record_state == Ok(RecordState::Open(State::Owed)) && item.attempts > 0;
+            if lapsed || matches!(record_state, Ok(RecordState::Claimed(_))) {
                 let offset = item.offset.0;
                 released.insert(offset, self.attempts(offset).saturating_sub(1));
             }
-            results.push(standing.map(|_| Outcome::Done));
+            results.push(record_state.map(|_| Outcome::Done));
         }
         for &offset in released.keys() {
             self.leave(core, offset);

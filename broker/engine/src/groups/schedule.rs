@@ -1,8 +1,8 @@
 //! Records that become visible at a given time.
 //!
-//! A schedule is durable before it is answered. When it is due, the lane says so (`firing`, with where the stream's log
+//! A schedule is durable before it is answered. When it is due, the group log says so (`firing`, with where the stream's log
 //! ended) and must have said it durably before the record is appended with the schedule's id in the header `s`; when
-//! the append is committed the lane says `fired`. After a crash in between, the record is looked for in the stream's
+//! the append is committed the group log says `fired`. After a crash in between, the record is looked for in the stream's
 //! log from that end on: found, it was appended; not found, it is appended now. So it is there exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
 use super::core::{Core, Reading};
-use super::io::{Effect, Found, Place, Want};
+use super::io::{Effect, Found, LogKind, Want};
 use super::limits;
 use super::log::{Fields, Planned, Writer, kind};
 use super::request::{Answer, GroupRefused, ScheduleId, ScheduleView, Ticket};
@@ -44,8 +44,8 @@ struct Schedule {
     due: TimeMs,
     order: u64,
     bytes: u64,
-    /// Where the lane has its record.
-    lane: u64,
+    /// Where the group log has its record.
+    group_log: u64,
     /// Where the stream's log ended when it began to be appended.
     data_end: Option<u64>,
     progress: Progress,
@@ -54,7 +54,7 @@ struct Schedule {
 /// How far the append of a record is. Memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Progress {
-    /// The lane must be durable up to here before the append.
+    /// The group log must be durable up to here before the append.
     needs: u64,
     batch: Option<BytesMut>,
     sent: bool,
@@ -125,7 +125,7 @@ impl Schedules {
         }
         let planned = Planned::Scheduled { due, batch };
         let at = core
-            .lane
+            .group_log
             .push_planned(now, id.as_bytes(), &planned, &mut core.effects);
         self.apply(id, &planned, at);
         core.answer(ticket, Answer::Scheduled { due, created: true });
@@ -154,7 +154,7 @@ impl Schedules {
             }
             Some(_) => {
                 let planned = Planned::Cancelled;
-                let at = core.lane.push_planned(
+                let at = core.group_log.push_planned(
                     core.moment.wall,
                     id.as_bytes(),
                     &planned,
@@ -192,8 +192,8 @@ impl Schedules {
                     record: None,
                 };
                 let want = Want {
-                    place: Place::Lane,
-                    at: Offset(schedule.lane),
+                    place: LogKind::Lane,
+                    at: Offset(schedule.group_log),
                 };
                 Some((view, want))
             })
@@ -222,19 +222,19 @@ impl Schedules {
         {
             let data_end = core.moment.tail.0;
             let planned = Planned::Firing { data_end };
-            let at = core.lane.push_planned(
+            let at = core.group_log.push_planned(
                 core.moment.wall,
                 id.as_bytes(),
                 &planned,
                 &mut core.effects,
             );
             self.apply(id.clone(), &planned, at);
-            let needs = core.lane.end();
+            let needs = core.group_log.end();
             if let Some(schedule) = self.by_id.get_mut(&id) {
                 schedule.progress.needs = needs;
                 let want = Want {
-                    place: Place::Lane,
-                    at: Offset(schedule.lane),
+                    place: LogKind::Lane,
+                    at: Offset(schedule.group_log),
                 };
                 core.read(Reading::Schedule(id), vec![want]);
             }
@@ -300,7 +300,7 @@ impl Schedules {
         match outcome {
             Ok(()) => {
                 let planned = Planned::Fired { at: core.now() };
-                let at = core.lane.push_planned(
+                let at = core.group_log.push_planned(
                     core.moment.wall,
                     id.as_bytes(),
                     &planned,
@@ -327,8 +327,8 @@ impl Schedules {
         self.due.insert((schedule.due, schedule.order, id.clone()));
     }
 
-    /// Takes note of what the lane has, or is about to have, at `lane`.
-    pub(super) fn apply(&mut self, id: ScheduleId, planned: &Planned, lane: u64) {
+    /// Takes note of what the group log has, or is about to have, at `group_log`.
+    pub(super) fn apply(&mut self, id: ScheduleId, planned: &Planned, group_log: u64) {
         match planned {
             Planned::Scheduled { due, batch } => {
                 self.order += 1;
@@ -336,7 +336,7 @@ impl Schedules {
                     due: *due,
                     order: self.order,
                     bytes: batch.len() as u64,
-                    lane,
+                    group_log,
                     data_end: None,
                     progress: Progress::default(),
                 };
@@ -413,11 +413,11 @@ impl Schedules {
         }
     }
 
-    pub(super) fn lane_refs(&self, refs: &mut BTreeSet<u64>) {
-        refs.extend(self.by_id.values().map(|schedule| schedule.lane));
+    pub(super) fn group_log_refs(&self, refs: &mut BTreeSet<u64>) {
+        refs.extend(self.by_id.values().map(|schedule| schedule.group_log));
     }
 
-    /// The state of each schedule as one lane record.
+    /// The state of each schedule as one group log record.
     pub(super) fn encode(&self, states: &mut Vec<(Bytes, Writer)>) {
         let mut ordered: Vec<(&ScheduleId, &Schedule)> = self.by_id.iter().collect();
         ordered.sort_unstable_by_key(|(_, schedule)| schedule.order);
@@ -425,7 +425,7 @@ impl Schedules {
             let mut out = Writer::of(kind::SCHEDULE);
             out.number(schedule.due.0);
             out.number(schedule.bytes);
-            out.number(schedule.lane);
+            out.number(schedule.group_log);
             out.number(schedule.data_end.map_or(0, |end| end + 1));
             states.push((Bytes::copy_from_slice(id.as_bytes()), out));
         }
@@ -449,7 +449,7 @@ impl Schedules {
             due: at,
             order: self.order,
             bytes: fields.number()?,
-            lane: fields.number()?,
+            group_log: fields.number()?,
             data_end: fields.number()?.checked_sub(1),
             progress: Progress::default(),
         };

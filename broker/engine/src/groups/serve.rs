@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use felix_model::{Offset, Record};
 
 use super::core::{Core, Reading, Timer, Waiting};
-use super::feed::{Asked, Feed};
+use super::feed::{Demand, Feed};
 use super::fold::{Open, State};
 use super::group::Group;
-use super::io::{Effect, FeedEnd, FeedId, Found, Place, ReadId, Want};
+use super::io::{Effect, FeedEnd, FeedId, Found, LogKind, ReadId, Want};
 use super::limits;
 use super::log::Change;
 use super::ranges::Run;
@@ -58,7 +58,7 @@ impl Group {
     /// Answers a poll that does not want to wait, unless records are on their way to it.
     fn send_away(&mut self, core: &mut Core, ticket: Ticket) {
         let coming = self.feed.as_ref().is_some_and(|feed| {
-            feed.asked == Asked::Yes && feed.position < core.moment.visible_end.0
+            feed.asked == Demand::Yes && feed.position < core.moment.visible_end.0
         });
         if coming {
             return;
@@ -304,7 +304,7 @@ impl Group {
         self.finish(core, runs);
     }
 
-    /// Makes claims of records, and answers a poll with them once the lane has that they were handed out.
+    /// Makes claims of records, and answers a poll with them once the group log has that they were handed out.
     fn hand_out(
         &mut self,
         core: &mut Core,
@@ -428,9 +428,9 @@ impl Group {
             });
         }
         if let Some(feed) = &mut self.feed
-            && feed.asked == Asked::No
+            && feed.asked == Demand::No
         {
-            feed.asked = Asked::Yes;
+            feed.asked = Demand::Yes;
             core.effects.push(Effect::Pull { feed: feed.id });
         }
     }
@@ -438,9 +438,9 @@ impl Group {
     /// The cursor has nothing and waits: who does not want to wait is told.
     pub(super) fn parked(&mut self, core: &mut Core) {
         if let Some(feed) = &mut self.feed
-            && feed.asked == Asked::Yes
+            && feed.asked == Demand::Yes
         {
-            feed.asked = Asked::Parked;
+            feed.asked = Demand::Parked;
         }
         self.dismiss(core);
     }
@@ -510,12 +510,12 @@ fn bytes_max(waiting: &Waiting) -> usize {
 /// Where an open record is read.
 pub(super) fn want(offset: u64, open: &Open) -> Want {
     match open.kept {
-        Some(lane) => Want {
-            place: Place::Lane,
-            at: Offset(lane),
+        Some(group_log) => Want {
+            place: LogKind::Lane,
+            at: Offset(group_log),
         },
         None => Want {
-            place: Place::Data,
+            place: LogKind::Data,
             at: Offset(offset),
         },
     }

@@ -10,14 +10,14 @@ use super::fold::{Open, State, kept_bytes};
 use super::group::Group;
 use super::io::{Found, Want};
 use super::limits;
-use super::log::{self, Change, NewLetter};
+use super::log::{self, Change, NewDeadLetter};
 use super::ranges::Run;
 use super::request::{Holder, Item, Outcome, Settle, SettleRefused, Ticket, Verb};
 use super::serve::want;
 
 /// How a record stands with a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum RecordState {
     /// Out on this claim.
     Claimed(LeaseId),
     /// Handed out, and without a claim now.
@@ -55,12 +55,12 @@ impl Group {
         self.serve(core);
     }
 
-    pub(super) fn standing(
+    pub(super) fn record_state(
         &self,
         core: &Core,
         item: Item,
         holder: Option<&Holder>,
-    ) -> Result<Standing, SettleRefused> {
+    ) -> Result<RecordState, SettleRefused> {
         let offset = item.offset.0;
         let named = item.attempts > 0;
         let tail = core.moment.tail;
@@ -69,9 +69,9 @@ impl Group {
         }
         let Some(open) = self.fold.open.get(&offset) else {
             return if offset < self.fold.next || self.fold.ahead.contains(offset) {
-                Ok(Standing::Done)
+                Ok(RecordState::Done)
             } else if offset < self.inherited && holder.is_none() {
-                Ok(Standing::Inherited)
+                Ok(RecordState::Inherited)
             } else if named {
                 Err(SettleRefused::Stale)
             } else {
@@ -87,14 +87,14 @@ impl Group {
                 if other || foreign {
                     Err(SettleRefused::Stale)
                 } else {
-                    Ok(Standing::Claimed(lease))
+                    Ok(RecordState::Claimed(lease))
                 }
             }
             // Nobody got it since, so this is still the latest delivery: the claim went with a restart, or lapsed.
             state @ (State::Owed | State::Resting(_) | State::Fetching(_))
                 if holder.is_some() && named && item.attempts == open.attempts =>
             {
-                Ok(Standing::Open(state))
+                Ok(RecordState::Open(state))
             }
             State::Owed | State::Resting(_) | State::Fetching(_) | State::Burying
                 if named || holder.is_some() =>
@@ -102,7 +102,7 @@ impl Group {
                 Err(SettleRefused::Stale)
             }
             state @ (State::Owed | State::Resting(_) | State::Fetching(_) | State::Burying) => {
-                Ok(Standing::Open(state))
+                Ok(RecordState::Open(state))
             }
         }
     }
@@ -112,18 +112,18 @@ impl Group {
         let mut finished = Vec::with_capacity(items.len());
         let mut ahead = self.fold.ahead.len();
         for &item in items {
-            results.push(match self.standing(core, item, holder) {
-                Ok(Standing::Claimed(..) | Standing::Open(_)) => {
+            results.push(match self.record_state(core, item, holder) {
+                Ok(RecordState::Claimed(..) | RecordState::Open(_)) => {
                     finished.push(item.offset.0);
                     Ok(Outcome::Done)
                 }
-                Ok(Standing::Done) => Ok(Outcome::Done),
-                Ok(Standing::Inherited) if ahead >= limits::AHEAD_RANGES_MAX => {
+                Ok(RecordState::Done) => Ok(Outcome::Done),
+                Ok(RecordState::Inherited) if ahead >= limits::AHEAD_RANGES_MAX => {
                     Err(SettleRefused::TooScattered {
                         ranges: limits::AHEAD_RANGES_MAX,
                     })
                 }
-                Ok(Standing::Inherited) => {
+                Ok(RecordState::Inherited) => {
                     ahead += 1;
                     finished.push(item.offset.0);
                     Ok(Outcome::Done)
@@ -155,11 +155,15 @@ impl Group {
                 results.push(Err(SettleRefused::ZeroExtension));
                 continue;
             }
-            let owner = match self.standing(core, item, holder) {
-                Ok(Standing::Claimed(lease)) => core.holder(lease),
+            let owner = match self.record_state(core, item, holder) {
+                Ok(RecordState::Claimed(lease)) => core.holder(lease),
                 // The claim lapsed or went with a restart, and nobody else has the record: its worker keeps it.
-                Ok(Standing::Open(State::Owed)) => holder.filter(|holder| holder.member.is_some()),
-                Ok(Standing::Open(_) | Standing::Done | Standing::Inherited) | Err(_) => None,
+                Ok(RecordState::Open(State::Owed)) => {
+                    holder.filter(|holder| holder.member.is_some())
+                }
+                Ok(RecordState::Open(_) | RecordState::Done | RecordState::Inherited) | Err(_) => {
+                    None
+                }
             };
             let Some(owner) = owner.cloned() else {
                 results.push(Err(SettleRefused::Stale));
@@ -190,8 +194,8 @@ impl Group {
         let mut burials: BTreeMap<u64, Burial> = BTreeMap::new();
         for (index, &item) in items.iter().enumerate() {
             let offset = item.offset.0;
-            let result = match self.standing(core, item, holder) {
-                Ok(Standing::Claimed(..) | Standing::Open(_)) => {
+            let result = match self.record_state(core, item, holder) {
+                Ok(RecordState::Claimed(..) | RecordState::Open(_)) => {
                     burials.entry(offset).or_insert_with(|| Burial {
                         offset,
                         reason: Arc::clone(&reason),
@@ -199,8 +203,8 @@ impl Group {
                     });
                     Ok(Outcome::Done)
                 }
-                Ok(Standing::Done) => Err(SettleRefused::Finished),
-                Ok(Standing::Inherited) => Err(SettleRefused::NotHandedOut),
+                Ok(RecordState::Done) => Err(SettleRefused::Finished),
+                Ok(RecordState::Inherited) => Err(SettleRefused::NotHandedOut),
                 Err(refused) => Err(refused),
             };
             results.push(result);
@@ -274,14 +278,18 @@ impl Group {
             Found::Record(record) => log::alone(&record).unwrap_or_default(),
             Found::Nothing | Found::Unreadable => bytes::Bytes::new(),
         };
-        let letter = NewLetter {
+        let letter = NewDeadLetter {
             offset: burial.offset,
             attempts: open.attempts,
             at: core.wall(),
             reason: burial.reason,
-            batch: kept_bytes(&batch, limits::LETTER_BYTES_MAX, self.fold.letter_bytes),
+            batch: kept_bytes(
+                &batch,
+                limits::LETTER_BYTES_MAX,
+                self.fold.dead_letter_bytes,
+            ),
         };
-        self.commit(core, &Change::Letter(Box::new(letter)));
+        self.commit(core, &Change::DeadLetter(Box::new(letter)));
         core.tell(burial.told, Ok(Outcome::DeadLetter));
     }
 
@@ -296,14 +304,18 @@ impl Group {
         let offset = record.offset.0;
         self.leave(core, offset);
         let batch = log::alone(record).unwrap_or_default();
-        let letter = NewLetter {
+        let letter = NewDeadLetter {
             offset,
             attempts,
             at: core.wall(),
             reason,
-            batch: kept_bytes(&batch, limits::LETTER_BYTES_MAX, self.fold.letter_bytes),
+            batch: kept_bytes(
+                &batch,
+                limits::LETTER_BYTES_MAX,
+                self.fold.dead_letter_bytes,
+            ),
         };
-        self.commit(core, &Change::Letter(Box::new(letter)));
+        self.commit(core, &Change::DeadLetter(Box::new(letter)));
     }
 }
 

@@ -19,7 +19,8 @@ use felix_model::TimeMs;
 use self::member::Member;
 pub use self::member::MemberRecord;
 pub use self::types::{
-    Beat, ConsumerMemberView, ConsumerOptions, ConsumerState, Held, NotHeld, Topic, TopicName,
+    Beat, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused, MemberAssignment,
+    Topic, TopicName,
 };
 use super::assign::{Assignor, Partition, Wish, share_out};
 use super::offsets::NotCommitted;
@@ -143,7 +144,7 @@ impl Consumer {
         now: TimeMs,
         beat: Beat,
         find: &dyn Fn(&TopicName) -> Option<Topic>,
-    ) -> Result<Held, NotHeld> {
+    ) -> Result<MemberAssignment, HeartbeatRefused> {
         self.pass(now);
         if beat.epoch < 0 {
             return self.leave(now, &beat);
@@ -197,7 +198,7 @@ impl Consumer {
         now: TimeMs,
         beat: Beat,
         find: &dyn Fn(&TopicName) -> Option<Topic>,
-    ) -> Result<bool, NotHeld> {
+    ) -> Result<bool, HeartbeatRefused> {
         let Beat {
             who,
             reads,
@@ -206,10 +207,10 @@ impl Consumer {
             ..
         } = &beat;
         let (Some(reads), Some(rebalance_ms)) = (reads, *rebalance_ms) else {
-            return Err(NotHeld::Incomplete);
+            return Err(HeartbeatRefused::Incomplete);
         };
         if held.as_ref().is_some_and(|held| !held.is_empty()) || who.member.is_empty() {
-            return Err(NotHeld::Incomplete);
+            return Err(HeartbeatRefused::Incomplete);
         }
         let reads = found(reads, find);
         let before = who
@@ -221,7 +222,7 @@ impl Consumer {
         if let Some(before) = &away
             && !self.members.get(before).is_some_and(|it| it.kept.is_away)
         {
-            return Err(NotHeld::Unreleased);
+            return Err(HeartbeatRefused::Unreleased);
         }
         let own = self.members.remove(&who.member);
         if away.is_none() && own.is_none() && self.members.len() >= self.options.members_max {
@@ -283,7 +284,7 @@ impl Consumer {
         now: TimeMs,
         beat: Beat,
         find: &dyn Fn(&TopicName) -> Option<Topic>,
-    ) -> Result<bool, NotHeld> {
+    ) -> Result<bool, HeartbeatRefused> {
         if let Some(instance) = &beat.who.instance {
             match self.instances.get(instance) {
                 None => return Err(MembershipRefused::UnknownMember.into()),
@@ -317,7 +318,7 @@ impl Consumer {
         Ok(changed)
     }
 
-    fn leave(&mut self, now: TimeMs, beat: &Beat) -> Result<Held, NotHeld> {
+    fn leave(&mut self, now: TimeMs, beat: &Beat) -> Result<MemberAssignment, HeartbeatRefused> {
         let id = &beat.who.member;
         let session_ms = self.options.session_ms;
         let member = self
@@ -333,7 +334,7 @@ impl Consumer {
             self.remove(id);
             self.share_out();
         }
-        Ok(Held {
+        Ok(MemberAssignment {
             epoch: beat.epoch,
             assigned: None,
         })
@@ -381,7 +382,12 @@ impl Consumer {
     }
 
     /// Brings a member nearer to its share, and says what it may hold.
-    fn reconcile(&mut self, now: TimeMs, id: &MemberId, is_full: bool) -> Result<Held, NotHeld> {
+    fn reconcile(
+        &mut self,
+        now: TimeMs,
+        id: &MemberId,
+        is_full: bool,
+    ) -> Result<MemberAssignment, HeartbeatRefused> {
         let taken: BTreeSet<Partition> = self
             .members
             .iter()
@@ -396,7 +402,7 @@ impl Consumer {
             .ok_or(MembershipRefused::UnknownMember)?;
         let mut news = is_full || std::mem::take(&mut member.owes_news);
         news |= member.approach(now, target_epoch, &taken);
-        Ok(Held {
+        Ok(MemberAssignment {
             epoch: member.kept.epoch.into(),
             assigned: news.then(|| member.kept.assigned.clone()),
         })

@@ -6,9 +6,9 @@ use felix_model::TimeMs;
 
 use super::assign::Partition;
 use super::change::Change;
-use super::consumer::{Beat, Held, NotHeld, Topic, TopicName};
+use super::consumer::{Beat, HeartbeatRefused, MemberAssignment, Topic, TopicName};
 use super::group::{Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Version};
-use super::offsets::{CommitAsk, NotCommitted, Position};
+use super::offsets::{NotCommitted, OffsetCommit, Position};
 use crate::input::Ticket;
 use crate::membership::{
     ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId, MembershipRefused,
@@ -239,7 +239,7 @@ impl Coordinator {
         beat: Beat,
         find: &dyn Fn(&TopicName) -> Option<Topic>,
         effects: &mut Vec<GroupEffect>,
-    ) -> Result<Held, NotHeld> {
+    ) -> Result<MemberAssignment, HeartbeatRefused> {
         let joins = beat.epoch == 0;
         if !self.groups.contains_key(id) {
             if !joins {
@@ -251,13 +251,13 @@ impl Coordinator {
         let known = self.group(id);
         if let Members::Classic(classic) = &known.members {
             if !classic.is_empty() {
-                return Err(NotHeld::OtherKind);
+                return Err(HeartbeatRefused::OtherKind);
             }
             known.members = Members::after(&options, Kind::Consumer, classic.generation());
             known.protocol_type = "consumer".to_owned();
         }
         let Members::Consumer(consumer) = &mut known.members else {
-            return Err(NotHeld::OtherKind);
+            return Err(HeartbeatRefused::OtherKind);
         };
         let member = beat.who.member.clone();
         let held = consumer.beat(now, beat, find);
@@ -339,7 +339,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// Why it is not. Nothing changed.
-    pub fn commit(&self, id: &GroupId, ask: &CommitAsk) -> Result<Vec<Change>, NotCommitted> {
+    pub fn commit(&self, id: &GroupId, ask: &OffsetCommit) -> Result<Vec<Change>, NotCommitted> {
         match self.groups.get(id).map(|group| &group.members) {
             None if ask.generation < 0 => self.has_room(&id.tenant)?,
             None => {

@@ -19,12 +19,12 @@ mod replay;
 pub use self::assign::{Assignor, Partition, Wish, share_out};
 pub use self::change::{BadChange, Change, GroupRecord};
 pub use self::consumer::{
-    Beat, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState, Held, MemberRecord,
-    NotHeld, Topic, TopicName,
+    Beat, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused,
+    MemberAssignment, MemberRecord, Topic, TopicName,
 };
 pub use self::coordinator::Coordinator;
 pub use self::group::{
     GroupAnswer, GroupEffect, GroupId, GroupOptions, GroupState, GroupView, Kind,
 };
-pub use self::offsets::{CommitAsk, METADATA_BYTES_MAX, NotCommitted, Position};
+pub use self::offsets::{METADATA_BYTES_MAX, NotCommitted, OffsetCommit, Position};
 pub use self::replay::Replay;

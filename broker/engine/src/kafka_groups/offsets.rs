@@ -25,7 +25,7 @@ pub struct Position {
 
 /// Somebody commits positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommitAsk {
+pub struct OffsetCommit {
     /// Who; the member id is empty for somebody who is in no group and only uses its name.
     pub who: Who,
     /// Of the classic assignment, or the member's epoch; negative for somebody who is in no group.

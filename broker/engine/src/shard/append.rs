@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use felix_model::TimeMs;
 
-use super::commit::{Answer, Outcome, Place};
+use super::commit::{Answer, AnswerSlot, Outcome};
 use super::{Shard, Status};
 use crate::batch::Draft;
 use crate::effect::Effect;
@@ -17,19 +17,19 @@ use crate::refused::AppendRefused;
 
 /// Appends that wait for slow readers, in order. Each has its place among the answers already.
 #[derive(Debug, Default)]
-pub(super) struct Held {
-    appends: VecDeque<HeldAppend>,
+pub(super) struct BlockedAppends {
+    appends: VecDeque<BlockedAppend>,
     bytes: u64,
 }
 
 #[derive(Debug)]
-struct HeldAppend {
-    place: Place,
+struct BlockedAppend {
+    place: AnswerSlot,
     append: Append,
     deadline: TimeMs,
 }
 
-impl Held {
+impl BlockedAppends {
     pub(super) fn len(&self) -> usize {
         self.appends.len()
     }
@@ -38,12 +38,12 @@ impl Held {
         self.appends.front().map(|held| held.deadline)
     }
 
-    fn push(&mut self, held: HeldAppend) {
+    fn push(&mut self, held: BlockedAppend) {
         self.bytes += held.append.batch.bytes_len();
         self.appends.push_back(held);
     }
 
-    fn pop_if(&mut self, ready: impl FnOnce(&HeldAppend) -> bool) -> Option<HeldAppend> {
+    fn pop_if(&mut self, ready: impl FnOnce(&BlockedAppend) -> bool) -> Option<BlockedAppend> {
         let held = self.appends.pop_front_if(|held| ready(held))?;
         self.bytes -= held.append.batch.bytes_len();
         Some(held)
@@ -99,7 +99,7 @@ impl Shard {
         }
     }
 
-    fn hold(&mut self, now: TimeMs, place: Place, append: Append) {
+    fn hold(&mut self, now: TimeMs, place: AnswerSlot, append: Append) {
         let limits = self.options.limits;
         let bytes = self.held.bytes + append.batch.bytes_len();
         let held = u32::try_from(self.held.len()).unwrap_or(u32::MAX);
@@ -107,7 +107,7 @@ impl Shard {
             return self.refuse(place, AppendRefused::Blocked { held });
         }
         let deadline = TimeMs(now.0.saturating_add(limits.held_ms_max));
-        self.held.push(HeldAppend {
+        self.held.push(BlockedAppend {
             place,
             append,
             deadline,
@@ -124,7 +124,7 @@ impl Shard {
     }
 
     /// Gives an append its offsets, or refuses it, by the state of the shard right now.
-    fn decide(&mut self, place: Place, append: Append, effects: &mut Vec<Effect>) {
+    fn decide(&mut self, place: AnswerSlot, append: Append, effects: &mut Vec<Effect>) {
         match self.judge(&append) {
             Verdict::Append => self.admit(place, append.batch, append.producer, effects),
             Verdict::Duplicate { base, end } => {
@@ -159,7 +159,7 @@ impl Shard {
 
     fn admit(
         &mut self,
-        place: Place,
+        place: AnswerSlot,
         draft: Draft,
         produced: Option<Produced>,
         effects: &mut Vec<Effect>,
@@ -202,7 +202,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn refuse(&mut self, place: Place, refused: AppendRefused) {
+    pub(super) fn refuse(&mut self, place: AnswerSlot, refused: AppendRefused) {
         self.stats.refused_batches += 1;
         self.answers.set(place, Outcome::Refused(refused));
     }
@@ -215,7 +215,7 @@ impl Shard {
             .front()
             .map(|held| held.append.batch.bytes_len())
             && self.has_ring_room(bytes)
-            && let Some(HeldAppend { place, append, .. }) = self.held.pop_if(|_| true)
+            && let Some(BlockedAppend { place, append, .. }) = self.held.pop_if(|_| true)
         {
             self.decide(place, append, effects);
         }

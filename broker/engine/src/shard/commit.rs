@@ -27,7 +27,7 @@ pub(super) struct Answers {
 
 /// Where an answer stands in line, for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place(u64);
+pub(super) struct AnswerSlot(u64);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Answer {
@@ -92,14 +92,14 @@ impl Answers {
         self.waiting.is_empty()
     }
 
-    pub(super) fn push(&mut self, answer: Answer) -> Place {
-        let place = Place(self.left + self.waiting.len() as u64);
+    pub(super) fn push(&mut self, answer: Answer) -> AnswerSlot {
+        let place = AnswerSlot(self.left + self.waiting.len() as u64);
         self.waiting.push_back(answer);
         place
     }
 
     /// An undecided answer cannot leave, so its place is still in line.
-    pub(super) fn set(&mut self, place: Place, outcome: Outcome) {
+    pub(super) fn set(&mut self, place: AnswerSlot, outcome: Outcome) {
         let index = usize::try_from(place.0 - self.left).ok();
         if let Some(answer) = index.and_then(|index| self.waiting.get_mut(index)) {
             answer.outcome = outcome;

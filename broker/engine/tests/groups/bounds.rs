@@ -1,7 +1,7 @@
 //! What is bounded, and who has to wait for whom.
 
 use bytes::Bytes;
-use felix_engine::groups::{Answer, Ask, Poll, Ticket, Verb, carried_bytes, limits};
+use felix_engine::groups::{Answer, GroupRequest, Poll, Ticket, Verb, carried_bytes, limits};
 use felix_model::Offset;
 
 use super::world::{World, holder, name, poll, settle};
@@ -15,8 +15,8 @@ fn records(answer: Answer) -> Vec<(Offset, u32)> {
         .collect()
 }
 
-fn patient(group: &str, max_records: u32, wait_ms: u64) -> Ask {
-    Ask::Poll(Poll {
+fn patient(group: &str, max_records: u32, wait_ms: u64) -> GroupRequest {
+    GroupRequest::Poll(Poll {
         wait_ms,
         visibility_ms: limits::VISIBILITY_MS_MAX,
         record_bytes_max: 12 << 20,
@@ -70,7 +70,7 @@ fn a_new_record_that_does_not_fit_beside_owed_ones_comes_with_the_next_poll() {
         world.publish(0, &[&large]);
     }
     let all = || {
-        Ask::Poll(Poll {
+        GroupRequest::Poll(Poll {
             record_bytes_max: 16 << 20,
             ..poll("g", holder(1, None), 10)
         })
@@ -92,7 +92,7 @@ fn a_page_of_dead_letters_ends_before_its_headers_are_too_long() {
         world.asked(patient("g", 1, 0));
         world.asked(settle("g", Verb::Bury { reason: None }, &[(offset, 0)]));
     }
-    let page = |after| Ask::Letters {
+    let page = |after| GroupRequest::Letters {
         group: name("g"),
         after,
         limit: 10,
@@ -150,7 +150,7 @@ fn a_poll_whose_time_is_over_while_its_record_is_read_is_answered() {
         if seek {
             let to = felix_engine::groups::SeekTo::Latest;
             let (group, if_new) = (name("g"), false);
-            world.ask(Ask::Seek { group, to, if_new });
+            world.ask(GroupRequest::Seek { group, to, if_new });
         } else {
             // Somebody else finishes it meanwhile.
             world.ask(settle("g", Verb::Ack, &[(0, 0)]));
@@ -166,7 +166,7 @@ fn a_record_that_is_read_for_an_older_connection_goes_to_the_newer_one() {
     world.asked(patient("g", 1, 0));
     world.asked(settle("g", Verb::Nack { delay_ms: 0 }, &[(0, 0)]));
     let from = |connection, reclaim| {
-        Ask::Poll(Poll {
+        GroupRequest::Poll(Poll {
             wait_ms: 1_000,
             reclaim,
             ..poll("g", holder(connection, Some("w")), 1)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::world::{World, holder, name, poll, settle};
-use felix_engine::groups::{Answer, Ask, Input, Ticket, Verb, Which};
+use felix_engine::groups::{Answer, GroupRequest, Input, Ticket, Verb, Which};
 use felix_model::Offset;
 use proptest::prelude::*;
 
@@ -119,7 +119,7 @@ impl Run {
                 self.world.publish(hole, &payloads);
             }
             Step::Poll { group, max } => {
-                let ask = Ask::Poll(poll(GROUPS[group], holder(1, None), max));
+                let ask = GroupRequest::Poll(poll(GROUPS[group], holder(1, None), max));
                 let ticket = self.world.ask(ask);
                 self.polls.insert(ticket, group);
             }
@@ -200,14 +200,14 @@ impl Run {
             self.known[group].acked.remove(&offset);
         }
         let group = name(GROUPS[group]);
-        self.world.asked(Ask::Redrive {
+        self.world.asked(GroupRequest::Redrive {
             group,
             which: Which::All,
         });
     }
 
     fn letters(&mut self, group: usize) -> Vec<u64> {
-        let answer = self.world.asked(Ask::Letters {
+        let answer = self.world.asked(GroupRequest::Letters {
             group: name(GROUPS[group]),
             after: None,
             limit: 1_000,
@@ -288,9 +288,9 @@ impl Run {
         self.hear();
         let mut seen = BTreeSet::new();
         for _ in 0..10_000 {
-            let ticket = self
-                .world
-                .ask(Ask::Poll(poll(GROUPS[group], holder(2, None), 50)));
+            let ticket =
+                self.world
+                    .ask(GroupRequest::Poll(poll(GROUPS[group], holder(2, None), 50)));
             self.world.settle();
             if self.world.answers.iter().all(|(of, _)| *of != ticket) {
                 self.world.at(self.world.now + 5_000);
@@ -333,7 +333,7 @@ impl Run {
     }
 
     fn is_idle(&mut self, group: usize) -> bool {
-        let answer = self.world.asked(Ask::Describe {
+        let answer = self.world.asked(GroupRequest::Describe {
             group: name(GROUPS[group]),
         });
         let Answer::Description(description) = answer else {
@@ -375,7 +375,7 @@ proptest! {
         }
         let mut first = Vec::new();
         for round in 0..600 {
-            let Answer::Records(records) = world.asked(Ask::Poll(poll("g", holder(1, None), max)))
+            let Answer::Records(records) = world.asked(GroupRequest::Poll(poll("g", holder(1, None), max)))
             else {
                 panic!("records");
             };

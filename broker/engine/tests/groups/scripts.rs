@@ -1,7 +1,7 @@
 //! Runs the scripts in `testdata/groups/`: commands, and below `----` what was answered.
 //!
 //! ```text
-//! publish [hole=N] "a" "b"      trim N      at MS      crash [N more of the lane]      hold | commit | compact
+//! publish [hole=N] "a" "b"      trim N      at MS      crash [N more of the group log]      hold | commit | compact
 //! set_back MS (by so much the clock on the wall is behind the one that nobody sets, which `at` moves)
 //! poll 1 g [max=N] [wait=MS] [visibility=MS] [from=CONNECTION] [as=MEMBER] [reclaim]
 //! ack 2 g 0 1      nack 3 g 0/1 [delay=MS]      extend 4 g 0/1 ms=MS      bury 5 g 0 [reason=WORD] [from=..] [as=..]
@@ -12,7 +12,7 @@
 //! schedule 13 ID due=MS "a"      cancel 14 ID      schedules 15      stream
 //! ```
 //!
-//! The lane commits at once, but for what comes between `hold` and `commit`. A settlement names an attempt behind a
+//! The group log commits at once, but for what comes between `hold` and `commit`. A settlement names an attempt behind a
 //! slash; with `from` it must be the holder's. `UPDATE_SCRIPTS=1 cargo test -p felix-engine --test engine groups::scripts`
 //! rewrites the transcripts.
 
@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use super::world::{World, holder, name, poll, settle};
 use felix_engine::groups::{
-    Answer, Ask, Delivery, Description, GroupName, Item, Outcome, ScheduleId, SeekTo, Settle,
-    Ticket, Verb, Which,
+    Answer, Delivery, Description, GroupName, GroupRequest, Item, Outcome, ScheduleId, SeekTo,
+    Settle, Ticket, Verb, Which,
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, RetryPolicy, TimeMs};
 
@@ -69,7 +69,7 @@ fn what_was_appended_before_the_groups_were_opened_again_is_handed_out_in_place_
     let mut world = World::usual();
     world.publish(0, &[b"a", b"lost", b"lost"]);
     let take = |world: &mut World| {
-        let asked = world.asked(Ask::Poll(poll("g", holder(1, None), 9)));
+        let asked = world.asked(GroupRequest::Poll(poll("g", holder(1, None), 9)));
         let Answer::Records(records) = asked else {
             panic!("{asked:?}");
         };
@@ -83,7 +83,7 @@ fn what_was_appended_before_the_groups_were_opened_again_is_handed_out_in_place_
     world.cut = Some(Offset(1));
     world.crash(0);
     assert_eq!(take(&mut world), [(1, 1), (2, 1)]);
-    // The lane has the cut by now.
+    // The group log has the cut by now.
     world.crash(0);
     assert_eq!(take(&mut world), []);
 }
@@ -98,9 +98,9 @@ fn replay_skips_control_batches() {
         .unwrap();
     let mut control = builder.finish().unwrap();
     control[21..23].copy_from_slice(&felix_model::batch::ATTR_CONTROL.to_be_bytes());
-    world.lane.push((control.freeze(), Offset(1)));
+    world.group_log.push((control.freeze(), Offset(1)));
     world.crash(1);
-    let polled = world.asked(Ask::Poll(poll("g", holder(1, None), 9)));
+    let polled = world.asked(GroupRequest::Poll(poll("g", holder(1, None), 9)));
     assert_eq!(show(polled), "0 \"a\" x1");
 }
 
@@ -247,11 +247,11 @@ impl Run {
     }
 }
 
-fn ask(words: &Words<'_>) -> Ask {
+fn ask(words: &Words<'_>) -> GroupRequest {
     let from = words.number("from");
     let who = holder(from.unwrap_or(1), words.named("as"));
     let settle = |verb| {
-        Ask::Settle(Settle {
+        GroupRequest::Settle(Settle {
             group: words.group(),
             verb,
             items: words.items(),
@@ -268,9 +268,9 @@ fn ask(words: &Words<'_>) -> Ask {
             poll.visibility_ms = words.number("visibility").unwrap_or(0);
             poll.reclaim = words.has("reclaim");
             if verb == "wait" {
-                Ask::Wait(poll)
+                GroupRequest::Wait(poll)
             } else {
-                Ask::Poll(poll)
+                GroupRequest::Poll(poll)
             }
         }
         "policy" => policy(words),
@@ -289,21 +289,21 @@ fn ask(words: &Words<'_>) -> Ask {
         "bury" => settle(Verb::Bury {
             reason: words.named("reason").map(Into::into),
         }),
-        "letters" => Ask::Letters {
+        "letters" => GroupRequest::Letters {
             group: words.group(),
             after: None,
             limit: 10,
             payloads: true,
         },
-        "redrive" => Ask::Redrive {
+        "redrive" => GroupRequest::Redrive {
             group: words.group(),
             which: words.which(),
         },
-        "discard" => Ask::Discard {
+        "discard" => GroupRequest::Discard {
             group: words.group(),
             which: words.which(),
         },
-        "seek" => Ask::Seek {
+        "seek" => GroupRequest::Seek {
             group: words.group(),
             to: match words.0[3] {
                 "earliest" => SeekTo::Earliest,
@@ -312,27 +312,27 @@ fn ask(words: &Words<'_>) -> Ask {
             },
             if_new: words.has("if_new"),
         },
-        "describe" => Ask::Describe {
+        "describe" => GroupRequest::Describe {
             group: words.group(),
         },
-        "delete" => Ask::Delete {
+        "delete" => GroupRequest::Delete {
             group: words.group(),
         },
-        "list" => Ask::List {
+        "list" => GroupRequest::List {
             after: None,
             limit: 10,
         },
         "schedule" => {
             let mut builder = BatchBuilder::new(BatchOptions::default());
             builder.push(0, None, Some(words.quoted()[0]), &[]).unwrap();
-            Ask::Schedule {
+            GroupRequest::Schedule {
                 id: id(),
                 due: TimeMs(due),
                 batch: builder.finish().unwrap().freeze(),
             }
         }
-        "cancel" => Ask::Cancel { id: id() },
-        "schedules" => Ask::Schedules {
+        "cancel" => GroupRequest::Cancel { id: id() },
+        "schedules" => GroupRequest::Schedules {
             after: None,
             limit: 10,
             records: false,
@@ -341,7 +341,7 @@ fn ask(words: &Words<'_>) -> Ask {
     }
 }
 
-fn policy(words: &Words<'_>) -> Ask {
+fn policy(words: &Words<'_>) -> GroupRequest {
     let group = words.group();
     let policy = words.number("attempts").map(|attempts| {
         let mut policy = RetryPolicy::default();
@@ -352,9 +352,9 @@ fn policy(words: &Words<'_>) -> Ask {
         policy
     });
     if policy.is_some() || words.has("reset") {
-        Ask::SetPolicy { group, policy }
+        GroupRequest::SetPolicy { group, policy }
     } else {
-        Ask::Policy { group }
+        GroupRequest::Policy { group }
     }
 }
 

@@ -1,12 +1,13 @@
-//! A stream, a lane and a clock for the groups of one shard.
+//! A stream, a group log and a clock for the groups of one shard.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::groups::{
-    Answer, Ask, Effect, FeedEnd, FeedId, Found, GroupName, GroupOptions, Groups, Holder, Input,
-    Item, Moment, Place, Poll, Replay, ScheduleId, Settle, Ticket, Verb, Want, schedule_of,
+    Answer, Effect, FeedEnd, FeedId, Found, GroupName, GroupOptions, GroupRequest, Groups, Holder,
+    Input, Item, LogKind, Moment, Poll, Replay, ScheduleId, Settle, Ticket, Verb, Want,
+    schedule_of,
 };
 use felix_engine::{Batch, CommitWhen};
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Record, Records, TimeMs, patch};
@@ -23,8 +24,8 @@ pub(crate) struct World {
     /// Batches of the stream, by base offset.
     pub(crate) stream: BTreeMap<u64, Arc<Batch>>,
     pub(crate) tail: u64,
-    /// Batches of the lane with their exclusive ends.
-    pub(crate) lane: Vec<(Bytes, Offset)>,
+    /// Batches of the group log with their exclusive ends.
+    pub(crate) group_log: Vec<(Bytes, Offset)>,
     /// How many of them are committed.
     pub(crate) committed: usize,
     feeds: BTreeMap<FeedId, (u64, bool)>,
@@ -54,7 +55,7 @@ impl World {
             start: 0,
             stream: BTreeMap::new(),
             tail: 0,
-            lane: Vec::new(),
+            group_log: Vec::new(),
             committed: 0,
             feeds: BTreeMap::new(),
             inbox: VecDeque::new(),
@@ -175,7 +176,7 @@ impl World {
         match effect {
             Effect::Write { batch, end } => {
                 felix_model::verify(&batch).unwrap();
-                self.lane.push((batch, end));
+                self.group_log.push((batch, end));
             }
             Effect::Answer { ticket, answer } => self.answers.push((ticket, answer)),
             Effect::Feed { feed, from } => {
@@ -208,20 +209,24 @@ impl World {
             return Found::Unreadable;
         }
         let batches: Vec<Bytes> = match want.place {
-            Place::Data => self
+            LogKind::Data => self
                 .stream
                 .values()
                 .filter_map(|batch| batch.log().cloned())
                 .collect(),
-            Place::Lane => self.lane.iter().map(|(batch, _)| batch.clone()).collect(),
+            LogKind::Lane => self
+                .group_log
+                .iter()
+                .map(|(batch, _)| batch.clone())
+                .collect(),
         };
         let found = batches
             .iter()
             .flat_map(|batch| Records::new(batch).unwrap().map(Result::unwrap))
             .find(|record| record.offset == want.at);
         let found = match want.place {
-            Place::Data => found,
-            Place::Lane => found.and_then(|record| Groups::kept(want.at, &record)),
+            LogKind::Data => found,
+            LogKind::Lane => found.and_then(|record| Groups::kept(want.at, &record)),
         };
         found.map_or(Found::Nothing, Found::Record)
     }
@@ -237,9 +242,9 @@ impl World {
         }
     }
 
-    /// The lane writes its next batch.
+    /// The group log writes its next batch.
     pub(crate) fn commit_one(&mut self) -> bool {
-        let Some((_, end)) = self.lane.get(self.committed) else {
+        let Some((_, end)) = self.group_log.get(self.committed) else {
             return false;
         };
         let end = *end;
@@ -274,10 +279,10 @@ impl World {
         timeout.into_iter().chain(schedule).min()
     }
 
-    /// The process dies: of the lane, everything committed and perhaps some of what was to be written remains.
+    /// The process dies: of the group log, everything committed and perhaps some of what was to be written remains.
     pub(crate) fn crash(&mut self, beyond: usize) {
-        let keep = (self.committed + beyond).min(self.lane.len());
-        self.lane.truncate(keep);
+        let keep = (self.committed + beyond).min(self.group_log.len());
+        self.group_log.truncate(keep);
         self.committed = keep;
         self.feeds.clear();
         self.inbox.clear();
@@ -285,7 +290,7 @@ impl World {
         if let Some(end) = self.cut.take() {
             replay.cut(end);
         }
-        for (batch, _) in &self.lane {
+        for (batch, _) in &self.group_log {
             replay.batch(batch).unwrap();
         }
         let appended: Vec<ScheduleId> = replay
@@ -299,22 +304,22 @@ impl World {
             })
             .map(|doubt| doubt.id)
             .collect();
-        let end = self.lane.last().map_or(Offset(0), |(_, end)| *end);
+        let end = self.group_log.last().map_or(Offset(0), |(_, end)| *end);
         self.groups = replay.finish(self.moment(), end, &appended);
         self.turn(Input::Timeout);
     }
 
-    /// Writes a checkpoint and drops the batches of the lane that nothing needs after it.
+    /// Writes a checkpoint and drops the batches of the group log that nothing needs after it.
     pub(crate) fn compact(&mut self) {
         self.settle();
         self.turn(Input::Checkpoint);
         self.settle();
         let keeping = self.groups.keeping();
-        self.lane.retain(|(batch, _)| {
+        self.group_log.retain(|(batch, _)| {
             let mut records = Records::new(batch).unwrap().map(Result::unwrap);
             records.any(|record| keeping.keeps(record.offset))
         });
-        self.committed = self.lane.len();
+        self.committed = self.group_log.len();
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> + '_ {
@@ -324,7 +329,7 @@ impl World {
             .flat_map(|log| Records::new(&log).unwrap().map(Result::unwrap))
     }
 
-    pub(crate) fn ask(&mut self, ask: Ask) -> Ticket {
+    pub(crate) fn ask(&mut self, ask: GroupRequest) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         self.turn(Input::Ask { ticket, ask });
@@ -332,7 +337,7 @@ impl World {
     }
 
     /// The answer to a question, once everything under way has come to its end.
-    pub(crate) fn asked(&mut self, ask: Ask) -> Answer {
+    pub(crate) fn asked(&mut self, ask: GroupRequest) -> Answer {
         let ticket = self.ask(ask);
         self.settle();
         self.taken(ticket)
@@ -369,7 +374,7 @@ pub(crate) fn poll(group: &str, holder: Holder, max_records: u32) -> Poll {
     }
 }
 
-pub(crate) fn settle(group: &str, verb: Verb, offsets: &[(u64, u32)]) -> Ask {
+pub(crate) fn settle(group: &str, verb: Verb, offsets: &[(u64, u32)]) -> GroupRequest {
     let items = offsets
         .iter()
         .map(|&(offset, attempts)| Item {
@@ -377,7 +382,7 @@ pub(crate) fn settle(group: &str, verb: Verb, offsets: &[(u64, u32)]) -> Ask {
             attempts,
         })
         .collect();
-    Ask::Settle(Settle {
+    GroupRequest::Settle(Settle {
         group: name(group),
         verb,
         items,

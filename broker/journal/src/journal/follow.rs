@@ -16,10 +16,14 @@ impl LogHandle {
     /// # Errors
     /// See [`crate::Log::retain`].
     pub fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
-        let Some(_open) = self.owner.cell.stay_open() else {
+        let Some(_open) = self.owner.queued_log.stay_open() else {
             return Ok(());
         };
-        let job = self.owner.cell.log().drop_segments(&Sweep::before(offset));
+        let job = self
+            .owner
+            .queued_log
+            .log()
+            .drop_segments(&Sweep::before(offset));
         job.map_or(Ok(()), |job| job.run())
     }
 
@@ -40,6 +44,8 @@ impl LogHandle {
             below: survivors.below(),
             bytes_per_second: Some(COMPACT_BYTES_PER_SECOND),
         };
-        self.owner.cell.compact(options, &mut survivors, pause)
+        self.owner
+            .queued_log
+            .compact(options, &mut survivors, pause)
     }
 }

@@ -7,9 +7,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::JournalOptions;
-use super::cell::Cell;
 use super::open::OpenDirs;
 use super::queue::{Agenda, Queue};
+use super::queued_log::QueuedLog;
 use super::room::Room;
 use crate::disk::{Disk, DiskError};
 use crate::limits;
@@ -20,7 +20,7 @@ use crate::log::{OpenFiles, PrepareJob, SealJob};
 pub(super) struct Pool {
     files: Arc<OpenFiles>,
     room: Room,
-    writes: Queue<Arc<Cell>>,
+    writes: Queue<Arc<QueuedLog>>,
     chores: Agenda<Chore>,
     /// Earlier than any due time: what is urgent goes first.
     started: Instant,
@@ -35,15 +35,15 @@ pub(super) struct Pool {
 #[derive(Debug)]
 pub(super) enum Chore {
     /// Make a periodic log durable.
-    Flush(Arc<Cell>),
+    Flush(Arc<QueuedLog>),
     /// Create the next segment's file.
-    Prepare(Arc<Cell>, PrepareJob),
+    Prepare(Arc<QueuedLog>, PrepareJob),
     /// Seal a finished segment.
-    Seal(Arc<Cell>, SealJob),
+    Seal(Arc<QueuedLog>, SealJob),
     /// Let go of an idle log's files and memory.
-    Rest(Arc<Cell>),
+    Rest(Arc<QueuedLog>),
     /// Close a log whose handles are gone.
-    Close(Arc<Cell>),
+    Close(Arc<QueuedLog>),
     /// Look how much room the disk has.
     Look,
 }
@@ -89,8 +89,8 @@ impl Pool {
             .is_ok()
     }
 
-    pub(super) fn write_later(&self, cell: &Arc<Cell>) {
-        self.writes.push(Arc::clone(cell));
+    pub(super) fn write_later(&self, queued_log: &Arc<QueuedLog>) {
+        self.writes.push(Arc::clone(queued_log));
     }
 
     pub(super) fn plan(&self, due: Instant, chore: Chore) {
@@ -110,19 +110,19 @@ impl Pool {
     }
 
     /// Closes a log whose handles are gone: here, when there are no threads any more.
-    pub(super) fn close_later(self: &Arc<Self>, cell: &Arc<Cell>) {
+    pub(super) fn close_later(self: &Arc<Self>, queued_log: &Arc<QueuedLog>) {
         if self.chores.is_stopped() {
             // What could be told about it has been told to the log's completions.
-            let _ = cell.close(self);
+            let _ = queued_log.close(self);
         } else {
-            self.plan(Instant::now(), Chore::Close(Arc::clone(cell)));
+            self.plan(Instant::now(), Chore::Close(Arc::clone(queued_log)));
         }
     }
 
     fn write_until_stopped(self: &Arc<Self>) {
-        while let Some(cell) = self.writes.pop() {
-            if cell.turn(self) {
-                self.writes.push(cell);
+        while let Some(queued_log) = self.writes.pop() {
+            if queued_log.turn(self) {
+                self.writes.push(queued_log);
             }
         }
     }
@@ -135,18 +135,18 @@ impl Pool {
 
     fn run(self: &Arc<Self>, chore: Chore) {
         match chore {
-            Chore::Flush(cell) => cell.flush_in_background(),
-            Chore::Prepare(cell, job) => cell.prepared(&job),
-            Chore::Seal(cell, job) => cell.seal(&job),
-            Chore::Rest(cell) => {
-                if let Some(due) = cell.rest(Instant::now(), self.chores.is_stopped()) {
-                    self.plan(due, Chore::Rest(cell));
+            Chore::Flush(queued_log) => queued_log.flush_in_background(),
+            Chore::Prepare(queued_log, job) => queued_log.prepared(&job),
+            Chore::Seal(queued_log, job) => queued_log.seal(&job),
+            Chore::Rest(queued_log) => {
+                if let Some(due) = queued_log.rest(Instant::now(), self.chores.is_stopped()) {
+                    self.plan(due, Chore::Rest(queued_log));
                 } else {
                     self.awake_left.fetch_add(1, Ordering::AcqRel);
                 }
             }
-            Chore::Close(cell) => {
-                let _ = cell.close(self);
+            Chore::Close(queued_log) => {
+                let _ = queued_log.close(self);
             }
             Chore::Look => {
                 self.room.look();

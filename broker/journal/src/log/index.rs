@@ -49,7 +49,7 @@ pub(crate) struct Index {
 
 /// What an index needs to know of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct IndexedBatch {
     /// Where it begins in the segment.
     pub(crate) position: u64,
     /// Its last offset, less the segment's base.
@@ -60,7 +60,7 @@ pub(crate) struct Placed {
 
 impl Index {
     /// Takes note of the next batch.
-    pub(crate) fn note(&mut self, batch: Placed) {
+    pub(crate) fn note(&mut self, batch: IndexedBatch) {
         if self
             .highest
             .is_none_or(|highest| batch.max_timestamp > highest.timestamp)
@@ -188,7 +188,7 @@ mod tests {
     fn filled() -> Index {
         let mut index = Index::default();
         for batch in 0..100_u32 {
-            index.note(Placed {
+            index.note(IndexedBatch {
                 position: u64::from(batch) * 9000,
                 last: batch * 10 + 9,
                 max_timestamp: i64::from(if batch % 7 == 0 { batch } else { batch / 2 }),

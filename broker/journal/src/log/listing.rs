@@ -10,7 +10,7 @@ use crate::durable;
 
 /// A segment's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ListedSegment {
     /// First offset.
     pub(crate) base: u64,
     /// Length of the file.
@@ -21,7 +21,7 @@ pub(crate) struct Held {
     pub(crate) swap: Option<u64>,
 }
 
-impl Held {
+impl ListedSegment {
     /// Where the file is.
     pub(crate) fn path(&self, dir: &Path) -> PathBuf {
         match self.swap {
@@ -35,7 +35,7 @@ impl Held {
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     /// Segments, oldest first.
-    pub(crate) logs: Vec<Held>,
+    pub(crate) logs: Vec<ListedSegment>,
     /// What an interrupted change left behind.
     pub(crate) leftovers: Vec<String>,
     pub(crate) exists: bool,
@@ -83,7 +83,7 @@ impl Listing {
 
 /// The files that can be segments.
 struct Found {
-    logs: BTreeMap<u64, Held>,
+    logs: BTreeMap<u64, ListedSegment>,
     /// Base and serial of what compaction wrote, and its length.
     cleaned: BTreeMap<(u64, u64), u64>,
     /// Segments that compaction or a trim replaced by one of another name.
@@ -99,7 +99,7 @@ impl Found {
         };
         for entry in entries {
             if let Some((base, Kind::Log)) = names::parse(&entry.name) {
-                let held = Held {
+                let held = ListedSegment {
                     base,
                     bytes: entry.bytes,
                     sparse: None,
@@ -121,7 +121,7 @@ impl Found {
             let Some(bytes) = written.or(there) else {
                 continue;
             };
-            let held = Held {
+            let held = ListedSegment {
                 base: entry.base,
                 bytes,
                 sparse: Some(entry.sparse),

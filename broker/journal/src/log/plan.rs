@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use felix_model::Offset;
 
 use super::index::Index;
-use super::listing::{Held, Listing};
+use super::listing::{ListedSegment, Listing};
 use super::manifest::{Manifest, Sparse};
 use super::mark::Mark;
 use super::scan::{Scan, Stop, valid_after};
@@ -143,7 +143,7 @@ pub(crate) fn plan(disk: &dyn Disk, dir: &Path, verify_bytes: u64) -> Result<Pla
 }
 
 /// How many of the newest segments fit into the bytes that are to be checked.
-fn verified(logs: &[Held], bytes: u64) -> usize {
+fn verified(logs: &[ListedSegment], bytes: u64) -> usize {
     let mut left = bytes;
     logs.iter()
         .rev()
@@ -158,7 +158,7 @@ fn verified(logs: &[Held], bytes: u64) -> usize {
 struct Planner<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
-    logs: &'a [Held],
+    logs: &'a [ListedSegment],
     mark: Option<Mark>,
     /// This many of the newest segments are read whole.
     verify: usize,
@@ -197,7 +197,7 @@ impl Planner<'_> {
 
     fn walk(&self) -> Result<(Vec<Planned>, Option<Cut>), OpenRefused> {
         let mut segments: Vec<Planned> = Vec::with_capacity(self.logs.len());
-        for (at, Held { base, .. }) in self.logs.iter().enumerate() {
+        for (at, ListedSegment { base, .. }) in self.logs.iter().enumerate() {
             match self.segment(at, segments.last())? {
                 Walked::Whole(planned) => segments.push(planned),
                 Walked::Broken(planned, why) => {

@@ -94,7 +94,7 @@ impl Log {
     }
 
     /// Reads a segment up to `end`.
-    fn place_of(&self, target: &Segment, end: Offset) -> Result<Place, TruncateRefused> {
+    fn place_of(&self, target: &Segment, end: Offset) -> Result<CutPoint, TruncateRefused> {
         let path = target.path(&self.shared);
         let file = self
             .shared
@@ -103,7 +103,7 @@ impl Log {
             .open_read_only(&path)
             .doing("open", &path)?;
         let mut scan = target.scan(file.as_ref(), 0, target.base);
-        let mut place = Place {
+        let mut place = CutPoint {
             reach: Reach {
                 bytes: 0,
                 next: scan.expected,
@@ -141,7 +141,7 @@ impl Log {
         Ok(place)
     }
 
-    fn cut_at(&mut self, target: &Arc<Segment>, place: Place) -> Result<(), DiskError> {
+    fn cut_at(&mut self, target: &Arc<Segment>, place: CutPoint) -> Result<(), DiskError> {
         let disk = Arc::clone(self.shared.files.disk());
         AppendTimes::open(disk.as_ref(), &self.shared.dir)?.truncate(place.reach.next)?;
         self.dated_to = 0;
@@ -194,7 +194,7 @@ impl Log {
 
 /// Where a log is cut, and what is known of what stays in that segment.
 #[derive(Debug)]
-struct Place {
+struct CutPoint {
     reach: Reach,
     /// Of the last batch that stays; none when the segment is left empty.
     generation: Option<u32>,

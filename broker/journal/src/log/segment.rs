@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use felix_model::Offset;
 
-use super::index::{Index, Placed, Point};
+use super::index::{Index, IndexedBatch, Point};
 use super::manifest::Sparse;
 use super::names::{self, Kind};
 use super::scan::{Found, Scan, Stop};
@@ -297,8 +297,8 @@ impl Segment {
     }
 
     /// What the indexes note of a batch.
-    pub(crate) fn placed(&self, found: &Found) -> Placed {
-        Placed {
+    pub(crate) fn placed(&self, found: &Found) -> IndexedBatch {
+        IndexedBatch {
             position: found.position,
             last: self.relative(found.next().saturating_sub(1)),
             max_timestamp: found.header.max_timestamp,

@@ -28,8 +28,8 @@ impl<S: Spec> Registry<S> {
         let Some(cluster) = self.cluster() else {
             return;
         };
-        for (handle, shard, cell) in self.open_shards() {
-            if let Some(log) = cell.log().filter(|log| log.role() != Role::Alone)
+        for (handle, shard, actor) in self.open_shards() {
+            if let Some(log) = actor.log().filter(|log| log.role() != Role::Alone)
                 && let Some(damage) = log.reader().damage()
                 && let Ok(spec) = self.log_spec(&handle.spec(), shard)
             {
@@ -50,7 +50,7 @@ impl<S: Spec> Registry<S> {
             if handle.is_gone() || registry.is_stopping() {
                 return;
             }
-            let was_open = handle.open_cell(shard).is_some();
+            let was_open = handle.open_actor(shard).is_some();
             registry.apply(&cluster, &handle, shard).await;
             drop(opening);
             // Opened without waiting for a request, so that schedules, expiry and retention go on.
@@ -91,8 +91,8 @@ impl<S: Spec> Registry<S> {
                 &assignment,
             );
         }
-        if let Some(cell) = handle.open_cell(shard) {
-            let opened_as = cell.log().map_or(Role::Alone, |log| log.role());
+        if let Some(actor) = handle.open_actor(shard) {
+            let opened_as = actor.log().map_or(Role::Alone, |log| log.role());
             if cluster.role(&key).ok() != Some(opened_as) {
                 self.close(handle, shard, CloseReason::Moved).await;
             }

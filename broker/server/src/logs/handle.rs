@@ -19,7 +19,7 @@ pub(crate) struct Handle<S: Spec> {
 
 #[derive(Debug)]
 struct Slot<S: Spec> {
-    cell: RwLock<Option<Arc<S::Shard>>>,
+    actor: RwLock<Option<Arc<S::Shard>>>,
     opening: tokio::sync::Mutex<()>,
     state: S::PerShard,
 }
@@ -27,7 +27,7 @@ struct Slot<S: Spec> {
 impl<S: Spec> Handle<S> {
     pub(super) fn new(spec: S) -> Arc<Self> {
         let slot = |_| Slot {
-            cell: RwLock::default(),
+            actor: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
             state: S::PerShard::default(),
         };
@@ -66,14 +66,14 @@ impl<S: Spec> Handle<S> {
     }
 
     /// The shard, if it is open.
-    pub(crate) fn open_cell(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
-        let cell = self.slot(shard)?.cell.read();
-        cell.unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn open_actor(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
+        let actor = self.slot(shard)?.actor.read();
+        actor.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn open_cells(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {
+    pub(super) fn open_actors(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {
         self.indexes()
-            .filter_map(|shard| Some((shard, self.open_cell(shard)?)))
+            .filter_map(|shard| Some((shard, self.open_actor(shard)?)))
             .collect()
     }
 
@@ -100,9 +100,9 @@ impl<S: Spec> Handle<S> {
     pub(super) fn replace(
         &self,
         shard: ShardIndex,
-        cell: Option<Arc<S::Shard>>,
+        actor: Option<Arc<S::Shard>>,
     ) -> Option<Arc<S::Shard>> {
-        let current = self.slot(shard)?.cell.write();
-        std::mem::replace(&mut *current.unwrap_or_else(PoisonError::into_inner), cell)
+        let current = self.slot(shard)?.actor.write();
+        std::mem::replace(&mut *current.unwrap_or_else(PoisonError::into_inner), actor)
     }
 }

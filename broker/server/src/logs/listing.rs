@@ -34,7 +34,7 @@ impl<S: Spec> Registry<S> {
     pub(crate) fn damaged(&self) -> u64 {
         let shards = self.open_shards().into_iter();
         shards
-            .filter_map(|(_, _, cell)| cell.log()?.reader().damage())
+            .filter_map(|(_, _, actor)| actor.log()?.reader().damage())
             .count() as u64
     }
 
@@ -66,8 +66,8 @@ impl<S: Spec> Registry<S> {
                 None => "orphan",
             };
         }
-        for (handle, shard, cell) in self.open_shards() {
-            let (spec, marks) = (handle.spec(), cell.marks());
+        for (handle, shard, actor) in self.open_shards() {
+            let (spec, marks) = (handle.spec(), actor.marks());
             let row = listed
                 .entry((S::label(spec.id()), spec.incarnation().0, shard.0))
                 .or_default();
@@ -79,8 +79,8 @@ impl<S: Spec> Registry<S> {
             let damage = group_log.and_then(|directory| corrupt.get(&directory));
             row.detail = damage
                 .map(|damage| format!("group lane: {damage}"))
-                .or_else(|| spec.remark(&cell));
-            if let Some(damage) = cell.log().and_then(|log| log.reader().damage()) {
+                .or_else(|| spec.remark(&actor));
+            if let Some(damage) = actor.log().and_then(|log| log.reader().damage()) {
                 row.state = "corrupt";
                 row.detail = Some(damage.to_string());
             }

@@ -20,13 +20,13 @@ pub(super) fn memory_incarnation() -> Incarnation {
 
 /// Checks an offset that was read from the log `known` against a shard whose log is `current`.
 pub(crate) async fn check(
-    cell: &impl OpenShard,
+    actor: &impl OpenShard,
     current: LogId,
     (known, offset): (LogId, Offset),
 ) -> Result<Option<LogReset>, Failure> {
     let reset = |cause, at: Offset| LogReset {
         cause,
-        offset: at.max(cell.marks().start).0,
+        offset: at.max(actor.marks().start).0,
     };
     if known.incarnation != current.incarnation {
         return Ok(Some(reset(ResetCause::Recreated, Offset::ZERO)));
@@ -35,7 +35,7 @@ pub(crate) async fn check(
     if known.generation > current.generation {
         return Ok(Some(reset(ResetCause::Truncated, Offset::ZERO)));
     }
-    let Some(log) = cell.log().filter(|_| known != current) else {
+    let Some(log) = actor.log().filter(|_| known != current) else {
         return Ok(None);
     };
     let search = move || cut_below(&log.reader(), Generation(known.generation), offset);

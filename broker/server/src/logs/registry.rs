@@ -69,9 +69,9 @@ impl<S: Spec> Registry<S> {
                     .indexes()
                     .for_each(|shard| self.reconcile(handle, shard));
                 if reopen {
-                    for (shard, cell) in handle.open_cells() {
-                        drop(cell.close(CloseReason::Reopening));
-                        self.reopen_if(handle, shard, move |open| Arc::ptr_eq(open, &cell));
+                    for (shard, actor) in handle.open_actors() {
+                        drop(actor.close(CloseReason::Reopening));
+                        self.reopen_if(handle, shard, move |open| Arc::ptr_eq(open, &actor));
                     }
                 }
                 return Arc::clone(handle);
@@ -94,8 +94,8 @@ impl<S: Spec> Registry<S> {
     pub(crate) fn open_shards(&self) -> Vec<Served<S>> {
         let mut open = Vec::new();
         for handle in self.handles() {
-            for (shard, cell) in handle.open_cells() {
-                open.push((Arc::clone(&handle), shard, cell));
+            for (shard, actor) in handle.open_actors() {
+                open.push((Arc::clone(&handle), shard, actor));
             }
         }
         open
@@ -107,8 +107,8 @@ impl<S: Spec> Registry<S> {
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
     ) -> Result<Arc<S::Shard>, OpenFailed> {
-        if let Some(cell) = handle.open_cell(shard) {
-            return Ok(cell);
+        if let Some(actor) = handle.open_actor(shard) {
+            return Ok(actor);
         }
         if let Some(cluster) = self.cluster()
             && !handle.is_gone()
@@ -135,18 +135,18 @@ impl<S: Spec> Registry<S> {
         if handle.is_gone() || opening.is_none() {
             return Err(OpenFailed::Gone(S::NOUN));
         }
-        if let Some(cell) = handle.open_cell(shard) {
-            return Ok(cell);
+        if let Some(actor) = handle.open_actor(shard) {
+            return Ok(actor);
         }
         self.role(&handle.spec(), shard)?;
         let (registry, of) = (Arc::clone(&self), Arc::clone(&handle));
         let recovery = tokio::task::spawn_blocking(move || S::recover(&registry, &of, shard));
         let recovered = recovery.await.map_err(|_| OpenFailed::Interrupted)?;
-        let cell =
+        let actor =
             recovered.map_err(|error| OpenFailed::recovery(&*handle.spec(), shard, error))?;
-        handle.replace(shard, Some(Arc::clone(&cell)));
+        handle.replace(shard, Some(Arc::clone(&actor)));
         S::open_gauge(&self.metrics).increment(1.0);
-        Ok(cell)
+        Ok(actor)
     }
 
     pub(super) fn store(&self) -> Result<&Store, OpenFailed> {
@@ -180,8 +180,8 @@ impl<S: Spec> Registry<S> {
                     shard = shard.0,
                     "a write failed; the shard is reopened by recovery"
                 );
-                registry.reopen_if(&handle, shard, |cell| {
-                    cell.log().is_some_and(|log| log.has_failed())
+                registry.reopen_if(&handle, shard, |actor| {
+                    actor.log().is_some_and(|log| log.has_failed())
                 });
             }
         })
@@ -197,7 +197,7 @@ impl<S: Spec> Registry<S> {
         let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
         self.runtime.spawn(async move {
             let opening = handle.opening(shard).await;
-            if !handle.open_cell(shard).as_ref().is_some_and(stale) {
+            if !handle.open_actor(shard).as_ref().is_some_and(stale) {
                 return;
             }
             registry.close(&handle, shard, CloseReason::Reopening).await;
@@ -237,22 +237,22 @@ impl<S: Spec> Registry<S> {
         shard: ShardIndex,
         reason: CloseReason,
     ) -> bool {
-        let Some(cell) = handle.replace(shard, None) else {
+        let Some(actor) = handle.replace(shard, None) else {
             return true;
         };
         S::open_gauge(&self.metrics).decrement(1.0);
-        let groups_flushed = match cell.stop_groups() {
+        let groups_flushed = match actor.stop_groups() {
             Some(log) => log.close().await,
             None => true,
         };
         // A dropped sender also means that nothing is in flight.
-        let _ = cell.close(reason).await;
-        let Some(log) = cell.log() else { return true };
+        let _ = actor.close(reason).await;
+        let Some(log) = actor.log() else { return true };
         if reason == CloseReason::Stopping {
             let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
             // Without a snapshot the next start reads the log.
             let _ =
-                tokio::task::spawn_blocking(move || S::snapshot(&registry, &handle, shard, &cell))
+                tokio::task::spawn_blocking(move || S::snapshot(&registry, &handle, shard, &actor))
                     .await;
         }
         log.close().await && groups_flushed
@@ -286,8 +286,8 @@ impl<S: Spec> Registry<S> {
 
     fn delete(self: &Arc<Self>, handle: &Arc<Handle<S>>) {
         handle.set_gone();
-        for (_, cell) in handle.open_cells() {
-            drop(cell.close(CloseReason::Deleted));
+        for (_, actor) in handle.open_actors() {
+            drop(actor.close(CloseReason::Deleted));
         }
         let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
         self.runtime.spawn(async move {

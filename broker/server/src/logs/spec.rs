@@ -69,10 +69,10 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         registry: &Registry<Self>,
         handle: &Handle<Self>,
         shard: ShardIndex,
-        cell: &Self::Shard,
+        actor: &Self::Shard,
     );
     /// A remark for the shard listing.
-    fn remark(&self, _cell: &Self::Shard) -> Option<String> {
+    fn remark(&self, _actor: &Self::Shard) -> Option<String> {
         None
     }
 }

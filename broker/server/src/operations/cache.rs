@@ -11,7 +11,7 @@ use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::oneshot;
 
 use super::quotas::{Exceeded, TenantUse, User};
-use crate::logs::cache::shard::{Cell, Request};
+use crate::logs::cache::shard::{CacheActor, Request};
 use crate::logs::cache::values::{Done, Outcome};
 use crate::logs::cache::{CacheHandle, Caches};
 use crate::logs::open_failed::OpenFailed;
@@ -146,7 +146,7 @@ pub(crate) async fn ask(
         match (&router.forward, &router.caches) {
             (Some(forward), caches) => forward.forward(caches, handle, shard, asked).await,
             (None, caches) => match caches.open(handle, shard).await {
-                Ok(cell) => serve(&cell, asked).await,
+                Ok(actor) => serve(&actor, asked).await,
                 Err(why) => refuse(asked, &why.failure()),
             },
         }
@@ -154,7 +154,7 @@ pub(crate) async fn ask(
 }
 
 /// Runs operations on a shard of this broker.
-pub(crate) async fn serve(cell: &Arc<Cell>, requests: Vec<Request>) {
+pub(crate) async fn serve(actor: &Arc<CacheActor>, requests: Vec<Request>) {
     // Committing a write proves leadership. Any other answer could come from a leader that was replaced.
     let always_writes = |request: &Request| {
         matches!(
@@ -165,13 +165,13 @@ pub(crate) async fn serve(cell: &Arc<Cell>, requests: Vec<Request>) {
             } | CacheOp::Add { .. }
         )
     };
-    if let Some(log) = &cell.replicated
+    if let Some(log) = &actor.replicated
         && !requests.iter().all(always_writes)
         && let Err(why) = log.confirm_leadership().await
     {
         return refuse(requests, &OpenFailed::from(why).failure());
     }
-    cell.ask(requests);
+    actor.ask(requests);
 }
 
 pub(crate) fn refuse(requests: Vec<Request>, failure: &Failure) {

@@ -24,7 +24,7 @@ use crate::errors::{NotPublished, closed, not_appended};
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::marker::Marker;
-use crate::logs::stream::shard::{Cell, read_commit};
+use crate::logs::stream::shard::{StreamActor, read_commit};
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec, state_snapshot};
 
 /// What may be asked.
@@ -130,7 +130,7 @@ pub(crate) async fn call(
             check_stream(principal, Action::StreamSubscribe, id)?;
             check(&entity, &key)?;
             let target = target(shared, principal, id, &entity, shard).await?;
-            get(target.cell, entity, key).await
+            get(target.actor, entity, key).await
         }
         Op::List {
             entity,
@@ -143,7 +143,7 @@ pub(crate) async fn call(
             check(&entity, &prefix)?;
             let target = target(shared, principal, id, &entity, shard).await?;
             let limit = if limit == 0 { LIST_MAX } else { limit };
-            list(target.cell, entity, prefix, after, limit).await
+            list(target.actor, entity, prefix, after, limit).await
         }
     }
 }
@@ -165,7 +165,7 @@ struct Target {
     handle: Arc<StreamHandle>,
     spec: Arc<StreamSpec>,
     shard: ShardIndex,
-    cell: Arc<Cell>,
+    actor: Arc<StreamActor>,
 }
 
 async fn target(
@@ -188,12 +188,12 @@ async fn target(
         Some(shard) => handle.index(shard)?,
         None => spec.routing.shard(Some(entity), spec.shards),
     };
-    let cell = shared.shards.open(&handle, shard).await?;
+    let actor = shared.shards.open(&handle, shard).await?;
     Ok(Target {
         handle,
         spec,
         shard,
-        cell,
+        actor,
     })
 }
 
@@ -219,7 +219,7 @@ pub(crate) async fn submit(
         handle,
         spec,
         shard,
-        cell,
+        actor,
     } = target(shared, principal, id, &op.commit.entity, shard).await?;
     let options = state_snapshot::options(&spec);
     // Before the marker: what is refused anyway leaves nothing behind.
@@ -252,7 +252,7 @@ pub(crate) async fn submit(
         done(outcome.map_err(|refused| refusal(&refused)));
         drop(grant);
     };
-    cell.commit(op, options, Box::new(counted));
+    actor.commit(op, options, Box::new(counted));
     Ok(())
 }
 
@@ -298,25 +298,25 @@ fn refusal(refused: &CommitRefused) -> Refused {
     }
 }
 
-async fn get(cell: Arc<Cell>, entity: Bytes, key: Bytes) -> Result<Answer, Refused> {
-    confirm_leadership(&cell).await?;
-    let (found, as_of) = cell.state_get(&entity, &key);
+async fn get(actor: Arc<StreamActor>, entity: Bytes, key: Bytes) -> Result<Answer, Refused> {
+    confirm_leadership(&actor).await?;
+    let (found, as_of) = actor.state_get(&entity, &key);
     let value = match found {
         None => None,
-        Some(found) => Some(value(&cell, &key, found).await?),
+        Some(found) => Some(value(&actor, &key, found).await?),
     };
     Ok(Answer::Value { value, as_of })
 }
 
 async fn list(
-    cell: Arc<Cell>,
+    actor: Arc<StreamActor>,
     entity: Bytes,
     prefix: Bytes,
     after: Option<Bytes>,
     limit: usize,
 ) -> Result<Answer, Refused> {
-    confirm_leadership(&cell).await?;
-    let (found, mut more, as_of) = cell.state_list(&entity, &prefix, after.as_deref(), limit);
+    confirm_leadership(&actor).await?;
+    let (found, mut more, as_of) = actor.state_list(&entity, &prefix, after.as_deref(), limit);
     let mut rows = Vec::with_capacity(found.len());
     let mut room = PAGE_BYTES;
     for (key, found) in found {
@@ -326,19 +326,19 @@ async fn list(
             break;
         }
         room = room.saturating_sub(bytes);
-        let value = value(&cell, &key, found).await?;
+        let value = value(&actor, &key, found).await?;
         rows.push((key, value));
     }
     Ok(Answer::Page { rows, more, as_of })
 }
 
 /// The value as it was found, read from the log when it is not in memory.
-async fn value(cell: &Arc<Cell>, key: &Bytes, found: StateFound) -> Result<Value, Failure> {
+async fn value(actor: &Arc<StreamActor>, key: &Bytes, found: StateFound) -> Result<Value, Failure> {
     let version = found.version;
     if let Some(value) = found.value {
         return Ok(Value { version, value });
     }
-    let log = cell.log().ok_or_else(|| closed(CloseReason::Reopening))?;
+    let log = actor.log().ok_or_else(|| closed(CloseReason::Reopening))?;
     let reading = tokio::task::spawn_blocking(move || read_commit(&log, version));
     let read = reading.await.map_err(|_| {
         Failure::new(Code::Internal, "the read was interrupted").with_retry(Retry::Retry)
@@ -347,7 +347,7 @@ async fn value(cell: &Arc<Cell>, key: &Bytes, found: StateFound) -> Result<Value
     let commit = read
         .map_err(|error| unreadable(error.to_string()))?
         .ok_or_else(|| unreadable(format!("there is no commit at offset {version}")))?;
-    cell.state_learn(version, &commit);
+    actor.state_learn(version, &commit);
     let value = commit.changes.iter().rev().find_map(|change| match change {
         Change::Put { key: put, value } if put == key => Some(value.clone()),
         Change::Put { .. } | Change::Delete { .. } => None,
@@ -357,8 +357,10 @@ async fn value(cell: &Arc<Cell>, key: &Bytes, found: StateFound) -> Result<Value
     Ok(Value { version, value })
 }
 
-async fn confirm_leadership(cell: &Cell) -> Result<(), Failure> {
-    let Some(log) = cell.log() else { return Ok(()) };
+async fn confirm_leadership(actor: &StreamActor) -> Result<(), Failure> {
+    let Some(log) = actor.log() else {
+        return Ok(());
+    };
     log.confirm_leadership()
         .await
         .map_err(|why| OpenFailed::from(why).failure())

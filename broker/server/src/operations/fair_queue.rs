@@ -268,7 +268,7 @@ impl FairQueue {
                 }
             }
         };
-        let mut place = Place {
+        let mut place = WaitGuard {
             queue: self,
             tenant,
             ticket,
@@ -313,7 +313,7 @@ impl FairQueue {
         inner.scheduler.release(tenant, bytes, &mut granted);
         for ticket in granted {
             if let Some(sender) = inner.waiting.remove(&ticket) {
-                // A waiter that is gone gives its share back through its `Place`.
+                // A waiter that is gone gives its share back through its `WaitGuard`.
                 let _ = sender.send(());
             }
         }
@@ -328,7 +328,7 @@ impl FairQueue {
 }
 
 /// A place in the queue; leaving it, also by cancellation, gives back whatever it holds.
-struct Place<'a> {
+struct WaitGuard<'a> {
     queue: &'a FairQueue,
     tenant: &'a TenantId,
     ticket: u64,
@@ -336,7 +336,7 @@ struct Place<'a> {
     settled: bool,
 }
 
-impl Drop for Place<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         if self.settled {
             return;

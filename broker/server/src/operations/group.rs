@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_auth::Principal;
-use felix_engine::groups::{Ask, Ticket, Totals};
+use felix_engine::groups::{GroupRequest, Ticket, Totals};
 use felix_wire::error::{Code, Failure};
 use serde::Serialize;
 
@@ -15,12 +15,12 @@ use super::permissions::check_group;
 use super::quotas::User;
 use super::shared::Shared;
 use crate::logs::stream::{Kind, StreamHandle};
-use crate::logs::work_queue::shard::{GroupCell, Reply};
+use crate::logs::work_queue::shard::{QueueActor, Reply};
 
 /// A poll that waits. Dropped before it is answered, it is taken back.
 #[derive(Debug)]
 pub(crate) struct PendingPoll {
-    cell: Arc<GroupCell>,
+    actor: Arc<QueueActor>,
     ticket: Ticket,
     answered: Arc<AtomicBool>,
 }
@@ -35,7 +35,7 @@ impl PendingPoll {
 impl Drop for PendingPoll {
     fn drop(&mut self) {
         if !self.is_answered() {
-            self.cell.forget(self.ticket);
+            self.actor.forget(self.ticket);
         }
     }
 }
@@ -50,11 +50,11 @@ pub(crate) async fn call(
     shared: &Arc<Shared>,
     principal: &Principal,
     (handle, shard): (&Arc<StreamHandle>, u32),
-    ask: Ask,
+    ask: GroupRequest,
     reply: impl FnOnce() -> Reply,
 ) -> Result<Option<PendingPoll>, Failure> {
     check_group(principal, &handle.spec().id, &ask)?;
-    if let Ask::Schedule { batch, .. } = &ask {
+    if let GroupRequest::Schedule { batch, .. } = &ask {
         let id = &handle.spec().id;
         let by = User {
             namespace: id.namespace.as_str(),
@@ -63,16 +63,17 @@ pub(crate) async fn call(
         let written = shared.used(&id.tenant).write(by, batch.len() as u64, 1);
         written.map_err(|exceeded| shared.exceeded(exceeded))?;
     }
-    let cell = open_cell(shared, handle, shard).await?;
-    let waits = matches!(&ask, Ask::Poll(poll) | Ask::Wait(poll) if poll.wait_ms > 0);
+    let actor = open_actor(shared, handle, shard).await?;
+    let waits =
+        matches!(&ask, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0);
     let reply = reply();
     if !waits {
-        cell.ask(ask, reply);
+        actor.ask(ask, reply);
         return Ok(None);
     }
     let answered = Arc::new(AtomicBool::new(false));
     let heard = Arc::clone(&answered);
-    let ticket = cell.ask(
+    let ticket = actor.ask(
         ask,
         Box::new(move |answer| {
             heard.store(true, Ordering::Release);
@@ -80,17 +81,17 @@ pub(crate) async fn call(
         }),
     );
     Ok(Some(PendingPoll {
-        cell,
+        actor,
         ticket,
         answered,
     }))
 }
 
-async fn open_cell(
+async fn open_actor(
     shared: &Arc<Shared>,
     handle: &Arc<StreamHandle>,
     shard: u32,
-) -> Result<Arc<GroupCell>, Failure> {
+) -> Result<Arc<QueueActor>, Failure> {
     let spec = handle.spec();
     let index = handle.index(shard)?;
     if matches!(spec.kind, Kind::Memory { .. }) {
@@ -101,7 +102,7 @@ async fn open_cell(
         .with_reason("not_durable"));
     }
 
-    if let Some(groups) = handle.open_cell(index).and_then(|cell| cell.groups()) {
+    if let Some(groups) = handle.open_actor(index).and_then(|actor| actor.groups()) {
         return Ok(groups);
     }
     shared
@@ -132,8 +133,8 @@ pub(crate) struct ListedGroup {
 /// Sums over the groups of all open shards.
 pub(crate) fn totals(shared: &Shared) -> Totals {
     let mut sum = Totals::default();
-    for (_, _, cell) in shared.shards.open_shards() {
-        if let Some(groups) = cell.groups() {
+    for (_, _, actor) in shared.shards.open_shards() {
+        if let Some(groups) = actor.groups() {
             let totals = groups.totals();
             sum.groups += totals.groups;
             sum.lag += totals.lag;
@@ -160,9 +161,9 @@ pub(crate) fn lags(shared: &Shared) -> BTreeMap<(String, String), u64> {
 /// Every group of every open shard.
 pub(crate) fn listing(shared: &Shared) -> Vec<ListedGroup> {
     let mut listed = Vec::new();
-    for (handle, shard, cell) in shared.shards.open_shards() {
+    for (handle, shard, actor) in shared.shards.open_shards() {
         let (spec, shard) = (handle.spec(), shard.0);
-        let Some(groups) = cell.groups() else {
+        let Some(groups) = actor.groups() else {
             continue;
         };
         for group in groups.descriptions() {
@@ -214,12 +215,12 @@ mod tests {
             "stream.subscribe:stream:t/n/s",
         ]);
         let id = StreamId::new("t", "n", "s").unwrap();
-        let list = |records| Ask::Schedules {
+        let list = |records| GroupRequest::Schedules {
             after: None,
             limit: 1,
             records,
         };
-        let cancel = Ask::Cancel {
+        let cancel = GroupRequest::Cancel {
             id: ScheduleId::new(b"x").unwrap(),
         };
         assert!(check_group(&publisher, &id, &list(false)).is_ok());

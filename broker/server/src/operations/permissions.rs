@@ -2,7 +2,7 @@
 
 use felix_auth::{Action, Principal, Resource};
 use felix_engine::cache::CacheOp;
-use felix_engine::groups::Ask;
+use felix_engine::groups::GroupRequest;
 use felix_model::{CacheId, StreamId};
 use felix_wire::error::{Code, Failure};
 
@@ -41,7 +41,11 @@ pub(crate) fn forbidden(action: &str, id: &StreamId) -> Failure {
 ///
 /// # Errors
 /// `forbidden`.
-pub(crate) fn check_group(principal: &Principal, id: &StreamId, ask: &Ask) -> Result<(), Failure> {
+pub(crate) fn check_group(
+    principal: &Principal,
+    id: &StreamId,
+    ask: &GroupRequest,
+) -> Result<(), Failure> {
     let StreamId {
         tenant,
         namespace,
@@ -54,23 +58,25 @@ pub(crate) fn check_group(principal: &Principal, id: &StreamId, ask: &Ask) -> Re
         stream,
     };
     let (action, group) = match ask {
-        Ask::Poll(poll) | Ask::Wait(poll) => (Action::GroupConsume, Some(&poll.group)),
-        Ask::Settle(settle) => (Action::GroupConsume, Some(&settle.group)),
-        Ask::Letters { group, .. } | Ask::Describe { group } | Ask::Policy { group } => {
-            (Action::GroupConsume, Some(group))
+        GroupRequest::Poll(poll) | GroupRequest::Wait(poll) => {
+            (Action::GroupConsume, Some(&poll.group))
         }
-        Ask::Redrive { group, .. }
-        | Ask::Discard { group, .. }
-        | Ask::Seek { group, .. }
-        | Ask::SetPolicy { group, .. }
-        | Ask::Delete { group } => (Action::GroupManage, Some(group)),
-        Ask::List { .. } => (Action::GroupConsume, None),
-        Ask::Schedule { .. } | Ask::Cancel { .. } | Ask::Schedules { .. } => {
-            (Action::StreamPublish, None)
-        }
+        GroupRequest::Settle(settle) => (Action::GroupConsume, Some(&settle.group)),
+        GroupRequest::Letters { group, .. }
+        | GroupRequest::Describe { group }
+        | GroupRequest::Policy { group } => (Action::GroupConsume, Some(group)),
+        GroupRequest::Redrive { group, .. }
+        | GroupRequest::Discard { group, .. }
+        | GroupRequest::Seek { group, .. }
+        | GroupRequest::SetPolicy { group, .. }
+        | GroupRequest::Delete { group } => (Action::GroupManage, Some(group)),
+        GroupRequest::List { .. } => (Action::GroupConsume, None),
+        GroupRequest::Schedule { .. }
+        | GroupRequest::Cancel { .. }
+        | GroupRequest::Schedules { .. } => (Action::StreamPublish, None),
     };
     // What waits for its time is as much a record of the stream as what is there.
-    let reads = matches!(ask, Ask::Schedules { records: true, .. });
+    let reads = matches!(ask, GroupRequest::Schedules { records: true, .. });
     if reads && !principal.allows(Action::StreamSubscribe, &on_stream) {
         let action = Action::StreamSubscribe;
         let message = format!("the token does not allow {action} on stream:{id}");

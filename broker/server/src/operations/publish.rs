@@ -15,13 +15,13 @@ use super::shared::Shared;
 use crate::clock::now;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::producers::digest_with_key;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 
 /// A batch that passed every check.
 pub(crate) struct Admitted {
     pub(crate) shard: ShardIndex,
-    pub(crate) cell: Arc<Cell>,
+    pub(crate) actor: Arc<StreamActor>,
     pub(crate) draft: Draft,
     pub(crate) size: Size,
     pub(crate) expected: Option<Offset>,
@@ -73,7 +73,7 @@ pub(crate) async fn append(
         drop(grant);
     };
     batch
-        .cell
+        .actor
         .append(batch.draft, batch.expected, batch.producer, Box::new(done));
     Ok(())
 }

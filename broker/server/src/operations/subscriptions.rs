@@ -15,7 +15,7 @@ use felix_wire::message::{
 
 use super::shared::Shared;
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamSpec};
 
 /// Every open subscription of a broker.
@@ -35,7 +35,7 @@ struct Row {
     principal: Arc<str>,
     policy: &'static str,
     since: Instant,
-    cell: Weak<Cell>,
+    actor: Weak<StreamActor>,
     reader: ReaderId,
     /// The offset after the last record handed to the transport.
     position: AtomicU64,
@@ -57,7 +57,7 @@ impl Listing {
         (connection, peer): (u64, SocketAddr),
         principal: &Principal,
         (spec, shard): (&StreamSpec, u32),
-        cell: &Arc<Cell>,
+        actor: &Arc<StreamActor>,
         (reader, start): (ReaderId, Offset),
     ) -> Self {
         let subscriptions = &shared.subscriptions;
@@ -86,7 +86,7 @@ impl Listing {
                 } => "drop_old",
             },
             since: Instant::now(),
-            cell: Arc::downgrade(cell),
+            actor: Arc::downgrade(actor),
             reader,
             position: AtomicU64::new(start.0),
             dropped: AtomicU64::new(0),
@@ -195,9 +195,9 @@ fn matches(filter: &SubscriptionFilter, key: &SortKey, row: &Row) -> bool {
 
 fn view(key: SortKey, row: &Row) -> SubscriptionView {
     let (tenant_id, namespace, stream, shard, subscriber_id) = key;
-    let cell = row.cell.upgrade();
-    let tail = cell.as_ref().map_or(0, |cell| cell.marks().committed.0);
-    let reader = cell.and_then(|cell| cell.reader(row.reader));
+    let actor = row.actor.upgrade();
+    let tail = actor.as_ref().map_or(0, |actor| actor.marks().committed.0);
+    let reader = actor.and_then(|actor| actor.reader(row.reader));
     let position = row.position.load(Ordering::Relaxed);
     let lost = reader.as_ref().map_or(0, |reader| reader.lost);
     SubscriptionView {

@@ -18,7 +18,7 @@ use crate::errors::{NotPublished, not_appended};
 use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamSpec, log_start};
 
 /// Every reader that comes too late is sent a trim's headers.
@@ -26,7 +26,7 @@ const HEADERS_BYTES_MAX: usize = 64 * 1024;
 
 /// A shard that the caller may trim.
 pub(crate) struct Trim {
-    cell: Arc<Cell>,
+    actor: Arc<StreamActor>,
     disk: Arc<dyn Disk>,
     directory: PathBuf,
 }
@@ -57,26 +57,29 @@ impl Trim {
                 "the stream is compacted; delete its keys with tombstones",
             ));
         }
-        let cell = shared.shards.open(&handle, shard).await?;
-        if cell.has_commits() {
+        let actor = shared.shards.open(&handle, shard).await?;
+        if actor.has_commits() {
             let message =
                 "the stream holds commits, and the state of their entities needs them all";
             return Err(Failure::new(Code::StreamHasCommits, message));
         }
         Ok(Self {
-            cell,
+            actor,
             disk,
             directory,
         })
     }
 
     pub(crate) fn marks(&self) -> Marks {
-        self.cell.marks()
+        self.actor.marks()
     }
 
     /// Deletes the records below `before`, which must be committed. Returns the new start.
     pub(crate) async fn delete(self, before: Offset) -> Result<Offset, Failure> {
-        let is_replicated = self.cell.log().is_some_and(|log| log.role() != Role::Alone);
+        let is_replicated = self
+            .actor
+            .log()
+            .is_some_and(|log| log.role() != Role::Alone);
         if is_replicated && before > self.marks().start {
             self.append_record(before, None, &[])
                 .await
@@ -90,7 +93,7 @@ impl Trim {
             log_start::raise_start(
                 self.disk.as_ref(),
                 &self.directory,
-                &self.cell,
+                &self.actor,
                 before,
                 headers.as_deref(),
             )
@@ -146,7 +149,7 @@ impl Trim {
         let record = log_start::trim_record(before, headers)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         let (done, outcome) = oneshot::channel();
-        self.cell.append(
+        self.actor.append(
             record,
             expected,
             None,

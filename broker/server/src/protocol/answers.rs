@@ -122,7 +122,7 @@ impl Answers {
     }
 
     /// Counts a call of this process, whose answer went to whoever asked.
-    pub(crate) fn call_ends_near(&self) {
+    pub(crate) fn call_ends_in_process(&self) {
         let mut state = self.lock();
         state.calls = state.calls.saturating_sub(1);
         drop(state);

@@ -164,8 +164,8 @@ async fn try_publish(
     let forwards = request.expected.is_none()
         && (request.producer.is_none() || stream.peer.extensions.contains(Extension::Requests));
     let forwarder = stream.forwarder.as_deref().filter(|_| forwards);
-    let cell = match forward::route(forwarder, &shared.shards, &handle, shard).await? {
-        Destination::Here(cell) => cell,
+    let actor = match forward::route(forwarder, &shared.shards, &handle, shard).await? {
+        Destination::Here(actor) => actor,
         Destination::Leader(tunnel, owner) => {
             let answer = take(answer);
             let encode =
@@ -184,7 +184,7 @@ async fn try_publish(
         .map(|producer| produced(producer, key, content));
     let batch = Admitted {
         shard,
-        cell,
+        actor,
         producer: producer.transpose()?,
         draft: draft(content, key, &spec, request.producer)?,
         size,
@@ -195,7 +195,7 @@ async fn try_publish(
     let durable = matches!(spec.kind, Kind::Durable { .. });
     let replicated = shared.shards.cluster().is_some()
         && batch
-            .cell
+            .actor
             .log()
             .is_some_and(|log| log.role() != Role::Alone);
     let early = durable

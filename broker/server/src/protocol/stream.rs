@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
 use felix_engine::cache::CacheOp;
-use felix_engine::groups::Ask;
+use felix_engine::groups::GroupRequest;
 use felix_model::{CacheId, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Request as ExtensionRequest;
@@ -389,7 +389,7 @@ impl StreamState {
         &mut self,
         handle: &Arc<StreamHandle>,
         shard: u32,
-        ask: Ask,
+        ask: GroupRequest,
         reply: impl FnOnce() -> Reply,
     ) -> Result<(), Failure> {
         let poll = group::call(

@@ -104,9 +104,9 @@ fn copy(shared: &Shared, to: PathBuf) -> Result<Report, BackupRefused> {
     }
     felix_journal::durable::create_dirs(store.disk.as_ref(), &to).map_err(|e| directory(&e))?;
     let mut shards = Vec::new();
-    for (handle, shard, cell) in shared.shards.open_shards() {
+    for (handle, shard, actor) in shared.shards.open_shards() {
         let (spec, shard) = (handle.spec(), shard.0);
-        let Some(log) = cell.log() else { continue };
+        let Some(log) = actor.log() else { continue };
         let stream = spec.id.to_string();
         let copy_log = |log: &Log, target: &Path| {
             let until = log.flush().map_err(|error| BackupRefused::Flush {
@@ -126,8 +126,8 @@ fn copy(shared: &Shared, to: PathBuf) -> Result<Report, BackupRefused> {
         };
         let target = place(&to);
         // Before the stream's own log, so that no group in the copy has finished what the copy does not hold.
-        if let Some(groups) = cell.groups() {
-            copy_log(&groups.lane(), &lane_beside(&target))?;
+        if let Some(groups) = actor.groups() {
+            copy_log(&groups.group_log(), &lane_beside(&target))?;
         }
         let copied = copy_log(&log, &target)?;
         let origin = place(&store.root);
@@ -166,8 +166,8 @@ fn copy(shared: &Shared, to: PathBuf) -> Result<Report, BackupRefused> {
 
 /// The logs of caches. What they come to is read from them at the first start.
 fn copy_caches(shared: &Shared, to: &Path, shards: &mut Vec<Copied>) -> Result<(), BackupRefused> {
-    for (handle, shard, cell) in shared.caches.open_shards() {
-        let Some(log) = cell.log() else { continue };
+    for (handle, shard, actor) in shared.caches.open_shards() {
+        let Some(log) = actor.log() else { continue };
         let spec = handle.spec();
         let name = format!("cache {}", spec.id);
         let until = log.flush().map_err(|error| BackupRefused::Flush {

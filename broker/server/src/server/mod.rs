@@ -35,7 +35,7 @@ use crate::operations::quotas::Quotas;
 use crate::operations::shared::Shared;
 use crate::operations::subscriptions::Subscriptions;
 use crate::protocol::service::Service;
-use crate::transport::in_process::Near;
+use crate::transport::in_process::InProcess;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tunnel};
 
@@ -277,8 +277,8 @@ fn open_store(
 impl Running {
     /// The way in for who lives in this process.
     #[must_use]
-    pub fn near(&self) -> Near {
-        Near::new(Arc::clone(&self.service))
+    pub fn near(&self) -> InProcess {
+        InProcess::new(Arc::clone(&self.service))
     }
 
     /// Where clients connect.
@@ -364,7 +364,9 @@ impl Running {
             shared.quotas.measured(&shared.caches.held());
         });
         self.every(CACHES_INTERVAL, |shared| shared.caches.compact_all());
-        self.every(RETENTION_INTERVAL, |shared| shared.shards.compact_lanes());
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.compact_group_logs()
+        });
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.open_owed_groups()
         });

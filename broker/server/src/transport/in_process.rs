@@ -19,18 +19,18 @@ use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
 
 /// A call, and where its answer goes. A sender that is dropped says that the outcome is unknown.
-pub type NearCall = (Call, oneshot::Sender<Outcome>);
+pub type InProcessCall = (Call, oneshot::Sender<Outcome>);
 
 /// Calls carried out before it is looked at what they rest on.
 const CALLS_PER_TURN: usize = 64;
 
 /// The way into a broker for who lives in its process. The token decides what he may do, as for everybody.
 #[derive(Clone, Debug)]
-pub struct Near {
+pub struct InProcess {
     service: Arc<Service>,
 }
 
-impl Near {
+impl InProcess {
     pub(crate) fn new(service: Arc<Service>) -> Self {
         Self { service }
     }
@@ -40,7 +40,11 @@ impl Near {
     ///
     /// # Errors
     /// What is wrong with the token, as on any other stream.
-    pub async fn open(&self, tenant: &str, token: &str) -> Result<mpsc::Sender<NearCall>, Failure> {
+    pub async fn open(
+        &self,
+        tenant: &str,
+        token: &str,
+    ) -> Result<mpsc::Sender<InProcessCall>, Failure> {
         let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let conn = Conn::new(0, remote, None, None, Arc::clone(&self.service));
         let offer = offer();
@@ -63,7 +67,7 @@ fn offer() -> Offer {
     }
 }
 
-async fn run(mut state: StreamState, mut calls: mpsc::Receiver<NearCall>) {
+async fn run(mut state: StreamState, mut calls: mpsc::Receiver<InProcessCall>) {
     let login = Arc::clone(&state.login);
     let moved = login.changed();
     tokio::pin!(moved);
@@ -98,10 +102,10 @@ async fn run(mut state: StreamState, mut calls: mpsc::Receiver<NearCall>) {
 
 impl StreamState {
     /// What was heard, but for what is refused because of the token.
-    fn gather(&mut self, heard: impl Iterator<Item = NearCall>) -> Gathered {
+    fn gather(&mut self, heard: impl Iterator<Item = InProcessCall>) -> Gathered {
         let mut gathered = Gathered::default();
         for (call, answer) in heard {
-            let caller = Caller::near(&self.answers, answer);
+            let caller = Caller::in_process(&self.answers, answer);
             match self.refusal() {
                 Some(failure) => caller.fail(failure),
                 None => gathered.push(call, caller),

@@ -106,7 +106,7 @@ impl Broker {
 
 /// The broker of this process, as the Kafka listener beside it reaches it.
 #[derive(Debug)]
-struct Beside(felix_broker::Near);
+struct Beside(felix_broker::InProcess);
 
 impl felix_client::Near for Beside {
     fn open<'a>(&'a self, tenant: &'a str, token: &'a str) -> felix_client::Opening<'a> {

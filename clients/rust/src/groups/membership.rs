@@ -8,9 +8,9 @@ use felix_wire::extension::requests::{
 };
 
 use super::{Group, millis_u32};
-use crate::asks::{How, Repeat};
 use crate::error::{CallFailed, Refused};
 use crate::keyed::unsendable;
+use crate::rpc::{How, Repeat};
 
 /// Shortest time between two heartbeats, whatever the broker says.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);

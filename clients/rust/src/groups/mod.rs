@@ -32,10 +32,10 @@ pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, PollOptions, Position, Unsettled,
 };
 pub use self::worker::{Worker, WorkerOptions};
-use crate::asks::{How, Repeat};
 use crate::client::Client;
 use crate::error::CallFailed;
 use crate::keyed::{headers, unsendable};
+use crate::rpc::{How, Repeat};
 use crate::subscribe::Start;
 
 /// A group of a stream of the client's namespace. Cheap to make and to clone.

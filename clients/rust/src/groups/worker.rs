@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use super::assignment::Assignment;
 use super::membership::Membership;
 use super::{Group, Job, PollOptions, millis_u32};
-use crate::asks::{How, Repeat};
 use crate::error::{CallFailed, Retry};
+use crate::rpc::{How, Repeat};
 
 /// The pause before a failed call is made again.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);

@@ -10,9 +10,9 @@ use felix_wire::publish::Names;
 
 use super::unsendable;
 use super::watch::Watch;
-use crate::asks::{How, Repeat, UNKNOWN_VERSION};
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
+use crate::rpc::{How, Repeat, UNKNOWN_VERSION};
 
 /// A cache of the client's namespace. Cheap to make and to clone.
 #[derive(Clone, Debug)]

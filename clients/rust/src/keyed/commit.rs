@@ -10,9 +10,9 @@ use felix_wire::extension::requests::{
 use felix_wire::publish::Names;
 
 use super::unsendable;
-use crate::asks::{How, Repeat, UNKNOWN_VERSION};
 use crate::client::Client;
 use crate::error::{CallFailed, CommitFailed};
+use crate::rpc::{How, Repeat, UNKNOWN_VERSION};
 
 /// A commit that is about to be sent; await it. Made by [`Client::commit`].
 #[derive(Clone, Debug)]

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use felix_wire::extension::requests::{CounterAdd, CounterGet};
 
 use super::cache::Cache;
-use crate::asks::Repeat;
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
+use crate::rpc::Repeat;
 
 /// The counters of a cache. A counter and an entry of the same key are two things.
 #[derive(Clone, Debug)]

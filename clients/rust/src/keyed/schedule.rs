@@ -9,10 +9,10 @@ use felix_wire::extension::requests::{
 use felix_wire::publish::Names;
 
 use super::unsendable;
-use crate::asks::{How, Repeat};
 use crate::client::Client;
 use crate::error::CallFailed;
 use crate::record::Record;
+use crate::rpc::{How, Repeat};
 
 /// What waits for its time on a stream. Needs a broker with the `requests` extension. Made by
 /// [`Client::schedule`].

@@ -3,8 +3,8 @@
 //! Changes are in the ledger anyway, each with who made it. What changes nothing, refusals above all, is noted here,
 //! counted where it repeats, and written down every few seconds, so that a flood of it costs a few lines.
 
+mod buffer;
 mod index;
-mod notebook;
 
+pub(crate) use buffer::{AuditBuffer, Note};
 pub(crate) use index::{Asked, Index};
-pub(crate) use notebook::{Note, Notebook};

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use felix_engine::WriteFailure;
 use felix_engine::groups::{
-    Answer, Ask, Delivery, Effect, FeedId, Found, GroupName, GroupOptions, GroupRefused, Groups,
-    Holder, Input, Item, Keeping, Moment, Place, Poll, ReadId, Replay, Settle, Ticket, Verb, Want,
+    Answer, Delivery, Effect, FeedId, Found, GroupName, GroupOptions, GroupRefused, GroupRequest,
+    Groups, Holder, Input, Item, Keeping, LogKind, Moment, Poll, ReadId, Replay, Settle, Ticket,
+    Verb, Want,
 };
 use felix_journal::{Keep, LogReader};
 use felix_model::{
@@ -44,7 +45,7 @@ struct Serving {
     groups: Groups,
     pools: Vec<Pool>,
     data: LogReader,
-    lane: LogReader,
+    group_log: LogReader,
     generation: Generation,
     /// Where the next batch of the stream goes.
     next: Offset,
@@ -53,7 +54,7 @@ struct Serving {
     feeds: BTreeMap<FeedId, Feed>,
     reads: Vec<(ReadId, Vec<Want>)>,
     inbox: VecDeque<Input>,
-    /// What to keep of the lane, once it is durable up to there.
+    /// What to keep of the group log, once it is durable up to there.
     keeping: Option<(Keeping, Offset)>,
     has_failed: bool,
 }
@@ -103,16 +104,16 @@ impl Reading for Workers {
         }
     }
 
-    fn open(&mut self, machine: &mut Machine, lanes: Vec<Opened>) -> Result<(), String> {
-        let mut lanes = lanes.into_iter();
-        let (Some(data), Some(lane)) = (lanes.next(), lanes.next()) else {
+    fn open(&mut self, machine: &mut Machine, group_logs: Vec<Opened>) -> Result<(), String> {
+        let mut group_logs = group_logs.into_iter();
+        let (Some(data), Some(group_log)) = (group_logs.next(), group_logs.next()) else {
             return Err("two logs are needed".to_owned());
         };
         let mut options = GroupOptions::new(machine.commit_when());
         options.attempts_max = ATTEMPTS_MAX;
-        options.generation = lane.generation;
+        options.generation = group_log.generation;
         let mut replay = Replay::new(options);
-        for log in lane.batches.iter().filter_map(|batch| batch.log()) {
+        for log in group_log.batches.iter().filter_map(|batch| batch.log()) {
             replay.batch(log).map_err(|refused| refused.to_string())?;
         }
         let moment = Moment {
@@ -126,13 +127,13 @@ impl Reading for Workers {
         self.checker.appended(data.end.0);
         self.checker.restarted();
         self.serving = Some(Serving {
-            groups: replay.finish(moment, lane.end, &[]),
+            groups: replay.finish(moment, group_log.end, &[]),
             data: data.log,
-            lane: lane.log,
+            group_log: group_log.log,
             generation: data.generation,
             next: data.end,
             tail: data.end,
-            pools: vec![data.pool, lane.pool],
+            pools: vec![data.pool, group_log.pool],
             feeds: BTreeMap::new(),
             reads: Vec::new(),
             inbox: VecDeque::new(),
@@ -168,12 +169,12 @@ impl Reading for Workers {
         }
     }
 
-    fn hear(&mut self, machine: &mut Machine, lane: usize, report: Report) {
+    fn hear(&mut self, machine: &mut Machine, group_log: usize, report: Report) {
         let on_commit = machine.is_on_commit();
         let Some(serving) = &mut self.serving else {
             return;
         };
-        if lane == 1 {
+        if group_log == 1 {
             let input = match report {
                 Report::Written(end) => Input::LaneWritten { end },
                 Report::Flushed(end) => Input::LaneFlushed { end },
@@ -250,7 +251,7 @@ impl Reading for Workers {
 
     fn judge(&mut self, machine: &mut Machine) {
         let mut aside = Vec::new();
-        let letters = Ask::Letters {
+        let letters = GroupRequest::Letters {
             group: group(),
             after: None,
             limit: 1_000,
@@ -339,8 +340,8 @@ impl Workers {
         };
         match effect {
             Effect::Write { batch, .. } => {
-                if let Some(lane) = serving.pools.get_mut(1) {
-                    lane.push(batch);
+                if let Some(group_log) = serving.pools.get_mut(1) {
+                    group_log.push(batch);
                 }
             }
             Effect::Feed { feed, from } => {
@@ -367,7 +368,7 @@ impl Workers {
         }
     }
 
-    /// The lane gets a checkpoint, and later is compacted up to it.
+    /// The group log gets a checkpoint, and later is compacted up to it.
     fn tend(&mut self, machine: &mut Machine) {
         let waiting = self.serving.as_mut().and_then(|one| one.keeping.take());
         let Some((keeping, until)) = waiting else {
@@ -381,14 +382,14 @@ impl Workers {
         let Some(serving) = &mut self.serving else {
             return;
         };
-        if serving.lane.durable_end() < until {
+        if serving.group_log.durable_end() < until {
             serving.keeping = Some((keeping, until));
             return;
         }
         let below = keeping.from;
-        if let Some(lane) = serving.pools.get_mut(1) {
+        if let Some(group_log) = serving.pools.get_mut(1) {
             let rolls = machine.random.percent(70);
-            let gone = lane.compact(below, rolls, &mut Needed(keeping));
+            let gone = group_log.compact(below, rolls, &mut Needed(keeping));
             machine.tally.trimmed += gone;
             machine
                 .transcript
@@ -482,7 +483,7 @@ impl Workers {
         }
     }
 
-    fn ask(&mut self, machine: &mut Machine, asked: Asked, ask: Ask) {
+    fn ask(&mut self, machine: &mut Machine, asked: Asked, ask: GroupRequest) {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         machine
@@ -524,7 +525,7 @@ impl Workers {
             at: machine.now,
             visibility_ms,
         };
-        self.ask(machine, asked, Ask::Poll(poll));
+        self.ask(machine, asked, GroupRequest::Poll(poll));
     }
 
     fn acknowledge(&mut self, machine: &mut Machine, index: usize) {
@@ -612,7 +613,7 @@ impl Workers {
                 }
             }
             (Asked::Ack(offsets), Answer::Refused(refused)) => {
-                // A close does not wait for what is on its way to the lane.
+                // A close does not wait for what is on its way to the group log.
                 let outcome =
                     if matches!(refused, GroupRefused::OutcomeUnknown | GroupRefused::Closed) {
                         Settled::Unknown
@@ -671,7 +672,7 @@ impl Workers {
     }
 }
 
-/// What compaction of the lane may drop.
+/// What compaction of the group log may drop.
 struct Needed(Keeping);
 
 impl Keep for Needed {
@@ -680,12 +681,12 @@ impl Keep for Needed {
     }
 }
 
-fn settle(verb: Verb, items: &[(u64, u32)]) -> Ask {
+fn settle(verb: Verb, items: &[(u64, u32)]) -> GroupRequest {
     let item = |&(offset, attempts): &(u64, u32)| Item {
         offset: Offset(offset),
         attempts,
     };
-    Ask::Settle(Settle {
+    GroupRequest::Settle(Settle {
         group: group(),
         verb,
         items: items.iter().map(item).collect(),
@@ -695,15 +696,15 @@ fn settle(verb: Verb, items: &[(u64, u32)]) -> Ask {
 
 fn found(serving: &Serving, want: Want) -> Found {
     let log = match want.place {
-        Place::Data => &serving.data,
-        Place::Lane => &serving.lane,
+        LogKind::Data => &serving.data,
+        LogKind::Lane => &serving.group_log,
     };
     let Ok(record) = log.record(want.at) else {
         return Found::Unreadable;
     };
     let record = match want.place {
-        Place::Data => record,
-        Place::Lane => record.and_then(|record| Groups::kept(want.at, &record)),
+        LogKind::Data => record,
+        LogKind::Lane => record.and_then(|record| Groups::kept(want.at, &record)),
     };
     record.map_or(Found::Nothing, Found::Record)
 }

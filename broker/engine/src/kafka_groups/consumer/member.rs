@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::super::assign::{Assignor, Partition, Wish};
-use super::types::{ConsumerMemberView, NotHeld, Topic, TopicName};
+use super::types::{ConsumerMemberView, HeartbeatRefused, Topic, TopicName};
 use crate::membership::{MemberId, Who};
 
 /// What the log has of a member.
@@ -83,7 +83,7 @@ impl Member {
         &mut self,
         epoch: i64,
         held: Option<&BTreeSet<Partition>>,
-    ) -> Result<(), NotHeld> {
+    ) -> Result<(), HeartbeatRefused> {
         let kept = &self.kept;
         let current = i64::from(kept.epoch);
         self.knows_epoch = epoch == current;
@@ -96,7 +96,7 @@ impl Member {
                 .all(|it| kept.assigned.contains(it) || kept.revoking.contains(it))
         });
         if epoch != i64::from(kept.epoch_before) || !held {
-            return Err(NotHeld::FencedEpoch { current });
+            return Err(HeartbeatRefused::FencedEpoch { current });
         }
         self.owes_news = true;
         Ok(())

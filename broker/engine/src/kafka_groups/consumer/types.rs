@@ -59,7 +59,7 @@ pub struct Beat {
 
 /// What a member is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct MemberAssignment {
     /// Its epoch.
     pub epoch: i64,
     /// What it may hold; absent when that has not changed since it was told.
@@ -68,7 +68,7 @@ pub struct Held {
 
 /// Why a member was told nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotHeld {
+pub enum HeartbeatRefused {
     /// As in other groups.
     #[error(transparent)]
     Membership(#[from] MembershipRefused),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use felix_model::BatchHeader;
 
-use super::super::index::{Index, Placed};
+use super::super::index::{Index, IndexedBatch};
 use super::super::scan::Stop;
 use super::super::seal::{FileSum, Seal, UNCOVERED_BYTES};
 use super::super::segment::{Reach, Segment};
@@ -64,7 +64,7 @@ impl Output {
     /// Adds a batch.
     pub(super) fn push(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), DiskError> {
         let last = header.next_offset().0.saturating_sub(1);
-        self.index.note(Placed {
+        self.index.note(IndexedBatch {
             position: self.bytes(),
             last: u32::try_from(last.saturating_sub(self.base)).unwrap_or(u32::MAX),
             max_timestamp: header.max_timestamp,

@@ -9,7 +9,7 @@ use felix_journal::{CompactOptions, Keep};
 use felix_model::forms::Keyed;
 use felix_model::{BatchHeader, Offset, Record, ShardIndex, TimeMs};
 
-use super::shard::{Cell, Fate};
+use super::shard::{CacheActor, Fate};
 use super::{CacheHandle, Caches};
 use crate::logs::log::Log;
 use crate::logs::spec::OpenShard;
@@ -30,11 +30,11 @@ impl Caches {
         &self,
         handle: &Arc<CacheHandle>,
         shard: ShardIndex,
-        cell: &Arc<Cell>,
+        actor: &Arc<CacheActor>,
     ) {
-        let Some(log) = cell.log() else { return };
+        let Some(log) = actor.log() else { return };
         let bytes = log.reader().bytes();
-        let live = cell.stats().live_bytes;
+        let live = actor.stats().live_bytes;
         if bytes < LOG_BYTES_MIN.max(live.saturating_mul(WORTH_RATIO)) {
             return;
         }
@@ -42,7 +42,7 @@ impl Caches {
         if log.reader().dirty_bytes() < LOG_BYTES_MIN.max(live / 2) {
             return;
         }
-        if let Err(why) = self.compact(handle, shard, cell, &log) {
+        if let Err(why) = self.compact(handle, shard, actor, &log) {
             tracing::warn!(cache = %handle.spec().id, shard = shard.0, %why, "the log of a cache was not compacted");
         }
     }
@@ -51,13 +51,13 @@ impl Caches {
         &self,
         handle: &Arc<CacheHandle>,
         shard: ShardIndex,
-        cell: &Arc<Cell>,
+        actor: &Arc<CacheActor>,
         log: &Log,
     ) -> Result<(), String> {
         let mut after: Option<Key> = None;
-        let below = cell.marks().committed;
+        let below = actor.marks().committed;
         loop {
-            after = cell.checkpoint(below, after.as_ref());
+            after = actor.checkpoint(below, after.as_ref());
             if after.is_none() {
                 break;
             }
@@ -65,13 +65,13 @@ impl Caches {
         log.roll().map_err(|error| error.to_string())?;
         // What replaces a record must be on disk before that goes.
         let end = log.flush().map_err(|error| error.to_string())?;
-        cell.report(Input::Flushed { end });
+        actor.report(Input::Flushed { end });
         // An index older than a deletion that is let go would bring the key back.
-        if !self.write_index(handle, shard, cell, log) {
+        if !self.write_index(handle, shard, actor, log) {
             return Err("its index could not be written down".into());
         }
         let mut keeper = Keeper {
-            cell,
+            actor,
             deletions_below: Offset::ZERO,
         };
         let options = CompactOptions {
@@ -98,7 +98,7 @@ impl Caches {
 
 /// Says what stays, by what the shard knows.
 struct Keeper<'a> {
-    cell: &'a Cell,
+    actor: &'a CacheActor,
     deletions_below: Offset,
 }
 
@@ -112,7 +112,7 @@ impl Keep for Keeper<'_> {
         let Some(forms) = records.iter().map(read).collect::<Option<Vec<_>>>() else {
             return;
         };
-        let fates = self.cell.sift(&forms);
+        let fates = self.actor.sift(&forms);
         for (fate, (_, offset, _)) in fates.iter().zip(&forms) {
             if *fate == Fate::LastDeletion {
                 self.deletions_below = self.deletions_below.max(offset.plus(1));

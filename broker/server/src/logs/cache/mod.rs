@@ -16,7 +16,7 @@ use felix_meta::{CacheRecord, ResourceId};
 use felix_model::{CacheId, Incarnation, ShardIndex};
 use metrics::Gauge;
 
-use self::shard::Cell;
+use self::shard::CacheActor;
 use super::handle::Handle;
 use super::log::{RecoveryError, Store};
 use super::registry::Registry;
@@ -81,7 +81,7 @@ pub(crate) type CacheHandle = Handle<CacheSpec>;
 impl Spec for CacheSpec {
     const NOUN: &'static str = "cache";
     type Id = CacheId;
-    type Shard = Cell;
+    type Shard = CacheActor;
     /// The log's size when the index snapshot was last written.
     type PerShard = AtomicU64;
     type Common = ();
@@ -140,13 +140,13 @@ impl Spec for CacheSpec {
         caches: &Arc<Caches>,
         handle: &Arc<CacheHandle>,
         shard: ShardIndex,
-    ) -> Result<Arc<Cell>, RecoveryError> {
+    ) -> Result<Arc<CacheActor>, RecoveryError> {
         caches.recover(handle, shard)
     }
 
-    fn snapshot(caches: &Caches, handle: &CacheHandle, shard: ShardIndex, cell: &Cell) {
-        if let Some(log) = cell.log() {
-            caches.write_index(handle, shard, cell, &log);
+    fn snapshot(caches: &Caches, handle: &CacheHandle, shard: ShardIndex, actor: &CacheActor) {
+        if let Some(log) = actor.log() {
+            caches.write_index(handle, shard, actor, &log);
         }
     }
 }

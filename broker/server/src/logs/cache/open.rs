@@ -9,7 +9,7 @@ use felix_engine::keyed::OnceBounds;
 use felix_engine::{Input, Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::{Records, ShardIndex};
 
-use super::shard::Cell;
+use super::shard::CacheActor;
 use super::{CacheHandle, CacheSpec, Caches, Kind, snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::spec::Spec;
@@ -33,7 +33,7 @@ impl Caches {
         self: &Arc<Self>,
         handle: &Arc<CacheHandle>,
         shard: ShardIndex,
-    ) -> Result<Arc<Cell>, RecoveryError> {
+    ) -> Result<Arc<CacheActor>, RecoveryError> {
         let spec = handle.spec();
         if let Kind::Memory { bytes } = spec.kind {
             return Ok(self.open_memory(&spec, bytes));
@@ -60,14 +60,14 @@ impl Caches {
         let core = Shard::new(opened.shard_options(), ProducerTable::new(0))
             .with_visible_end(opened.visible_end());
         let core = CacheShard::new(core, options, fold);
-        let cell = Cell::new(core, Some(opened.log.clone()), self.runtime.clone());
-        opened.log.report_to(&cell);
+        let actor = CacheActor::new(core, Some(opened.log.clone()), self.runtime.clone());
+        opened.log.report_to(&actor);
         // Everything that recovery found is durable.
-        cell.report(Input::Flushed { end: opened.end });
-        Ok(cell)
+        actor.report(Input::Flushed { end: opened.end });
+        Ok(actor)
     }
 
-    fn open_memory(&self, spec: &CacheSpec, bytes: u64) -> Arc<Cell> {
+    fn open_memory(&self, spec: &CacheSpec, bytes: u64) -> Arc<CacheActor> {
         let ring = RING_BYTES
             .max(u64::from(spec.max_record_bytes) + BATCH_SLACK_BYTES + KEY_BYTES_MAX as u64);
         let shard = ShardOptions::memory(ring, ring, Overflow::DropOld);
@@ -80,7 +80,7 @@ impl Caches {
             options,
             Fold::new(options.once),
         );
-        Cell::new(core, None, self.runtime.clone())
+        CacheActor::new(core, None, self.runtime.clone())
     }
 }
 

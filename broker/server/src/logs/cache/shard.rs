@@ -29,7 +29,7 @@ use crate::logs::position::memory_incarnation;
 use crate::logs::spec::OpenShard;
 
 /// A cache's shard that is being served.
-pub(crate) struct Cell {
+pub(crate) struct CacheActor {
     /// The log, if it is replicated. Outside the mutex, because every read asks.
     pub(crate) replicated: Option<Log>,
     queue: Mutex<Vec<Request>>,
@@ -41,9 +41,9 @@ pub(crate) struct Cell {
     runtime: Handle,
 }
 
-impl std::fmt::Debug for Cell {
+impl std::fmt::Debug for CacheActor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cell").finish_non_exhaustive()
+        f.debug_struct("CacheActor").finish_non_exhaustive()
     }
 }
 
@@ -84,7 +84,7 @@ struct Inner {
     closed: Vec<oneshot::Sender<()>>,
 }
 
-impl Cell {
+impl CacheActor {
     /// Serves `core`.
     pub(crate) fn new(core: CacheShard, log: Option<Log>, runtime: Handle) -> Arc<Self> {
         Arc::new(Self {
@@ -109,7 +109,7 @@ impl Cell {
     pub(crate) fn ask(self: &Arc<Self>, asked: impl IntoIterator<Item = Request>) {
         queue(&self.queue).extend(asked);
         // Whoever gets the mutex first takes what the others who wait for it brought, too.
-        self.turn(|inner, cell| inner.take_asked(cell));
+        self.turn(|inner, actor| inner.take_asked(actor));
     }
 
     /// Names this shard's log to its readers.
@@ -124,9 +124,9 @@ impl Cell {
     pub(crate) fn subscribe(self: &Arc<Self>, start: Start) -> (ReaderId, Arc<Mailbox>) {
         let mailbox = Arc::new(Mailbox::default());
         let put = Arc::clone(&mailbox);
-        let reader = self.turn(|inner, cell| {
+        let reader = self.turn(|inner, actor| {
             let reader = ReaderId(inner.readers.insert(put) as u64);
-            inner.log_turn(cell, Input::Subscribe { reader, start });
+            inner.log_turn(actor, Input::Subscribe { reader, start });
             reader
         });
         (reader, mailbox)
@@ -134,15 +134,15 @@ impl Cell {
 
     /// Asks for the next delivery, which comes through the mailbox.
     pub(crate) fn pull(self: &Arc<Self>, reader: ReaderId, max_bytes: u32) {
-        self.turn(|inner, cell| inner.log_turn(cell, Input::Pull { reader, max_bytes }));
+        self.turn(|inner, actor| inner.log_turn(actor, Input::Pull { reader, max_bytes }));
     }
 
     /// Ends a subscription, unless it has ended: its number may belong to another reader by now, its mailbox never does.
     pub(crate) fn unsubscribe(self: &Arc<Self>, reader: ReaderId, mailbox: &Arc<Mailbox>) {
-        self.turn(|inner, cell| {
+        self.turn(|inner, actor| {
             let own = key(reader.0).and_then(|key| inner.readers.get(key));
             if own.is_some_and(|own| Arc::ptr_eq(own, mailbox)) {
-                inner.log_turn(cell, Input::Unsubscribe { reader });
+                inner.log_turn(actor, Input::Unsubscribe { reader });
                 inner.forget_reader(reader);
             }
         });
@@ -152,24 +152,24 @@ impl Cell {
     pub(crate) fn expire(self: &Arc<Self>) {
         let due = self.lock().core.next_due();
         if due.is_some_and(|due| due <= steady_now()) {
-            self.turn(|inner, cell| inner.core_turn(cell, CacheInput::Expire));
+            self.turn(|inner, actor| inner.core_turn(actor, CacheInput::Expire));
         }
     }
 
     /// Writes some of the checkpoints that counters need; answers where to go on.
     pub(crate) fn checkpoint(self: &Arc<Self>, below: Offset, after: Option<&Key>) -> Option<Key> {
-        self.turn(|inner, cell| {
+        self.turn(|inner, actor| {
             let mut effects = std::mem::take(&mut inner.effects);
             let now = steady_now();
             let next = inner.core.checkpoint(now, below, after, &mut effects);
-            inner.perform_all(cell, effects);
+            inner.perform_all(actor, effects);
             next
         })
     }
 
     /// Something the journal reports, or a page it read.
     pub(crate) fn report(self: &Arc<Self>, input: Input) {
-        self.turn(|inner, cell| inner.log_turn(cell, input));
+        self.turn(|inner, actor| inner.log_turn(actor, input));
     }
 
     /// Where history begins to be whole: below it deletions may be missing, or, of a cache in memory, anything.
@@ -279,7 +279,7 @@ fn queue(queue: &Mutex<Vec<Request>>) -> MutexGuard<'_, Vec<Request>> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl OpenShard for Cell {
+impl OpenShard for CacheActor {
     fn log(&self) -> Option<Log> {
         self.lock().log.clone()
     }
@@ -296,23 +296,23 @@ impl OpenShard for Cell {
 
     fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.turn(|inner, cell| {
+        self.turn(|inner, actor| {
             inner.closed.push(sender);
-            inner.log_turn(cell, Input::Close { reason });
+            inner.log_turn(actor, Input::Close { reason });
         });
         receiver
     }
 }
 
-impl Core for Cell {
+impl Core for CacheActor {
     fn on_write(self: Arc<Self>, report: WriteReport) {
         self.report(report.into());
     }
 }
 
 impl Inner {
-    fn take_asked(&mut self, cell: &Arc<Cell>) {
-        let asked = std::mem::take(&mut *queue(&cell.queue));
+    fn take_asked(&mut self, actor: &Arc<CacheActor>) {
+        let asked = std::mem::take(&mut *queue(&actor.queue));
         if asked.is_empty() {
             return;
         }
@@ -329,24 +329,24 @@ impl Inner {
                 (CacheTicket(self.asked.insert((done, key)) as u64), op)
             })
             .collect();
-        self.core_turn(cell, CacheInput::Ops(ops));
+        self.core_turn(actor, CacheInput::Ops(ops));
     }
 
-    fn log_turn(&mut self, cell: &Arc<Cell>, input: Input) {
-        self.core_turn(cell, CacheInput::Log(input));
+    fn log_turn(&mut self, actor: &Arc<CacheActor>, input: Input) {
+        self.core_turn(actor, CacheInput::Log(input));
     }
 
-    fn core_turn(&mut self, cell: &Arc<Cell>, input: CacheInput) {
+    fn core_turn(&mut self, actor: &Arc<CacheActor>, input: CacheInput) {
         let mut effects = std::mem::take(&mut self.effects);
         let now = steady_now();
         self.core.handle(now, input, &mut effects);
-        self.perform_all(cell, effects);
+        self.perform_all(actor, effects);
     }
 
-    fn perform_all(&mut self, cell: &Arc<Cell>, mut effects: Vec<CacheEffect>) {
+    fn perform_all(&mut self, actor: &Arc<CacheActor>, mut effects: Vec<CacheEffect>) {
         for effect in effects.drain(..) {
             match effect {
-                CacheEffect::Log(effect) => self.perform(cell, effect),
+                CacheEffect::Log(effect) => self.perform(actor, effect),
                 CacheEffect::Answer { ticket, outcome } => {
                     let asked = key(ticket.0).and_then(|key| self.asked.try_remove(key));
                     if let Some((done, key)) = asked {
@@ -358,7 +358,7 @@ impl Inner {
         self.effects = effects;
     }
 
-    fn perform(&mut self, cell: &Arc<Cell>, effect: Effect) {
+    fn perform(&mut self, actor: &Arc<CacheActor>, effect: Effect) {
         match effect {
             Effect::Write { batch, end } => {
                 if let (Some(log), Some(bytes)) = (&self.log, batch.log()) {
@@ -396,8 +396,8 @@ impl Inner {
                 until,
             } => {
                 let Some(log) = self.log.clone() else { return };
-                let shard = Arc::clone(cell);
-                cell.runtime.spawn_blocking(move || {
+                let shard = Arc::clone(actor);
+                actor.runtime.spawn_blocking(move || {
                     let page = log.page(from, max_bytes, until);
                     shard.report(Input::PageRead { reader, from, page });
                 });
@@ -448,17 +448,17 @@ mod tests {
             ProducerTable::new(0),
         );
         let options = CacheOptions::default();
-        let cell = Cell::new(
+        let actor = CacheActor::new(
             CacheShard::new(shard, options, Fold::new(options.once)),
             None,
             Handle::current(),
         );
-        let (refused, refused_mailbox) = cell.subscribe(Start::Offset(Offset(7)));
-        let (watch, mailbox) = cell.subscribe(Start::Latest);
+        let (refused, refused_mailbox) = actor.subscribe(Start::Offset(Offset(7)));
+        let (watch, mailbox) = actor.subscribe(Start::Latest);
         assert_eq!(refused, watch);
-        cell.unsubscribe(refused, &refused_mailbox);
-        assert!(cell.lock().core.shard().reader(watch).is_some());
-        cell.unsubscribe(watch, &mailbox);
-        assert!(cell.lock().core.shard().reader(watch).is_none());
+        actor.unsubscribe(refused, &refused_mailbox);
+        assert!(actor.lock().core.shard().reader(watch).is_some());
+        actor.unsubscribe(watch, &mailbox);
+        assert!(actor.lock().core.shard().reader(watch).is_none());
     }
 }

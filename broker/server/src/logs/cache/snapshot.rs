@@ -10,7 +10,7 @@ use felix_engine::keyed::{Key, Remembered, Sum, snapshot};
 use felix_journal::{Disk, DiskError, DiskFile, durable};
 use felix_model::Offset;
 
-use super::shard::Cell;
+use super::shard::CacheActor;
 use crate::logs::log::Log;
 use crate::logs::spec::OpenShard;
 
@@ -34,14 +34,14 @@ pub(super) enum NotWritten {
 
 /// Writes the index of a shard into `path` while the shard goes on. Blocking.
 pub(super) fn write(
-    cell: &Cell,
+    actor: &CacheActor,
     log: &Log,
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(), NotWritten> {
     // One at a time, and what is covered never goes back: compaction relies on the index that it wrote.
-    let _writing = cell.index_turn();
-    let covered = cell.marks().committed;
+    let _writing = actor.index_turn();
+    let covered = actor.marks().committed;
     let mut temporary = path.as_os_str().to_os_string();
     temporary.push(durable::TEMPORARY);
     let temporary = PathBuf::from(temporary);
@@ -53,9 +53,9 @@ pub(super) fn write(
         buffer: snapshot::head(covered),
     };
     let mut writer = Writer::default();
-    entries(cell, &mut writer, &mut out)?;
-    counters(cell, &mut writer, &mut out)?;
-    remembered(cell, &mut writer, &mut out)?;
+    entries(actor, &mut writer, &mut out)?;
+    counters(actor, &mut writer, &mut out)?;
+    remembered(actor, &mut writer, &mut out)?;
     out.put(&writer.end())?;
     out.write()?;
     let sync = out.file.sync_data();
@@ -66,10 +66,10 @@ pub(super) fn write(
     Ok(())
 }
 
-fn entries(cell: &Cell, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), DiskError> {
+fn entries(actor: &CacheActor, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), DiskError> {
     let mut after: Option<Key> = None;
     loop {
-        let rows = cell.walk(b"", after.as_ref(), ROWS_PER_CHUNK);
+        let rows = actor.walk(b"", after.as_ref(), ROWS_PER_CHUNK);
         let Some((last, _)) = rows.last() else {
             return Ok(());
         };
@@ -78,10 +78,10 @@ fn entries(cell: &Cell, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), Di
     }
 }
 
-fn counters(cell: &Cell, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), DiskError> {
+fn counters(actor: &CacheActor, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), DiskError> {
     let mut after: Option<Key> = None;
     loop {
-        let rows: Vec<(Key, Sum)> = cell.counters(after.as_ref(), ROWS_PER_CHUNK);
+        let rows: Vec<(Key, Sum)> = actor.counters(after.as_ref(), ROWS_PER_CHUNK);
         let Some((last, _)) = rows.last() else {
             return Ok(());
         };
@@ -90,10 +90,10 @@ fn counters(cell: &Cell, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), D
     }
 }
 
-fn remembered(cell: &Cell, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), DiskError> {
+fn remembered(actor: &CacheActor, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), DiskError> {
     let mut from = Offset::ZERO;
     loop {
-        let rows: Vec<(Key, Remembered<i64>)> = cell.remembered(from, ROWS_PER_CHUNK);
+        let rows: Vec<(Key, Remembered<i64>)> = actor.remembered(from, ROWS_PER_CHUNK);
         let Some((_, last)) = rows.last() else {
             return Ok(());
         };

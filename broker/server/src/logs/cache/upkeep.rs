@@ -7,7 +7,7 @@ use felix_engine::cache::CacheStats;
 use felix_model::{ShardIndex, TenantId};
 
 use super::open::index_file;
-use super::shard::Cell;
+use super::shard::CacheActor;
 use super::{CacheHandle, Caches, snapshot};
 use crate::logs::log::Log;
 use crate::logs::spec::{OpenShard, Spec};
@@ -29,8 +29,8 @@ const INDEX_BYTES_PER_KEY: u64 = 64 / 4;
 impl Caches {
     /// Deletes what expired. Once a second.
     pub(crate) fn expire(&self) {
-        for (_, _, cell) in self.open_shards() {
-            cell.expire();
+        for (_, _, actor) in self.open_shards() {
+            actor.expire();
         }
     }
 
@@ -38,30 +38,30 @@ impl Caches {
     pub(crate) fn tend(&self) {
         let open = self.open_shards();
         let share = VALUE_BYTES_TOTAL / (open.len() as u64).max(1);
-        for (handle, shard, cell) in &open {
-            cell.set_value_bytes(share.max(VALUE_BYTES_MIN));
-            self.write_index_if_grown(handle, *shard, cell);
+        for (handle, shard, actor) in &open {
+            actor.set_value_bytes(share.max(VALUE_BYTES_MIN));
+            self.write_index_if_grown(handle, *shard, actor);
         }
         self.refresh_gauges();
     }
 
     /// Compacts what is worth it: every other second. Blocking, for as long as that takes; nothing else may wait for it.
     pub(crate) fn compact_all(&self) {
-        for (handle, shard, cell) in &self.open_shards() {
+        for (handle, shard, actor) in &self.open_shards() {
             if self.is_stopping() {
                 return;
             }
-            self.compact_if_worth(handle, *shard, cell);
+            self.compact_if_worth(handle, *shard, actor);
         }
     }
 
     /// What the open caches of each namespace hold, in bytes of keys and values.
     pub(crate) fn held(&self) -> BTreeMap<(TenantId, String), u64> {
         let mut held = BTreeMap::new();
-        for (handle, _, cell) in self.open_shards() {
+        for (handle, _, actor) in self.open_shards() {
             let id = &handle.spec().id;
             let of = (id.tenant.clone(), id.namespace.to_string());
-            *held.entry(of).or_insert(0) += cell.stats().live_bytes;
+            *held.entry(of).or_insert(0) += actor.stats().live_bytes;
         }
         held
     }
@@ -69,8 +69,8 @@ impl Caches {
     /// Sets the gauges that are read and not counted.
     pub(crate) fn refresh_gauges(&self) {
         let mut sum = CacheStats::default();
-        for (_, _, cell) in self.open_shards() {
-            let stats = cell.stats();
+        for (_, _, actor) in self.open_shards() {
+            let stats = actor.stats();
             sum.keys += stats.keys;
             sum.counters += stats.counters;
             sum.value_bytes += stats.value_bytes;
@@ -92,19 +92,19 @@ impl Caches {
         metrics.cache_evicted.absolute(sum.evicted);
     }
 
-    fn write_index_if_grown(&self, handle: &CacheHandle, shard: ShardIndex, cell: &Cell) {
-        let (Some(log), Some(snapshot_at)) = (cell.log(), handle.state(shard)) else {
+    fn write_index_if_grown(&self, handle: &CacheHandle, shard: ShardIndex, actor: &CacheActor) {
+        let (Some(log), Some(snapshot_at)) = (actor.log(), handle.state(shard)) else {
             return;
         };
         let grown = log.reader().bytes();
         let before = snapshot_at.load(Ordering::Relaxed);
-        let index_bytes = cell.stats().keys * INDEX_BYTES_PER_KEY;
+        let index_bytes = actor.stats().keys * INDEX_BYTES_PER_KEY;
         // Compaction makes a log smaller, after which it begins to grow anew.
         let growth = grown.saturating_sub(before.min(grown));
         if growth < GROWTH_BYTES.max(index_bytes) {
             return;
         }
-        if self.write_index(handle, shard, cell, &log) {
+        if self.write_index(handle, shard, actor, &log) {
             snapshot_at.store(grown, Ordering::Relaxed);
         }
     }
@@ -114,14 +114,14 @@ impl Caches {
         &self,
         handle: &CacheHandle,
         shard: ShardIndex,
-        cell: &Cell,
+        actor: &CacheActor,
         log: &Log,
     ) -> bool {
         let Some(store) = &self.store else {
             return false;
         };
         let path = index_file(&handle.spec().directory(&store.root, shard));
-        match snapshot::write(cell, log, store.disk.as_ref(), &path) {
+        match snapshot::write(actor, log, store.disk.as_ref(), &path) {
             Ok(()) => true,
             Err(error) => {
                 tracing::warn!(cache = %handle.spec().id, shard = shard.0, %error, "the index of a cache was not written down");

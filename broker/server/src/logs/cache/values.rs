@@ -8,7 +8,7 @@ use felix_journal::{LogReader, ReadRefused};
 use felix_model::{Offset, Record};
 use felix_wire::error::{Code, Failure, Retry};
 
-use super::shard::{Answered, Cell};
+use super::shard::{Answered, CacheActor};
 use crate::clock::steady_now;
 use crate::errors::cache_refused;
 use crate::logs::spec::OpenShard;
@@ -20,7 +20,7 @@ pub(crate) type Outcome = Result<CacheAnswer, Failure>;
 pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
 
 /// Lets the answers of a turn go. Those that want values which are not in memory go when these were read.
-pub(crate) fn finish(cell: &Arc<Cell>, answered: Vec<Answered>) {
+pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
     let mut to_read = Vec::new();
     for Answered { done, key, outcome } in answered {
         match outcome {
@@ -32,8 +32,8 @@ pub(crate) fn finish(cell: &Arc<Cell>, answered: Vec<Answered>) {
     if to_read.is_empty() {
         return;
     }
-    let reading = Arc::clone(cell);
-    cell.blocking(move || {
+    let reading = Arc::clone(actor);
+    actor.blocking(move || {
         let log = reading.log().map(|log| log.reader());
         for (done, key, answer) in to_read {
             done(fill_values(&reading, log.as_ref(), key.as_deref(), answer));
@@ -55,7 +55,7 @@ fn wants_values(answer: &CacheAnswer) -> bool {
 
 /// Reads the values that an answer wants. Blocking.
 fn fill_values(
-    cell: &Cell,
+    actor: &CacheActor,
     log: Option<&LogReader>,
     key: Option<&[u8]>,
     answer: CacheAnswer,
@@ -63,7 +63,7 @@ fn fill_values(
     match answer {
         CacheAnswer::Value(Some(found)) => {
             let key = key.unwrap_or_default();
-            Ok(CacheAnswer::Value(read_current(cell, log, key, found)?))
+            Ok(CacheAnswer::Value(read_current(actor, log, key, found)?))
         }
         CacheAnswer::Deleted(Some(found)) => {
             let value = read_value(log, key.unwrap_or_default(), found.version)?;
@@ -80,7 +80,7 @@ fn fill_values(
                 let found = if found.value.is_some() {
                     Some(found)
                 } else {
-                    read_current(cell, log, &key, found)?
+                    read_current(actor, log, &key, found)?
                 };
                 read.extend(found.map(|found| (key, found)));
             }
@@ -104,7 +104,7 @@ const ATTEMPTS: usize = 16;
 
 /// The entry with its value, or what the key has by now. Blocking.
 pub(crate) fn read_current(
-    cell: &Cell,
+    actor: &CacheActor,
     log: Option<&LogReader>,
     key: &[u8],
     mut found: Found,
@@ -114,11 +114,11 @@ pub(crate) fn read_current(
             return Ok(Some(found));
         }
         if let Some(value) = read_value(log, key, found.version)? {
-            cell.learn(key, found.version, &value);
+            actor.learn(key, found.version, &value);
             found.value = Some(value);
             return Ok(Some(found));
         }
-        let current = cell.current(key);
+        let current = actor.current(key);
         let Some((entry, value)) = current.filter(|(entry, _)| entry.is_live(steady_now())) else {
             return Ok(None);
         };

@@ -11,7 +11,7 @@ use felix_meta::Cleanup;
 use felix_model::forms::Commit;
 use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 
-use super::shard::Cell;
+use super::shard::StreamActor;
 use super::{Kind, Streams};
 use crate::clock::now;
 use crate::limits::COMPACTION_RETRY;
@@ -33,7 +33,7 @@ pub(crate) enum NotCompacted {
 impl Streams {
     /// Compacts every open shard that is to be compacted and worth it. Blocking, and slow on purpose.
     pub(crate) fn compact(&self) {
-        for (handle, shard, cell) in self.open_shards() {
+        for (handle, shard, actor) in self.open_shards() {
             let (spec, shard) = (handle.spec(), shard.0);
             let Kind::Durable {
                 cleanup: Cleanup::Compact,
@@ -42,12 +42,12 @@ impl Streams {
             else {
                 continue;
             };
-            let Some(log) = cell.log() else { continue };
+            let Some(log) = actor.log() else { continue };
             let name = (spec.id.clone(), shard);
             if self.is_stopping() || !is_due(&log.reader()) || self.failed_lately(&name) {
                 continue;
             }
-            match self.compact_stream(&cell, &log) {
+            match self.compact_stream(&actor, &log) {
                 Ok(done) => tracing::info!(
                     stream = %spec.id, shard, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
                     records = done.records_dropped, cleaned_to = done.cleaned_to.0, "compacted"
@@ -69,23 +69,26 @@ impl Streams {
         failed.contains_key(name)
     }
 
-    fn compact_stream(&self, cell: &Cell, log: &Log) -> Result<Compacted, NotCompacted> {
+    fn compact_stream(&self, actor: &StreamActor, log: &Log) -> Result<Compacted, NotCompacted> {
         log.roll()?;
         let reader = log.reader();
         let options = CompactOptions {
-            below: cell.marks().committed.min(reader.closed_end()),
+            below: actor.marks().committed.min(reader.closed_end()),
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
         let gathered = NewestByKey::gather(&reader, options, &mut |_| self.go_on());
         let mut keep = gathered?
-            .with_remembered(remembered(cell.produced()), now())
+            .with_remembered(remembered(actor.produced()), now())
             .with_deletions_until(now(), limits::DELETION_GRACE_MS);
         let options = CompactOptions {
             below: keep.covered(),
             ..options
         };
-        if cell.has_commits() {
-            let mut keep = CommitsToo { newest: keep, cell };
+        if actor.has_commits() {
+            let mut keep = CommitsToo {
+                newest: keep,
+                actor,
+            };
             return Ok(self.compact_log(log, options, &mut keep)?);
         }
         Ok(self.compact_log(log, options, &mut keep)?)
@@ -120,7 +123,7 @@ impl Streams {
 /// Lets commits go whose changes and idempotency keys are of no use any more, as records of their keys go.
 struct CommitsToo<'a> {
     newest: NewestByKey,
-    cell: &'a Cell,
+    actor: &'a StreamActor,
 }
 
 impl Keep for CommitsToo<'_> {
@@ -134,7 +137,7 @@ impl Keep for CommitsToo<'_> {
                 && !self.newest.is_newest(record)
                 && let Ok(Some(commit)) = Commit::read(record)
             {
-                *stays = self.cell.state_keeps(record.offset, &commit);
+                *stays = self.actor.state_keeps(record.offset, &commit);
             }
         }
     }

@@ -14,7 +14,7 @@ use felix_journal::{Disk, DiskError, LogReader, RetentionPolicy, durable};
 use felix_model::batch::{checksum, control_batch};
 use felix_model::{BatchHeader, Offset, Records};
 
-use super::shard::Cell;
+use super::shard::StreamActor;
 use crate::clock::now;
 use crate::logs::log::{RecoveryError, replay_all};
 use crate::logs::spec::OpenShard;
@@ -93,19 +93,19 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
 pub(crate) fn raise_start(
     disk: &dyn Disk,
     log_directory: &Path,
-    cell: &Arc<Cell>,
+    actor: &Arc<StreamActor>,
     before: Offset,
     headers: Option<&[u8]>,
 ) -> Result<Offset, RecoveryError> {
-    let log = cell.log().ok_or("the shard has no log")?;
-    let start = cell.marks().start;
+    let log = actor.log().ok_or("the shard has no log")?;
+    let start = actor.marks().start;
     if before <= start {
         return Ok(start);
     }
     // A caller may delete because a later record replaces these. A power cut must not keep the deletion and lose that.
     log.flush()?;
     store(disk, log_directory, before, headers.unwrap_or_default())?;
-    cell.trimmed(before);
+    actor.trimmed(before);
     let everything = RetentionPolicy {
         max_bytes: Some(0),
         max_age_ms: None,
@@ -113,7 +113,7 @@ pub(crate) fn raise_start(
     if let Err(error) = log.retain(everything, now(), before) {
         tracing::warn!(%error, "segments of deleted records stay until the next sweep");
     }
-    Ok(cell.marks().start)
+    Ok(actor.marks().start)
 }
 
 /// Raises the stored start, and never lowers it.

@@ -23,7 +23,7 @@ use metrics::Gauge;
 
 use self::marker::Marked;
 use self::retention::{RETENTION_SUSPENDED, has_bounds};
-use self::shard::Cell;
+use self::shard::StreamActor;
 use super::handle::Handle;
 use super::log::{LogSpec, RecoveryError, Store};
 use super::open_failed::OpenFailed;
@@ -69,7 +69,7 @@ pub(crate) type StreamHandle = Handle<StreamSpec>;
 impl Spec for StreamSpec {
     const NOUN: &'static str = "stream";
     type Id = StreamId;
-    type Shard = Cell;
+    type Shard = StreamActor;
     type PerShard = SideFiles;
     type Common = Background;
 
@@ -134,17 +134,17 @@ impl Spec for StreamSpec {
         streams: &Arc<Streams>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
-    ) -> Result<Arc<Cell>, RecoveryError> {
+    ) -> Result<Arc<StreamActor>, RecoveryError> {
         streams.recover(handle, shard)
     }
 
-    fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
-        streams.save_state(handle, shard, cell);
-        streams.save_producers(handle, shard, cell);
+    fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, actor: &StreamActor) {
+        streams.save_state(handle, shard, actor);
+        streams.save_producers(handle, shard, actor);
     }
 
-    fn remark(&self, cell: &Cell) -> Option<String> {
-        (has_bounds(self) && cell.has_commits()).then(|| RETENTION_SUSPENDED.to_owned())
+    fn remark(&self, actor: &StreamActor) -> Option<String> {
+        (has_bounds(self) && actor.has_commits()).then(|| RETENTION_SUSPENDED.to_owned())
     }
 }
 
@@ -170,9 +170,9 @@ impl Streams {
     /// Lets appends that wait for slow readers time out.
     pub(crate) fn time_out(&self) {
         let now = now();
-        for (_, _, cell) in self.open_shards() {
-            if cell.next_timeout().is_some_and(|due| due <= now) {
-                cell.timeout();
+        for (_, _, actor) in self.open_shards() {
+            if actor.next_timeout().is_some_and(|due| due <= now) {
+                actor.timeout();
             }
         }
     }

@@ -7,7 +7,7 @@ use felix_model::ShardIndex;
 
 use super::log_start::recover_start;
 use super::marker::Marker;
-use super::shard::Cell;
+use super::shard::StreamActor;
 use super::{Kind, StreamHandle, Streams, state_snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::spec::Spec;
@@ -23,7 +23,7 @@ impl Streams {
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
-    ) -> Result<Arc<Cell>, RecoveryError> {
+    ) -> Result<Arc<StreamActor>, RecoveryError> {
         let spec = handle.spec();
         if let Kind::Memory { overflow } = spec.kind {
             return Ok(self.open_memory(overflow));
@@ -50,21 +50,21 @@ impl Streams {
                 handle.unmark(store, shard, Marker::Commits);
             }
         }
-        let cell = Cell::new(
+        let actor = StreamActor::new(
             Shard::new(options, producers).with_visible_end(opened.visible_end()),
             state,
             Some(log.clone()),
             self.runtime.clone(),
         );
-        log.report_to(&cell);
-        self.open_lane_if_there(handle, &spec, (shard, end), &cell)?;
-        Ok(cell)
+        log.report_to(&actor);
+        self.open_lane_if_there(handle, &spec, (shard, end), &actor)?;
+        Ok(actor)
     }
 
-    fn open_memory(&self, overflow: Overflow) -> Arc<Cell> {
+    fn open_memory(&self, overflow: Overflow) -> Arc<StreamActor> {
         let options = ShardOptions::memory(MEMORY_RING_BYTES, MEMORY_READER_BYTES, overflow);
         let producers = ProducerTable::new(options.limits.producers_max);
         let core = Shard::new(options, producers);
-        Cell::new(core, None, None, self.runtime.clone())
+        StreamActor::new(core, None, None, self.runtime.clone())
     }
 }

@@ -12,7 +12,7 @@ use felix_model::{BatchHeader, Offset, ShardIndex};
 use super::log_start::replay_trims;
 use super::marker::Marker;
 use super::producers::rebuild;
-use super::shard::Cell;
+use super::shard::StreamActor;
 use super::{StreamHandle, Streams};
 use crate::logs::lock;
 use crate::logs::log::{RecoveryError, Store};
@@ -50,10 +50,10 @@ impl Streams {
                 let Some(files) = handle.state(shard) else {
                     continue;
                 };
-                if let Some(cell) = handle.open_cell(shard) {
+                if let Some(actor) = handle.open_actor(shard) {
                     let saved = *lock(&files.producers_saved);
-                    if cell.log().is_some_and(|log| is_due(&log.reader(), saved)) {
-                        self.save_producers(&handle, shard, &cell);
+                    if actor.log().is_some_and(|log| is_due(&log.reader(), saved)) {
+                        self.save_producers(&handle, shard, &actor);
                     }
                 } else if let Err(error) =
                     self.save_follower(&handle, shard, &mut lock(&files.producers_saved))
@@ -65,16 +65,21 @@ impl Streams {
     }
 
     /// Saves the producers of an open shard, if opening it would replay anything. Blocking.
-    pub(super) fn save_producers(&self, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
+    pub(super) fn save_producers(
+        &self,
+        handle: &StreamHandle,
+        shard: ShardIndex,
+        actor: &StreamActor,
+    ) {
         let (Some(store), Some(files)) = (&self.store, handle.state(shard)) else {
             return;
         };
         let mut saved = lock(&files.producers_saved);
-        let is_replayed = self.cluster().is_some() || cell.has_producers();
-        if !is_replayed || *saved == cell.marks().committed {
+        let is_replayed = self.cluster().is_some() || actor.has_producers();
+        if !is_replayed || *saved == actor.marks().committed {
             return;
         }
-        let snapshot = cell.producer_snapshot();
+        let snapshot = actor.producer_snapshot();
         let path = path(&handle.spec().directory(&store.root, shard));
         match durable::replace(store.disk.as_ref(), &path, &snapshot.encode()) {
             Ok(()) => *saved = snapshot.end,

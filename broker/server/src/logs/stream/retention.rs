@@ -11,7 +11,7 @@ impl Streams {
     /// Applies retention to every open durable shard that is not compacted instead. A log without bounds only notes
     /// when its records were appended, in case it gets some. Blocking.
     pub(crate) fn retain(&self) {
-        for (handle, shard, cell) in self.open_shards() {
+        for (handle, shard, actor) in self.open_shards() {
             let (spec, shard) = (handle.spec(), shard.0);
             let Kind::Durable {
                 retention,
@@ -21,18 +21,18 @@ impl Streams {
             else {
                 continue;
             };
-            let Some(log) = cell.log() else { continue };
+            let Some(log) = actor.log() else { continue };
             // Taken first, so that a commit that arrives meanwhile lies above it.
-            let marks = cell.marks();
+            let marks = actor.marks();
             // The state of entities is what their commits left: forgetting the oldest would change it.
-            if cell.has_commits() {
-                if has_bounds(&spec) && cell.tells_of_commits() {
+            if actor.has_commits() {
+                if has_bounds(&spec) && actor.tells_of_commits() {
                     tracing::warn!(stream = %spec.id, shard, "{}", RETENTION_SUSPENDED);
                 }
                 continue;
             }
             match log.retain(retention, now(), marks.committed) {
-                Ok(start) if start > marks.start => cell.trimmed(start),
+                Ok(start) if start > marks.start => actor.trimmed(start),
                 Ok(_) => {}
                 Err(error) => {
                     tracing::warn!(stream = %spec.id, shard, %error, "retention could not be applied");
@@ -45,7 +45,9 @@ impl Streams {
 impl StreamHandle {
     /// Whether commits exempt one of its open shards from retention.
     pub(crate) fn has_commits(&self) -> bool {
-        self.open_cells().iter().any(|(_, cell)| cell.has_commits())
+        self.open_actors()
+            .iter()
+            .any(|(_, actor)| actor.has_commits())
     }
 }
 

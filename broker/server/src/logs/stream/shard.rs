@@ -26,18 +26,18 @@ use crate::logs::log::{Core, Log, Marks, WriteReport};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position::memory_incarnation;
 use crate::logs::spec::OpenShard;
-use crate::logs::work_queue::shard::GroupCell;
+use crate::logs::work_queue::shard::QueueActor;
 
 pub(crate) use self::commits::{KeptState, Saved, read_commit};
 
 /// A shard that is being served.
-pub(crate) struct Cell {
+pub(crate) struct StreamActor {
     inner: Mutex<Inner>,
     /// Replaces the incarnation in the positions of a shard that has no log.
     memory_incarnation: Option<Incarnation>,
     runtime: Handle,
     /// The shard's groups, while they are open. They close and reopen with it.
-    groups: RwLock<Option<Arc<GroupCell>>>,
+    groups: RwLock<Option<Arc<QueueActor>>>,
     /// That its commits suspend retention was told.
     told_of_commits: AtomicBool,
     /// It has groups, and they could not be opened.
@@ -49,7 +49,7 @@ pub(crate) type Completion = Box<dyn FnOnce(Result<Appended, AppendRefused>, Off
 
 /// Where the outcome of an append goes.
 enum Settle {
-    Scheduled(ScheduleId, Arc<GroupCell>),
+    Scheduled(ScheduleId, Arc<QueueActor>),
     Commit(commits::Done),
     Append(Completion),
 }
@@ -57,12 +57,12 @@ enum Settle {
 /// Who a reader's deliveries are for.
 enum Sink {
     Mailbox(Arc<Mailbox>),
-    Group(FeedId, Arc<GroupCell>),
+    Group(FeedId, Arc<QueueActor>),
 }
 
-impl std::fmt::Debug for Cell {
+impl std::fmt::Debug for StreamActor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cell").finish_non_exhaustive()
+        f.debug_struct("StreamActor").finish_non_exhaustive()
     }
 }
 
@@ -84,12 +84,12 @@ struct Inner {
     watched: Offset,
     effects: Vec<Effect>,
     /// Groups that were told something in this turn, and decide about it once the lock is free.
-    told: Vec<Arc<GroupCell>>,
+    told: Vec<Arc<QueueActor>>,
     /// Somebody waits for everything in flight to settle.
     closed: Vec<oneshot::Sender<()>>,
 }
 
-impl Cell {
+impl StreamActor {
     /// Serves `core`.
     pub(crate) fn new(
         core: Shard,
@@ -141,7 +141,7 @@ impl Cell {
         self: &Arc<Self>,
         batch: Draft,
         id: ScheduleId,
-        groups: &Arc<GroupCell>,
+        groups: &Arc<QueueActor>,
     ) {
         let settle = Settle::Scheduled(id, Arc::clone(groups));
         self.append_for(settle, batch, None, None);
@@ -197,7 +197,7 @@ impl Cell {
     pub(crate) fn subscribe_group(
         self: &Arc<Self>,
         start: Start,
-        groups: &Arc<GroupCell>,
+        groups: &Arc<QueueActor>,
         feed: FeedId,
     ) -> ReaderId {
         self.subscribe_sink(start, Sink::Group(feed, Arc::clone(groups)))
@@ -231,7 +231,7 @@ impl Cell {
     }
 
     /// The shard's groups, if they are open.
-    pub(crate) fn groups(&self) -> Option<Arc<GroupCell>> {
+    pub(crate) fn groups(&self) -> Option<Arc<QueueActor>> {
         self.groups
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -239,7 +239,7 @@ impl Cell {
     }
 
     /// Puts the shard's groups into service. Only under the lock that opens and closes the shard.
-    pub(crate) fn put_groups(&self, groups: Arc<GroupCell>) {
+    pub(crate) fn put_groups(&self, groups: Arc<QueueActor>) {
         *self.groups.write().unwrap_or_else(PoisonError::into_inner) = Some(groups);
     }
 
@@ -261,7 +261,7 @@ impl Cell {
     }
 
     /// Takes the shard's groups out of service. Only under the lock that opens and closes the shard.
-    pub(crate) fn take_groups(&self) -> Option<Arc<GroupCell>> {
+    pub(crate) fn take_groups(&self) -> Option<Arc<QueueActor>> {
         self.groups
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -314,8 +314,8 @@ impl Cell {
     /// Wakes `waker` with every commit until what is answered is dropped.
     pub(crate) fn watch(self: &Arc<Self>, waker: &Arc<Notify>) -> CommitWatch {
         let key = self.lock().watchers.insert(Arc::clone(waker));
-        let cell = Arc::downgrade(self);
-        CommitWatch { cell, key }
+        let actor = Arc::downgrade(self);
+        CommitWatch { actor, key }
     }
 
     /// Whether its log failed: what is under way is settled by opening it anew.
@@ -381,19 +381,19 @@ impl Cell {
 /// A place among those whom commits of a shard wake.
 #[derive(Debug)]
 pub(crate) struct CommitWatch {
-    cell: Weak<Cell>,
+    actor: Weak<StreamActor>,
     key: usize,
 }
 
 impl Drop for CommitWatch {
     fn drop(&mut self) {
-        if let Some(cell) = self.cell.upgrade() {
-            cell.lock().watchers.try_remove(self.key);
+        if let Some(actor) = self.actor.upgrade() {
+            actor.lock().watchers.try_remove(self.key);
         }
     }
 }
 
-impl OpenShard for Cell {
+impl OpenShard for StreamActor {
     fn log(&self) -> Option<Log> {
         self.lock().log.clone()
     }
@@ -416,7 +416,7 @@ impl OpenShard for Cell {
     }
 }
 
-impl Core for Cell {
+impl Core for StreamActor {
     fn on_write(self: Arc<Self>, report: WriteReport) {
         self.report(report.into());
     }
@@ -449,28 +449,28 @@ impl Inner {
         self.clock
     }
 
-    fn turn(&mut self, cell: &Arc<Cell>, input: Input) {
+    fn turn(&mut self, actor: &Arc<StreamActor>, input: Input) {
         let mut effects = std::mem::take(&mut self.effects);
         let now = self.now();
         self.core.handle(now, input, &mut effects);
-        self.perform_all(cell, effects);
+        self.perform_all(actor, effects);
     }
 
     /// The end of a turn: carries out what the core decided, and what follows for the state.
-    fn perform_all(&mut self, cell: &Arc<Cell>, mut effects: Vec<Effect>) {
+    fn perform_all(&mut self, actor: &Arc<StreamActor>, mut effects: Vec<Effect>) {
         // Before anybody is told: whoever hears of his commit finds it in the state.
         if let Some(view) = &mut self.view {
             view.follow(&self.core, &mut self.answers);
         }
         for effect in effects.drain(..) {
-            self.perform(cell, effect);
+            self.perform(actor, effect);
         }
         self.effects = effects;
         self.answer_commits();
         self.wake_watchers();
     }
 
-    fn perform(&mut self, cell: &Arc<Cell>, effect: Effect) {
+    fn perform(&mut self, actor: &Arc<StreamActor>, effect: Effect) {
         match effect {
             Effect::Write { batch, end } => {
                 if let (Some(log), Some(bytes)) = (&self.log, batch.log()) {
@@ -514,8 +514,8 @@ impl Inner {
                 until,
             } => {
                 let Some(log) = self.log.clone() else { return };
-                let shard = Arc::clone(cell);
-                cell.runtime.spawn_blocking(move || {
+                let shard = Arc::clone(actor);
+                actor.runtime.spawn_blocking(move || {
                     let page = log.page(from, max_bytes, until);
                     shard.report(Input::PageRead { reader, from, page });
                 });

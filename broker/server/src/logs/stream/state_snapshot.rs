@@ -11,7 +11,7 @@ use felix_engine::state::{StateFold, StateOptions, StateView};
 use felix_journal::{Disk, DiskError, DiskFile, SyncFailed, durable};
 use felix_model::{BatchHeader, Offset, Records, ShardIndex};
 
-use super::shard::{Cell, KeptState, Saved};
+use super::shard::{KeptState, Saved, StreamActor};
 use super::{StreamHandle, StreamSpec, Streams};
 use crate::logs::log::{Opened, RecoveryError, Store};
 use crate::logs::spec::{OpenShard, Spec};
@@ -114,28 +114,28 @@ impl Streams {
     /// Writes down the states to which much was added. Blocking.
     pub(crate) fn save_states(&self) {
         for handle in self.handles() {
-            for (shard, cell) in handle.open_cells() {
-                if is_worth_saving(cell.state_unsaved()) {
-                    self.save_state(&handle, shard, &cell);
+            for (shard, actor) in handle.open_actors() {
+                if is_worth_saving(actor.state_unsaved()) {
+                    self.save_state(&handle, shard, &actor);
                 }
             }
         }
     }
 
     /// Writes down the state of one shard, if it has one that is not written down. Blocking.
-    pub(super) fn save_state(&self, handle: &StreamHandle, shard: ShardIndex, cell: &Cell) {
+    pub(super) fn save_state(&self, handle: &StreamHandle, shard: ShardIndex, actor: &StreamActor) {
         let (Some(store), Some(slot)) = (&self.store, handle.state(shard)) else {
             return;
         };
         // One after the other: there is one temporary file.
         let saving = slot.saving.lock();
         let _saving = saving.unwrap_or_else(PoisonError::into_inner);
-        if cell.state_unsaved().is_none() {
+        if actor.state_unsaved().is_none() {
             return;
         }
         let spec = handle.spec();
         let path = path(&spec.directory(&store.root, shard));
-        if let Err(error) = write(store.disk.as_ref(), &path, cell) {
+        if let Err(error) = write(store.disk.as_ref(), &path, actor) {
             // The log has it all; opening the shard takes longer.
             tracing::warn!(stream = %spec.id, shard = shard.0, %error, "a state could not be written down");
         }
@@ -156,8 +156,8 @@ enum NotWritten {
     Flush(#[from] SyncFailed),
 }
 
-fn write(disk: &dyn Disk, path: &Path, cell: &Cell) -> Result<(), NotWritten> {
-    let (Some((front, mut snapshot, begun)), Some(log)) = (cell.state_snapshot(), cell.log())
+fn write(disk: &dyn Disk, path: &Path, actor: &StreamActor) -> Result<(), NotWritten> {
+    let (Some((front, mut snapshot, begun)), Some(log)) = (actor.state_snapshot(), actor.log())
     else {
         return Ok(());
     };
@@ -173,12 +173,12 @@ fn write(disk: &dyn Disk, path: &Path, cell: &Cell) -> Result<(), NotWritten> {
         file.write_at(&[IoSlice::new(&bytes)], position)
             .map_err(failed)?;
         position += bytes.len() as u64;
-        piece = cell.state_piece(&mut snapshot);
+        piece = actor.state_piece(&mut snapshot);
     }
     file.sync_data().map_err(failed)?;
     // Whatever stands in it must be in the log, also after a power cut.
     log.flush()?;
     durable::rename(disk, &temporary, path)?;
-    cell.state_saved(begun);
+    actor.state_saved(begun);
     Ok(())
 }

@@ -7,67 +7,67 @@ use felix_engine::groups::Keeping;
 use felix_journal::{CompactOptions, Keep};
 use felix_model::{BatchHeader, Record};
 
-use super::shard::GroupCell;
+use super::shard::QueueActor;
 use crate::logs::log::Log;
 use crate::logs::stream::Streams;
 
-/// A lane is compacted when it is larger than this, and than so many times what is needed of it.
+/// A group log is compacted when it is larger than this, and than so many times what is needed of it.
 const COMPACT_FROM_BYTES: u64 = 1 << 20;
 const COMPACT_FACTOR: u64 = 4;
 
 /// Bytes read a second.
 const COMPACT_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// Why a lane was not compacted. It is tried again later.
+/// Why a group log was not compacted. It is tried again later.
 #[derive(Debug, thiserror::Error)]
 enum NotCompacted {
-    #[error("the lane cannot be flushed: {0}")]
+    #[error("the group log cannot be flushed: {0}")]
     Flush(felix_journal::SyncFailed),
-    #[error("the lane's segment cannot be closed: {0}")]
+    #[error("the group log's segment cannot be closed: {0}")]
     Roll(felix_journal::RollFailed),
     #[error(transparent)]
     Compact(#[from] felix_journal::CompactFailed),
 }
 
 impl Streams {
-    /// Compacts the lanes that have grown beyond what is needed of them. Blocking.
-    pub(crate) fn compact_lanes(&self) {
-        for (handle, shard, cell) in self.open_shards() {
+    /// Compacts the group logs that have grown beyond what is needed of them. Blocking.
+    pub(crate) fn compact_group_logs(&self) {
+        for (handle, shard, actor) in self.open_shards() {
             let (spec, shard) = (handle.spec(), shard.0);
-            let Some(groups) = cell.groups() else {
+            let Some(groups) = actor.groups() else {
                 continue;
             };
-            let lane = groups.lane();
+            let group_log = groups.group_log();
             let needed = groups.live_bytes().saturating_mul(COMPACT_FACTOR);
-            if lane.reader().bytes() <= needed.max(COMPACT_FROM_BYTES) {
+            if group_log.reader().bytes() <= needed.max(COMPACT_FROM_BYTES) {
                 continue;
             }
-            match compact(&groups, &lane) {
+            match compact(&groups, &group_log) {
                 Ok((before, after)) => {
-                    tracing::debug!(stream = %spec.id, shard, before, after, "a group lane was compacted");
+                    tracing::debug!(stream = %spec.id, shard, before, after, "a group log was compacted");
                 }
                 Err(error) => {
-                    tracing::warn!(stream = %spec.id, shard, %error, "a group lane was not compacted");
+                    tracing::warn!(stream = %spec.id, shard, %error, "a group log was not compacted");
                 }
             }
         }
     }
 }
 
-fn compact(groups: &Arc<GroupCell>, lane: &Log) -> Result<(u64, u64), NotCompacted> {
-    let before = lane.reader().bytes();
+fn compact(groups: &Arc<QueueActor>, group_log: &Log) -> Result<(u64, u64), NotCompacted> {
+    let before = group_log.reader().bytes();
     let keeping = groups.checkpoint();
     // What is dropped below is superseded by the checkpoint, so that must be there first.
-    lane.flush().map_err(NotCompacted::Flush)?;
-    lane.roll().map_err(NotCompacted::Roll)?;
+    group_log.flush().map_err(NotCompacted::Flush)?;
+    group_log.roll().map_err(NotCompacted::Roll)?;
     let options = CompactOptions {
         below: keeping.from,
         bytes_per_second: Some(COMPACT_BYTES_PER_SECOND),
     };
-    lane.compact(options, &mut Needed(keeping), &mut |_| {
+    group_log.compact(options, &mut Needed(keeping), &mut |_| {
         ControlFlow::Continue(())
     })?;
-    Ok((before, lane.reader().bytes()))
+    Ok((before, group_log.reader().bytes()))
 }
 
 struct Needed(Keeping);

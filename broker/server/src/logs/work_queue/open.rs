@@ -9,20 +9,20 @@ use felix_engine::groups::{GroupOptions, InDoubt, Input, Moment, Replay, Schedul
 use felix_journal::{DiskError, SyncMode, data_dir, durable};
 use felix_model::{Offset, Records, ShardIndex};
 
-use super::shard::GroupCell;
+use super::shard::QueueActor;
 use super::timers::steady;
 use crate::clock::now;
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, LogSpec, RecoveryError, Store};
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::spec::{OpenShard, Spec};
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
 
-/// A segment of a lane. Small, so that what compaction may touch is never far behind.
+/// A segment of a group log. Small, so that what compaction may touch is never far behind.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How long a lane that failed rests before it is opened again.
+/// How long a group log that failed rests before it is opened again.
 const REOPEN_AFTER: Duration = Duration::from_secs(1);
 
 /// How long an opening waits for appends under way, and how often it looks.
@@ -38,25 +38,25 @@ impl Streams {
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
-    ) -> Result<Arc<GroupCell>, OpenFailed> {
-        let cell = self.open(handle, shard).await?;
-        if let Some(groups) = cell.groups() {
+    ) -> Result<Arc<QueueActor>, OpenFailed> {
+        let actor = self.open(handle, shard).await?;
+        if let Some(groups) = actor.groups() {
             return Ok(groups);
         }
         let (shards, handle) = (Arc::clone(self), Arc::clone(handle));
         // A task of its own, for the same reason as the shard's opening.
         let opening = self.runtime.spawn(async move {
             let _opening = handle.opening(shard).await;
-            match handle.open_cell(shard) {
-                Some(current) if Arc::ptr_eq(&current, &cell) => {}
+            match handle.open_actor(shard) {
+                Some(current) if Arc::ptr_eq(&current, &actor) => {}
                 Some(_) | None => return Err(OpenFailed::Interrupted),
             }
-            if let Some(groups) = cell.groups() {
+            if let Some(groups) = actor.groups() {
                 return Ok(groups);
             }
             let of = Arc::clone(&handle);
             let opening = tokio::task::spawn_blocking(move || {
-                shards.open_lane(&of, &of.spec(), shard, &cell)
+                shards.open_group_log(&of, &of.spec(), shard, &actor)
             });
             opening.await.map_err(|_| OpenFailed::Interrupted)?
         });
@@ -69,32 +69,32 @@ impl Streams {
     ///
     /// # Errors
     /// They cannot be opened, and that cannot be written down: nothing may be appended.
-    pub(crate) fn open_lane_if_there(
+    pub(crate) fn open_group_log_if_there(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         spec: &StreamSpec,
         (shard, end): (ShardIndex, Offset),
-        cell: &Arc<Cell>,
+        actor: &Arc<StreamActor>,
     ) -> Result<(), DiskError> {
         let Some(store) = &self.store else {
             return Ok(());
         };
-        let lane = lane_dir(store, spec, shard);
-        let is_there = match store.disk.list(&lane) {
+        let group_log = lane_dir(store, spec, shard);
+        let is_there = match store.disk.list(&group_log) {
             Ok(files) => !files.is_empty(),
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
         };
         if !is_there {
             return Ok(());
         }
-        if let Err(error) = self.open_lane(handle, spec, shard, cell) {
+        if let Err(error) = self.open_group_log(handle, spec, shard, actor) {
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
-            cell.set_owes_groups(error.may_pass());
+            actor.set_owes_groups(error.may_pass());
             if self.role(spec, shard).ok() != Some(Role::Alone) {
                 // Another broker may lead next, and this file would then rewind its groups.
                 return Ok(());
             }
-            let path = cut_path(&lane);
+            let path = cut_path(&group_log);
             let earlier = read_cut(store, &path)?;
             let cut = earlier.map_or(end, |earlier| earlier.min(end));
             durable::replace(store.disk.as_ref(), &path, &cut.0.to_be_bytes())?;
@@ -107,16 +107,17 @@ impl Streams {
         for handle in self.handles() {
             for shard in 0..handle.spec().shards {
                 let shard = ShardIndex(shard);
-                let owes = |cell: &Arc<Cell>| cell.owes_groups() && cell.groups().is_none();
-                if !handle.open_cell(shard).as_ref().is_some_and(owes) {
+                let owes =
+                    |actor: &Arc<StreamActor>| actor.owes_groups() && actor.groups().is_none();
+                if !handle.open_actor(shard).as_ref().is_some_and(owes) {
                     continue;
                 }
                 let (shards, handle) = (Arc::clone(self), Arc::clone(&handle));
                 self.runtime.spawn(async move {
                     if let Err(error) = shards.open_groups(&handle, shard).await {
                         tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "the groups of a shard are still not served");
-                        if let Some(cell) = handle.open_cell(shard) {
-                            cell.set_owes_groups(error.may_pass());
+                        if let Some(actor) = handle.open_actor(shard) {
+                            actor.set_owes_groups(error.may_pass());
                         }
                     }
                 });
@@ -125,27 +126,30 @@ impl Streams {
     }
 
     /// The shards of a stream that may have groups or schedules. Blocking.
-    pub(crate) fn with_lane(&self, handle: &StreamHandle) -> Vec<u32> {
+    pub(crate) fn with_group_log(&self, handle: &StreamHandle) -> Vec<u32> {
         let Some(store) = &self.store else {
             return Vec::new();
         };
         let spec = handle.spec();
-        let has_lane = |shard: &u32| {
-            let lane = lane_dir(store, &spec, ShardIndex(*shard));
+        let has_group_log = |shard: &u32| {
+            let group_log = lane_dir(store, &spec, ShardIndex(*shard));
             self.role(&spec, ShardIndex(*shard)).is_err()
-                || store.disk.list(&lane).is_ok_and(|files| !files.is_empty())
+                || store
+                    .disk
+                    .list(&group_log)
+                    .is_ok_and(|files| !files.is_empty())
         };
-        (0..spec.shards).filter(has_lane).collect()
+        (0..spec.shards).filter(has_group_log).collect()
     }
 
-    fn open_lane(
+    fn open_group_log(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         spec: &StreamSpec,
         shard: ShardIndex,
-        cell: &Arc<Cell>,
-    ) -> Result<Arc<GroupCell>, OpenFailed> {
-        self.recover_groups(handle, shard, cell)
+        actor: &Arc<StreamActor>,
+    ) -> Result<Arc<QueueActor>, OpenFailed> {
+        self.recover_groups(handle, shard, actor)
             .map_err(|error| OpenFailed::recovery(spec, shard, error))
     }
 
@@ -167,37 +171,37 @@ impl Streams {
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
-        cell: &Arc<Cell>,
-    ) -> Result<Arc<GroupCell>, RecoveryError> {
+        actor: &Arc<StreamActor>,
+    ) -> Result<Arc<QueueActor>, RecoveryError> {
         let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
         let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
-        let data = cell.log().ok_or(OpenFailed::Interrupted)?;
+        let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
             if let (Some(streams), Some(handle)) = (streams.upgrade(), handle.upgrade()) {
                 streams.reopen_groups(handle, shard);
             }
         })?;
-        let lane = opened.log;
+        let group_log = opened.log;
         let mut options = GroupOptions::new(opened.commit);
         options.generation = opened.generation;
         if spec.sync == SyncMode::None {
             options.fire = CommitWhen::Written;
         }
         let mut replay = Replay::new(options);
-        lane.replay(opened.start..opened.end, |batch| Ok(replay.batch(batch)?))?;
+        group_log.replay(opened.start..opened.end, |batch| Ok(replay.batch(batch)?))?;
 
         let doubts = replay.in_doubt();
         if !doubts.is_empty() {
-            wait_for_appends(cell)?;
+            wait_for_appends(actor)?;
         }
-        let marks = cell.marks();
+        let marks = actor.marks();
         let appended = look_for(&data, &doubts, marks.committed)?;
         let moment = Moment {
             now: steady(),
             wall: now(),
             start: marks.start,
             tail: marks.committed,
-            visible_end: cell.visible_end().min(marks.committed),
+            visible_end: actor.visible_end().min(marks.committed),
         };
         let cut_path = cut_path(&spec.directory);
         let cut = read_cut(store, &cut_path)?;
@@ -206,14 +210,14 @@ impl Streams {
         }
         let core = replay.finish(moment, opened.end, &appended);
         let timers = Arc::clone(&self.common.timers);
-        let groups = GroupCell::new(core, lane.clone(), cell, timers, self.runtime.clone());
-        lane.report_to(&groups);
-        cell.put_groups(Arc::clone(&groups));
-        cell.set_owes_groups(false);
+        let groups = QueueActor::new(core, group_log.clone(), actor, timers, self.runtime.clone());
+        group_log.report_to(&groups);
+        actor.put_groups(Arc::clone(&groups));
+        actor.set_owes_groups(false);
         // What recovery decided is carried out, and timers are set.
         groups.hear(Input::Timeout);
         if cut.is_some() {
-            forget_cut(store, &lane, &cut_path);
+            forget_cut(store, &group_log, &cut_path);
         }
         Ok(groups)
     }
@@ -223,14 +227,14 @@ impl Streams {
         self.runtime.clone().spawn(async move {
 // The write may have failed while the shard was still opening; the lock waits for that.
 let opening = handle.opening(shard).await;
-let failed = |cell: &Arc<Cell>| cell.groups().is_some_and(|groups| groups.lane().has_failed());
-let Some(cell) = handle.open_cell(shard).filter(failed) else { return };
+let failed = |actor: &Arc<StreamActor>| actor.groups().is_some_and(|groups| groups.group_log().has_failed());
+let Some(actor) = handle.open_actor(shard).filter(failed) else { return };
 tracing::error!(stream = %handle.spec().id, shard = shard.0, "a write to a group log failed; the groups are reopened");
-if let Some(log) = cell.stop_groups() { log.close().await; }
+if let Some(log) = actor.stop_groups() { log.close().await; }
 drop(opening);
 tokio::time::sleep(REOPEN_AFTER).await;
 // If this fails too, the next request and the periodic task try again.
-cell.set_owes_groups(true);
+actor.set_owes_groups(true);
 drop(self.open_groups(&handle, shard).await); });
     }
 }
@@ -240,9 +244,9 @@ fn lane_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf {
 }
 
 /// Where it is written down how far the stream's log reached when it was recovered and its groups could not be opened:
-/// beside the lane.
-fn cut_path(lane: &Path) -> PathBuf {
-    lane.with_file_name("group-cut")
+/// beside the group log.
+fn cut_path(group_log: &Path) -> PathBuf {
+    group_log.with_file_name("group-cut")
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
@@ -252,11 +256,11 @@ fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
     Ok(number.map(u64::from_be_bytes).map(Offset))
 }
 
-/// Once the lane has the cut, what was written down for it goes. If that fails, records are handed out once more
+/// Once the group log has the cut, what was written down for it goes. If that fails, records are handed out once more
 /// after the next start.
-fn forget_cut(store: &Store, lane: &Log, path: &Path) {
-    if let Err(error) = lane.flush() {
-        tracing::warn!(%error, "a group lane cannot be flushed");
+fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
+    if let Err(error) = group_log.flush() {
+        tracing::warn!(%error, "a group log cannot be flushed");
         return;
     }
     if let Err(error) = durable::unlink(store.disk.as_ref(), path) {
@@ -266,19 +270,19 @@ fn forget_cut(store: &Store, lane: &Log, path: &Path) {
 
 /// Waits until everything that the shard has taken in is committed: an append that the groups before these asked for may
 /// still be under way. Blocking, for a few milliseconds unless the disk is in trouble.
-fn wait_for_appends(cell: &Cell) -> Result<(), String> {
+fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
     let deadline = Instant::now() + APPENDS_WAIT;
     // What is held has no offset yet, and is let go of within seconds.
-    while cell.next_timeout().is_some() && Instant::now() < deadline {
+    while actor.next_timeout().is_some() && Instant::now() < deadline {
         std::thread::sleep(APPENDS_NAP);
     }
-    let end = cell.marks().end;
+    let end = actor.marks().end;
     loop {
-        let marks = cell.marks();
+        let marks = actor.marks();
         if marks.committed >= end || marks.end < end {
             return Ok(());
         }
-        if cell.is_poisoned() || Instant::now() >= deadline {
+        if actor.is_poisoned() || Instant::now() >= deadline {
             let committed = marks.committed;
             return Err(format!(
                 "the stream's log is taken in up to {end} and committed up to {committed}"

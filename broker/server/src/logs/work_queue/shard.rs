@@ -1,7 +1,7 @@
 //! Runs the pure core of one shard's groups and carries out its effects.
 //!
 //! Inputs go into an inbox. Whoever put one there tries to run the turn; if somebody is at it already, he takes the
-//! input along. So everything that comes in while a turn runs is decided together and goes to the lane as one batch,
+//! input along. So everything that comes in while a turn runs is decided together and goes to the group log as one batch,
 //! nobody waits for anybody, and the shard of the stream and its groups can call each other: neither holds on to its
 //! own lock to get the other's. Answers are made after the turn, off the lock.
 
@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 
 use felix_engine::groups::{
-    Answer, Ask, Description, Effect, FeedEnd, FeedId, Found, Groups, Input, Keeping, Moment,
-    Place, ReadId, ScheduleId, Ticket, Totals, Want, carried_bytes,
+    Answer, Description, Effect, FeedEnd, FeedId, Found, GroupRequest, Groups, Input, Keeping,
+    LogKind, Moment, ReadId, ScheduleId, Ticket, Totals, Want, carried_bytes,
 };
 use felix_engine::{AppendRefused, Appended, Draft, ReaderEnd, ReaderId, Start, SubscribeRefused};
 use felix_journal::{LogReader, ReadRefused};
@@ -23,7 +23,7 @@ use crate::clock::now;
 use crate::logs::log::{Core, Log, WriteReport};
 use crate::logs::mailbox::ReaderEvent;
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 
 /// Bytes of a log read at once while single records are looked for.
 const PAGE_BYTES: usize = 256 * 1024;
@@ -32,45 +32,45 @@ const PAGE_BYTES: usize = 256 * 1024;
 const COPY_BELOW: usize = 4;
 
 /// The groups of one shard.
-pub(crate) struct GroupCell {
+pub(crate) struct QueueActor {
     inbox: Mutex<VecDeque<Event>>,
     inner: Mutex<Inner>,
-    /// The shard of the stream, which owns this cell.
-    data: Weak<Cell>,
+    /// The shard of the stream, which owns this actor.
+    data: Weak<StreamActor>,
     timers: Arc<Timers>,
     key: u64,
     tickets: AtomicU64,
     runtime: Handle,
 }
 
-impl std::fmt::Debug for GroupCell {
+impl std::fmt::Debug for QueueActor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("GroupCell").finish_non_exhaustive()
+        f.debug_struct("QueueActor").finish_non_exhaustive()
     }
 }
 
 struct Inner {
     core: Groups,
-    lane: Log,
+    group_log: Log,
     asked: HashMap<Ticket, Reply>,
     readers: HashMap<FeedId, ReaderId>,
     effects: Vec<Effect>,
-    /// What the timers have of this cell.
+    /// What the timers have of this actor.
     due: Due,
 }
 
 /// What waits to be decided.
 enum Event {
-    Ask(Ticket, Ask, Reply),
+    Ask(Ticket, GroupRequest, Reply),
     Input(Input),
 }
 
-impl GroupCell {
+impl QueueActor {
     /// Serves `core` beside `data`.
     pub(crate) fn new(
         core: Groups,
-        lane: Log,
-        data: &Arc<Cell>,
+        group_log: Log,
+        data: &Arc<StreamActor>,
         timers: Arc<Timers>,
         runtime: Handle,
     ) -> Arc<Self> {
@@ -79,7 +79,7 @@ impl GroupCell {
             inbox: Mutex::default(),
             inner: Mutex::new(Inner {
                 core,
-                lane,
+                group_log,
                 asked: HashMap::new(),
                 readers: HashMap::new(),
                 effects: Vec::new(),
@@ -94,7 +94,7 @@ impl GroupCell {
     }
 
     /// Asks; `reply` hears the answer, perhaps before this returns.
-    pub(crate) fn ask(self: &Arc<Self>, ask: Ask, reply: Reply) -> Ticket {
+    pub(crate) fn ask(self: &Arc<Self>, ask: GroupRequest, reply: Reply) -> Ticket {
         let ticket = Ticket(self.tickets.fetch_add(1, Ordering::Relaxed));
         self.push(Event::Ask(ticket, ask, reply));
         self.run();
@@ -111,15 +111,15 @@ impl GroupCell {
         self.hear(Input::Timeout);
     }
 
-    /// Refuses everybody from here on. What is on its way to the lane is written by closing that.
+    /// Refuses everybody from here on. What is on its way to the group log is written by closing that.
     pub(crate) fn close(self: &Arc<Self>) -> Log {
         self.hear(Input::Close);
-        self.lane()
+        self.group_log()
     }
 
-    /// The lane's log.
-    pub(crate) fn lane(self: &Arc<Self>) -> Log {
-        self.look(|inner| inner.lane.clone())
+    /// The group log's log.
+    pub(crate) fn group_log(self: &Arc<Self>) -> Log {
+        self.look(|inner| inner.group_log.clone())
     }
 
     /// Sums for metrics.
@@ -132,12 +132,12 @@ impl GroupCell {
         self.look(|inner| inner.core.descriptions().collect())
     }
 
-    /// About how many bytes of the lane are needed.
+    /// About how many bytes of the group log are needed.
     pub(crate) fn live_bytes(self: &Arc<Self>) -> u64 {
         self.look(|inner| inner.core.live_bytes())
     }
 
-    /// Writes a checkpoint, and says what of the lane is needed from then on.
+    /// Writes a checkpoint, and says what of the group log is needed from then on.
     pub(crate) fn checkpoint(self: &Arc<Self>) -> Keeping {
         self.hear(Input::Checkpoint);
         self.look(|inner| inner.core.keeping())
@@ -230,10 +230,10 @@ impl GroupCell {
 
 impl Inner {
     /// Decides everything in the inbox and carries it out. The answers are for the caller to give, off the lock.
-    fn turn(&mut self, cell: &Arc<GroupCell>) -> Vec<(Reply, Answer)> {
+    fn turn(&mut self, actor: &Arc<QueueActor>) -> Vec<(Reply, Answer)> {
         let mut answers = Vec::new();
-        let events = cell.take_inbox();
-        let Some(data) = cell.data.upgrade() else {
+        let events = actor.take_inbox();
+        let Some(data) = actor.data.upgrade() else {
             // The shard is gone, and with it whoever could be told.
             return answers;
         };
@@ -260,7 +260,7 @@ impl Inner {
         }
         self.core.finish(&mut effects);
         for effect in effects.drain(..) {
-            self.perform(cell, &data, effect, &mut answers);
+            self.perform(actor, &data, effect, &mut answers);
         }
         self.effects = effects;
         let due = Due {
@@ -269,7 +269,7 @@ impl Inner {
         };
         // Who was woken is not in the timers any more; and the clock may have been set back since.
         if woken || due != self.due {
-            cell.timers.set(cell.key, self.due, due, cell);
+            actor.timers.set(actor.key, self.due, due, actor);
             self.due = due;
         }
         answers
@@ -277,27 +277,27 @@ impl Inner {
 
     fn perform(
         &mut self,
-        cell: &Arc<GroupCell>,
-        data: &Arc<Cell>,
+        actor: &Arc<QueueActor>,
+        data: &Arc<StreamActor>,
         effect: Effect,
         answers: &mut Vec<(Reply, Answer)>,
     ) {
         match effect {
-            Effect::Write { batch, end } => self.lane.write(batch, end),
+            Effect::Write { batch, end } => self.group_log.write(batch, end),
             Effect::Answer { ticket, answer } => {
                 if let Some(reply) = self.asked.remove(&ticket) {
                     answers.push((reply, answer));
                 }
             }
             Effect::Feed { feed, from } => {
-                let reader = data.subscribe_group(Start::Offset(from), cell, feed);
+                let reader = data.subscribe_group(Start::Offset(from), actor, feed);
                 self.readers.insert(feed, reader);
             }
             Effect::Pull { feed } => {
                 if let Some(reader) = self.readers.get(&feed)
                     && data.pull_group(*reader, feed)
                 {
-                    cell.push(Event::Input(Input::FeedParked { feed }));
+                    actor.push(Event::Input(Input::FeedParked { feed }));
                 }
             }
             Effect::Unfeed { feed } => {
@@ -309,9 +309,9 @@ impl Inner {
                 read,
                 wants,
                 max_bytes,
-            } => self.read(cell, data, read, wants, max_bytes),
+            } => self.read(actor, data, read, wants, max_bytes),
             Effect::Append { id, batch } => match Draft::from_log(batch) {
-                Ok(draft) => data.append_scheduled(draft, id, cell),
+                Ok(draft) => data.append_scheduled(draft, id, actor),
                 // The batch was built a moment ago.
                 Err(error) => tracing::error!(%error, "a scheduled record cannot be appended"),
             },
@@ -321,25 +321,25 @@ impl Inner {
 
     fn read(
         &self,
-        cell: &Arc<GroupCell>,
-        data: &Arc<Cell>,
+        actor: &Arc<QueueActor>,
+        data: &Arc<StreamActor>,
         read: ReadId,
         wants: Vec<Want>,
         max_bytes: usize,
     ) {
         let Some(log) = data.log() else { return };
-        let (data, lane) = (log.reader(), self.lane.reader());
-        let cell = Arc::clone(cell);
-        cell.runtime.clone().spawn_blocking(move || {
-            let found = find(&data, &lane, wants, max_bytes);
-            cell.hear(Input::Read { read, found });
+        let (data, group_log) = (log.reader(), self.group_log.reader());
+        let actor = Arc::clone(actor);
+        actor.runtime.clone().spawn_blocking(move || {
+            let found = find(&data, &group_log, wants, max_bytes);
+            actor.hear(Input::Read { read, found });
         });
     }
 }
 
 /// A page of a log while single records are looked for.
 struct Looked {
-    place: Place,
+    place: LogKind,
     records: Vec<Record>,
     /// Exclusive.
     end: Offset,
@@ -352,7 +352,7 @@ struct Looked {
 /// Reads records one by one, in the order of their offsets, until `max_bytes` of them were read.
 fn find(
     data: &LogReader,
-    lane: &LogReader,
+    group_log: &LogReader,
     wants: Vec<Want>,
     max_bytes: usize,
 ) -> Vec<(Want, Found)> {
@@ -371,8 +371,8 @@ fn find(
                 let_go(&page, &mut found);
             }
             let log = match want.place {
-                Place::Data => data,
-                Place::Lane => lane,
+                LogKind::Data => data,
+                LogKind::Lane => group_log,
             };
             match look(log, want, found.len()) {
                 Ok(looked) => page = Some(looked),
@@ -393,8 +393,8 @@ fn find(
             .ok()
             .and_then(|place| records.get(place));
         let record = match want.place {
-            Place::Data => record.cloned(),
-            Place::Lane => record.and_then(|record| Groups::kept(want.at, record)),
+            LogKind::Data => record.cloned(),
+            LogKind::Lane => record.and_then(|record| Groups::kept(want.at, record)),
         };
         bytes += record.as_ref().map_or(0, carried_bytes);
         found.push((want, record.map_or(Found::Nothing, Found::Record)));
@@ -451,7 +451,7 @@ fn look(log: &LogReader, want: Want, first: usize) -> Result<Looked, ReadRefused
 /// What hears the answer. Called once, off every lock.
 pub(crate) type Reply = Box<dyn FnOnce(Answer) + Send>;
 
-impl Core for GroupCell {
+impl Core for QueueActor {
     fn on_write(self: Arc<Self>, report: WriteReport) {
         self.hear(match report {
             WriteReport::Written(end) => Input::LaneWritten { end },
@@ -489,7 +489,7 @@ mod tests {
 
     fn found(log: &Log, offsets: &[u64], max_bytes: usize) -> Vec<Record> {
         let want = |&at: &u64| Want {
-            place: Place::Data,
+            place: LogKind::Data,
             at: Offset(at),
         };
         let wants = offsets.iter().map(want).collect();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use felix_model::TimeMs;
 use tokio::sync::Notify;
 
-use super::shard::GroupCell;
+use super::shard::QueueActor;
 use crate::clock::now;
 
 /// The clock on the wall may be set while the task sleeps; it looks again after this long.
@@ -22,7 +22,7 @@ pub(crate) fn steady() -> TimeMs {
     wall.plus(elapsed.unwrap_or(u64::MAX))
 }
 
-/// When something is due in a cell.
+/// When something is due in an actor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
     /// By [`steady`].
@@ -38,7 +38,7 @@ pub(crate) struct Timers {
     earlier: Notify,
 }
 
-type Queue = BTreeMap<(TimeMs, u64), Weak<GroupCell>>;
+type Queue = BTreeMap<(TimeMs, u64), Weak<QueueActor>>;
 
 #[derive(Debug, Default)]
 struct Clocks {
@@ -47,11 +47,11 @@ struct Clocks {
 }
 
 impl Timers {
-    /// Replaces what was set for a cell before.
-    pub(crate) fn set(&self, key: u64, before: Due, at: Due, cell: &Arc<GroupCell>) {
+    /// Replaces what was set for an actor before.
+    pub(crate) fn set(&self, key: u64, before: Due, at: Due, actor: &Arc<QueueActor>) {
         let mut due = self.lock();
-        let steady = replace(&mut due.steady, key, before.steady, at.steady, cell);
-        let wall = replace(&mut due.wall, key, before.wall, at.wall, cell);
+        let steady = replace(&mut due.steady, key, before.steady, at.steady, actor);
+        let wall = replace(&mut due.wall, key, before.wall, at.wall, actor);
         drop(due);
         if steady || wall {
             self.earlier.notify_one();
@@ -61,9 +61,9 @@ impl Timers {
     /// Wakes what is due, for ever.
     pub(crate) async fn run(&self) {
         loop {
-            while let Some(cell) = self.take_due(steady(), now()) {
-                if let Some(cell) = cell.upgrade() {
-                    cell.timeout();
+            while let Some(actor) = self.take_due(steady(), now()) {
+                if let Some(actor) = actor.upgrade() {
+                    actor.timeout();
                 }
             }
             let nap = self.left(steady(), now()).min(NAP);
@@ -74,7 +74,7 @@ impl Timers {
         }
     }
 
-    fn take_due(&self, steady: TimeMs, wall: TimeMs) -> Option<Weak<GroupCell>> {
+    fn take_due(&self, steady: TimeMs, wall: TimeMs) -> Option<Weak<QueueActor>> {
         let mut due = self.lock();
         pop(&mut due.steady, steady).or_else(|| pop(&mut due.wall, wall))
     }
@@ -101,23 +101,23 @@ fn replace(
     key: u64,
     before: Option<TimeMs>,
     at: Option<TimeMs>,
-    cell: &Arc<GroupCell>,
+    actor: &Arc<QueueActor>,
 ) -> bool {
     if let Some(before) = before {
         queue.remove(&(before, key));
     }
     let Some(at) = at else { return false };
     let first = queue.first_key_value().map(|((first, _), _)| *first);
-    queue.insert((at, key), Arc::downgrade(cell));
+    queue.insert((at, key), Arc::downgrade(actor));
     first.is_none_or(|first| at < first)
 }
 
-fn pop(queue: &mut Queue, now: TimeMs) -> Option<Weak<GroupCell>> {
+fn pop(queue: &mut Queue, now: TimeMs) -> Option<Weak<QueueActor>> {
     let ((at, _), _) = queue.first_key_value()?;
     if *at > now {
         return None;
     }
-    queue.pop_first().map(|(_, cell)| cell)
+    queue.pop_first().map(|(_, actor)| actor)
 }
 
 #[cfg(test)]

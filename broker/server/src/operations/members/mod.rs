@@ -77,7 +77,7 @@ pub(crate) enum Answer {
 
 /// Who asks: a name is one process at a time, and a process is one connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asker<'a> {
+pub(crate) struct MemberCaller<'a> {
     pub(crate) connection: u64,
     /// What the member's token stands for on that connection.
     pub(crate) login: u64,
@@ -267,7 +267,7 @@ impl Members {
 pub(crate) async fn call(
     shared: &Arc<Shared>,
     id: &StreamId,
-    asker: Asker<'_>,
+    asker: MemberCaller<'_>,
     op: Op,
 ) -> Result<Answer, Failure> {
     may_consume(asker, id)?;
@@ -453,7 +453,7 @@ fn assigned(assignment: Assignment, shards: u32, beat_ms: Option<u64>) -> Answer
     }
 }
 
-fn may_consume(asker: Asker<'_>, id: &StreamId) -> Result<(), Failure> {
+fn may_consume(asker: MemberCaller<'_>, id: &StreamId) -> Result<(), Failure> {
     let resource = Resource::Group {
         tenant: id.tenant.as_str(),
         namespace: id.namespace.as_str(),
@@ -470,7 +470,7 @@ fn may_consume(asker: Asker<'_>, id: &StreamId) -> Result<(), Failure> {
     Err(Failure::new(Code::Forbidden, message))
 }
 
-fn check_names(asker: Asker<'_>) -> Result<(), Failure> {
+fn check_names(asker: MemberCaller<'_>) -> Result<(), Failure> {
     for (what, name) in [("group", asker.group), ("member", asker.member)] {
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
             let message = format!(

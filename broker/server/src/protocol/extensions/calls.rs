@@ -29,7 +29,7 @@ enum To {
     /// Into the frame with this number.
     Stream(u64),
     /// To somebody in this process.
-    Near(Option<oneshot::Sender<Outcome>>),
+    InProcess(Option<oneshot::Sender<Outcome>>),
 }
 
 /// What became of a call.
@@ -46,11 +46,11 @@ impl Caller {
     }
 
     /// One in this process.
-    pub(crate) fn near(answers: &Arc<Answers>, answer: oneshot::Sender<Outcome>) -> Self {
+    pub(crate) fn in_process(answers: &Arc<Answers>, answer: oneshot::Sender<Outcome>) -> Self {
         answers.call_begins();
         Self {
             answers: Arc::clone(answers),
-            to: To::Near(Some(answer)),
+            to: To::InProcess(Some(answer)),
             answered: false,
         }
     }
@@ -88,12 +88,12 @@ impl Caller {
         self.answered = true;
         let correlation = match &mut self.to {
             To::Stream(correlation) => *correlation,
-            To::Near(answer) => {
+            To::InProcess(answer) => {
                 if let Some(answer) = answer.take() {
                     // Whoever does not wait any more needs no answer.
                     let _ = answer.send(outcome);
                 }
-                return self.answers.call_ends_near();
+                return self.answers.call_ends_in_process();
             }
         };
         self.answers.call_ends(|replies| {
@@ -317,7 +317,7 @@ mod tests {
             .map(|(family, turn)| {
                 let asks = turn.asks.iter().map(|(_, caller)| match caller.to {
                     To::Stream(correlation) => correlation,
-                    To::Near(_) => u64::MAX,
+                    To::InProcess(_) => u64::MAX,
                 });
                 (*family, turn.names.stream(), asks.collect::<Vec<_>>())
             })

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_engine::groups::{
-    Answer, Delivery, Description, Item, LetterView, Outcome, ScheduleView, SettleRefused,
+    Answer, DeadLetterView, Delivery, Description, Item, Outcome, ScheduleView, SettleRefused,
 };
 use felix_model::forms::users_headers;
 use felix_model::{Record, TimeMs};
@@ -200,7 +200,7 @@ fn claimed(delivery: Delivery) -> Claimed {
     }
 }
 
-fn letter(view: LetterView) -> DeadLetter {
+fn letter(view: DeadLetterView) -> DeadLetter {
     let record = view.record;
     DeadLetter {
         offset: view.offset.0,

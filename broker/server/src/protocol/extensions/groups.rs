@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use felix_engine::groups::{
-    Ask, GroupName, Holder, Item, Poll, ScheduleId, SeekTo, Settle, Verb, Which,
+    GroupName, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo, Settle, Verb, Which,
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
@@ -36,7 +36,7 @@ const ID_BYTES: usize = 16;
 /// One call as it is asked, and in which form it is answered.
 struct Question {
     shard: u32,
-    ask: Ask,
+    ask: GroupRequest,
     form: Form,
 }
 
@@ -98,13 +98,13 @@ async fn cancel_anywhere(
         Ok(id) => id,
         Err(failure) => return caller.fail(failure),
     };
-    let ask = Ask::Cancel { id: id.clone() };
+    let ask = GroupRequest::Cancel { id: id.clone() };
     if let Err(failure) = check_group(&state.principal, &handle.spec().id, &ask) {
         return caller.fail(failure);
     }
-    // Who never scheduled anything gets no lane from being asked.
+    // Who never scheduled anything gets no group log from being asked.
     let (shards, of) = (Arc::clone(&state.conn.shared.shards), Arc::clone(handle));
-    let looking = tokio::task::spawn_blocking(move || shards.with_lane(&of));
+    let looking = tokio::task::spawn_blocking(move || shards.with_group_log(&of));
     let Ok(shards) = looking.await else {
         let message = "looking for the schedules was interrupted";
         return caller.fail(Failure::new(Code::Internal, message).with_retry(Retry::Retry));
@@ -120,7 +120,7 @@ async fn cancel_anywhere(
             Err(failure) => return caller.fail(failure),
         }
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        let ask = Ask::Cancel { id: id.clone() };
+        let ask = GroupRequest::Cancel { id: id.clone() };
         let asked = state.call_group(handle, shard, ask, || {
             Box::new(move |answer| {
                 // Whoever asks waits for it below.
@@ -147,7 +147,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
     let question = |shard, ask, form| Ok(Question { shard, ask, form });
     match ask {
         Wire::GroupPoll(poll) => {
-            let ask = Ask::Poll(Poll {
+            let ask = GroupRequest::Poll(Poll {
                 group: name(&poll.group)?,
                 holder: who(state, poll.consumer.as_ref())?,
                 max_records: poll.max_records,
@@ -160,7 +160,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             question(poll.shard, ask, Form::Polled)
         }
         Wire::GroupWait(wait) => {
-            let ask = Ask::Wait(Poll {
+            let ask = GroupRequest::Wait(Poll {
                 group: name(&wait.group)?,
                 holder: who(state, None)?,
                 max_records: 1,
@@ -182,7 +182,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             let (reason, delay_ms) = (fail.reason.as_str(), fail.delay_ms);
             let reason = (!reason.is_empty()).then(|| reason.into());
             let (offset, attempts) = (Offset(fail.claim.offset), fail.claim.attempts);
-            let ask = Ask::Settle(Settle {
+            let ask = GroupRequest::Settle(Settle {
                 group: name(&fail.group)?,
                 verb: Verb::Fail { delay_ms, reason },
                 items: vec![Item { offset, attempts }],
@@ -192,11 +192,15 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
         }
         Wire::GroupPolicyGet(get) => {
             let group = name(&get.group)?;
-            question(get.shard, Ask::Policy { group }, Form::Policy)
+            question(get.shard, GroupRequest::Policy { group }, Form::Policy)
         }
         Wire::GroupPolicySet(set) => {
             let (group, policy) = (name(&set.group)?, set.policy);
-            question(set.shard, Ask::SetPolicy { group, policy }, Form::PolicySet)
+            question(
+                set.shard,
+                GroupRequest::SetPolicy { group, policy },
+                Form::PolicySet,
+            )
         }
         Wire::GroupAck(ack) => {
             let settled = Settling::new(state, &ack.group, &ack.claims, ack.consumer.as_ref())?;
@@ -225,7 +229,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             question(aside.shard, ask, Form::Settled(Settles::SetAside, items))
         }
         Wire::GroupDeadLetters(list) => {
-            let ask = Ask::Letters {
+            let ask = GroupRequest::Letters {
                 group: name(&list.group)?,
                 after: list.after.map(Offset),
                 limit: page(list.limit),
@@ -237,7 +241,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             let (group, which) = (name(&redrive.group)?, which(redrive.offsets.as_ref()));
             question(
                 redrive.shard,
-                Ask::Redrive { group, which },
+                GroupRequest::Redrive { group, which },
                 Form::Moved(Moves::Redrive),
             )
         }
@@ -245,7 +249,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             let (group, which) = (name(&discard.group)?, which(discard.offsets.as_ref()));
             question(
                 discard.shard,
-                Ask::Discard { group, which },
+                GroupRequest::Discard { group, which },
                 Form::Moved(Moves::Discard),
             )
         }
@@ -256,26 +260,38 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 Start::Latest => SeekTo::Latest,
                 Start::Offset(offset) => SeekTo::Offset(Offset(offset)),
             };
-            question(seek.shard, Ask::Seek { group, to, if_new }, Form::Sought)
+            question(
+                seek.shard,
+                GroupRequest::Seek { group, to, if_new },
+                Form::Sought,
+            )
         }
         Wire::GroupDescribe(describe) => {
             let group = name(&describe.group)?;
-            question(describe.shard, Ask::Describe { group }, Form::Described)
+            question(
+                describe.shard,
+                GroupRequest::Describe { group },
+                Form::Described,
+            )
         }
         Wire::GroupDelete(delete) => {
             let group = name(&delete.group)?;
-            question(delete.shard, Ask::Delete { group }, Form::Deleted)
+            question(delete.shard, GroupRequest::Delete { group }, Form::Deleted)
         }
         Wire::GroupList(list) => {
             let after = list.after.as_ref().map(name).transpose()?;
             let limit = page(list.limit);
-            question(list.shard, Ask::List { after, limit }, Form::Listed)
+            question(
+                list.shard,
+                GroupRequest::List { after, limit },
+                Form::Listed,
+            )
         }
         Wire::ScheduleAdd(add) => schedule(spec, &add),
         Wire::ScheduleCancel(cancel) => {
             let id = schedule_id(&cancel.id)?;
             let shard = cancel.shard.unwrap_or(0);
-            question(shard, Ask::Cancel { id }, Form::Cancelled)
+            question(shard, GroupRequest::Cancel { id }, Form::Cancelled)
         }
         Wire::ScheduleList(list) => {
             let (shard, after) = match &list.cursor {
@@ -283,7 +299,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 None => (list.shard.unwrap_or(0), None),
             };
             let next = (list.shard.is_none() && shard + 1 < spec.shards).then_some(shard + 1);
-            let ask = Ask::Schedules {
+            let ask = GroupRequest::Schedules {
                 after,
                 limit: page(list.limit),
                 records: list.want_values,
@@ -330,9 +346,9 @@ impl Settling {
         })
     }
 
-    fn ask(self, verb: Verb) -> (Ask, Vec<Item>) {
+    fn ask(self, verb: Verb) -> (GroupRequest, Vec<Item>) {
         let items = self.items.clone();
-        let ask = Ask::Settle(Settle {
+        let ask = GroupRequest::Settle(Settle {
             group: self.group,
             verb,
             items: self.items,
@@ -401,7 +417,7 @@ fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
         );
         return Err(Failure::new(Code::LimitExceeded, message).with_reason("record_bytes"));
     }
-    let ask = Ask::Schedule {
+    let ask = GroupRequest::Schedule {
         id: schedule_id(&id)?,
         due: TimeMs(add.due_ms),
         batch,

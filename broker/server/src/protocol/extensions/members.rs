@@ -5,7 +5,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, List, MemberAssigned, MemberLeft, Reply, Text};
 
 use super::calls::Turn;
-use crate::operations::members::{Answer, Asker, Op, call};
+use crate::operations::members::{Answer, MemberCaller, Op, call};
 use crate::protocol::stream::StreamState;
 
 /// Carries out the calls on one stream that came in one turn, in their order.
@@ -59,7 +59,7 @@ async fn asked(
     (group, member): (&Text, &Text),
     op: Op,
 ) -> Result<Answer, Failure> {
-    let asker = Asker {
+    let asker = MemberCaller {
         connection: state.conn.id,
         login: state.login.id,
         principal: &state.principal,

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use felix_auth::Principal;
 use felix_engine::groups::{
-    Answer, Ask, Delivery, GroupName, Holder, Item, Outcome, Poll, SeekTo, Settle, Verb, Which,
+    Answer, Delivery, GroupName, GroupRequest, Holder, Item, Outcome, Poll, SeekTo, Settle, Verb,
+    Which,
 };
 use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
@@ -92,14 +93,14 @@ fn read(
     message: Message,
     connection: u64,
     principal: &Principal,
-) -> Result<(Target, Ask), Failure> {
+) -> Result<(Target, GroupRequest), Failure> {
     Ok(match message {
         Message::GroupPoll(poll) => {
             let holder = holder(poll.consumer.as_deref(), connection, principal)?;
             let (max_records, wait_ms) = (poll.max_records, poll.wait_ms);
             let (visibility_ms, reclaim) = (poll.visibility_ms, poll.reclaim);
             let (target, group) = target!(poll);
-            let ask = Ask::Poll(Poll {
+            let ask = GroupRequest::Poll(Poll {
                 group,
                 holder,
                 max_records,
@@ -134,7 +135,7 @@ fn read(
         }
         Message::GroupDeadLetters(list) => {
             let (target, group) = target!(list);
-            let ask = Ask::Letters {
+            let ask = GroupRequest::Letters {
                 group,
                 after: None,
                 limit: u32::MAX,
@@ -145,12 +146,12 @@ fn read(
         Message::GroupDiscard(discard) => {
             let which = Which::These(vec![Offset(discard.offset)]);
             let (target, group) = target!(discard);
-            (target, Ask::Discard { group, which })
+            (target, GroupRequest::Discard { group, which })
         }
         Message::GroupRedrive(redrive) => {
             let which = Which::These(vec![Offset(redrive.offset)]);
             let (target, group) = target!(redrive);
-            (target, Ask::Redrive { group, which })
+            (target, GroupRequest::Redrive { group, which })
         }
         Message::GroupSeek(seek) => {
             let if_new = seek.if_new;
@@ -160,15 +161,15 @@ fn read(
                 Start::Offset(offset) => SeekTo::Offset(Offset(offset)),
             };
             let (target, group) = target!(seek);
-            (target, Ask::Seek { group, to, if_new })
+            (target, GroupRequest::Seek { group, to, if_new })
         }
         Message::GroupDescribe(describe) => {
             let (target, group) = target!(describe);
-            (target, Ask::Describe { group })
+            (target, GroupRequest::Describe { group })
         }
         Message::GroupDelete(delete) => {
             let (target, group) = target!(delete);
-            (target, Ask::Delete { group })
+            (target, GroupRequest::Delete { group })
         }
         other => {
             let message = format!("{} is no message of a group", other.type_name());
@@ -177,9 +178,9 @@ fn read(
     })
 }
 
-fn settle(group: GroupName, verb: Verb, (offset, attempts): (u64, u32)) -> Ask {
+fn settle(group: GroupName, verb: Verb, (offset, attempts): (u64, u32)) -> GroupRequest {
     let offset = Offset(offset);
-    Ask::Settle(Settle {
+    GroupRequest::Settle(Settle {
         group,
         verb,
         items: vec![Item { offset, attempts }],

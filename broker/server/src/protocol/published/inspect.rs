@@ -102,8 +102,8 @@ async fn describe<S: Spec>(
         return;
     }
     match registry.open(handle, shard).await {
-        Ok(cell) => {
-            let marks = cell.marks();
+        Ok(actor) => {
+            let marks = actor.marks();
             view.role = "leader".into();
             view.phase = "active".into();
             view.serving = true;

@@ -17,7 +17,7 @@ use crate::errors::unreadable_at;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
 use crate::logs::log::Log;
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::operations::permissions::check_stream;
 use crate::protocol::events::{NotDeliverable, micros};
 use crate::protocol::stream::StreamState;
@@ -28,8 +28,8 @@ pub(crate) async fn offset_for_time(
     ask: OffsetForTime,
 ) -> Result<Message, Failure> {
     let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let (cell, log) = durable_shard(state, &id, ask.shard).await?;
-    let committed = cell.marks().committed;
+    let (actor, log) = durable_shard(state, &id, ask.shard).await?;
+    let committed = actor.marks().committed;
     // A record counts from the millisecond it was appended in.
     let time_ms = i64::try_from(ask.at_micros.div_ceil(1000)).unwrap_or(i64::MAX);
     let found = blocking(move || log.reader().offset_for_time(time_ms, committed)).await?;
@@ -56,8 +56,8 @@ async fn read_page(
     id: &StreamId,
     ask: &StreamRead,
 ) -> Result<Message, Failure> {
-    let (cell, log) = durable_shard(state, id, ask.shard).await?;
-    let marks = cell.marks();
+    let (actor, log) = durable_shard(state, id, ask.shard).await?;
+    let marks = actor.marks();
     let cursor = |reason, available: Offset| {
         Message::from(SubscribeCursorError {
             reason,
@@ -180,17 +180,17 @@ async fn durable_shard(
     state: &StreamState,
     id: &StreamId,
     shard: u32,
-) -> Result<(Arc<Cell>, Log), Failure> {
+) -> Result<(Arc<StreamActor>, Log), Failure> {
     check_stream(&state.principal, Action::StreamSubscribe, id)?;
-    let (_, cell) = open_shard(state, id, shard).await?;
-    let log = cell.log().ok_or_else(|| {
+    let (_, actor) = open_shard(state, id, shard).await?;
+    let log = actor.log().ok_or_else(|| {
         Failure::new(
             Code::InvalidRequest,
             "the stream is in memory and has no log to read",
         )
         .with_reason("not_durable")
     })?;
-    Ok((cell, log))
+    Ok((actor, log))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -21,7 +21,7 @@ use crate::errors::{closed, unreadable_at};
 use crate::limits::PULL_BYTES;
 use crate::logs::mailbox::{Mailbox, ReaderEvent};
 use crate::logs::position;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::check_stream;
 use crate::operations::subscriptions::Listing;
@@ -73,11 +73,11 @@ pub(crate) async fn open_shard(
     state: &StreamState,
     id: &StreamId,
     shard: u32,
-) -> Result<(Arc<StreamSpec>, Arc<Cell>), Failure> {
+) -> Result<(Arc<StreamSpec>, Arc<StreamActor>), Failure> {
     let shared = &state.conn.shared;
     let handle = shared.stream(id, &state.principal).await?;
-    let cell = shared.shards.open(&handle, handle.index(shard)?).await?;
-    Ok((handle.spec(), cell))
+    let actor = shared.shards.open(&handle, handle.index(shard)?).await?;
+    Ok((handle.spec(), actor))
 }
 
 async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, NotSubscribed> {
@@ -85,7 +85,7 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
     let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     check_stream(&state.principal, Action::StreamSubscribe, &id)?;
     let shard = ask.shard.unwrap_or(0);
-    let (spec, cell) = open_shard(state, &id, shard).await?;
+    let (spec, actor) = open_shard(state, &id, shard).await?;
     let open = conn.open_subscription(&state.used, state.user(id.namespace.as_str()))?;
     let mut start = match ask.start.unwrap_or(message::Start::Latest) {
         message::Start::Latest => Start::Latest,
@@ -93,10 +93,10 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
         message::Start::Offset(offset) => Start::Offset(Offset(offset)),
     };
     let positions = state.peer.extensions.contains(Extension::Positions);
-    let log = positions.then(|| cell.log_id(spec.incarnation));
+    let log = positions.then(|| actor.log_id(spec.incarnation));
     let mut reset = None;
     if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
-        reset = position::check(&*cell, log, (known, offset)).await?;
+        reset = position::check(&*actor, log, (known, offset)).await?;
         start = match reset {
             // The start of a busy stream moves on.
             Some(LogReset {
@@ -107,9 +107,9 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
             None => start,
         };
     }
-    let (reader, mailbox) = cell.subscribe(start);
+    let (reader, mailbox) = actor.subscribe(start);
     let reader = Reader {
-        cell,
+        actor,
         id: reader,
         mailbox: Arc::clone(&mailbox),
     };
@@ -138,7 +138,7 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
         (conn.id, conn.remote),
         &state.principal,
         (&spec, shard),
-        &reader.cell,
+        &reader.actor,
         (reader.id, start),
     );
     let subscription_id = listing.id();
@@ -204,14 +204,14 @@ fn not_subscribed(why: SubscribeRefused, start: Start) -> NotSubscribed {
 
 /// A reader of a shard; dropped, it unsubscribes.
 struct Reader {
-    cell: Arc<Cell>,
+    actor: Arc<StreamActor>,
     id: ReaderId,
     mailbox: Arc<Mailbox>,
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.cell.unsubscribe(self.id, &self.mailbox);
+        self.actor.unsubscribe(self.id, &self.mailbox);
     }
 }
 
@@ -255,7 +255,7 @@ impl Egress {
             {
                 return;
             }
-            self.reader.cell.pull(self.reader.id, PULL_BYTES);
+            self.reader.actor.pull(self.reader.id, PULL_BYTES);
             let said = loop {
                 if let Err(barred) = self.access.look() {
                     return self.barred(barred).await;

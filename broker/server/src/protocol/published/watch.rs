@@ -28,7 +28,7 @@ use super::watch_events::{Filter, event, events};
 use crate::clock::steady_now;
 use crate::errors::{cache_closed, unreadable_at};
 use crate::limits::PULL_BYTES;
-use crate::logs::cache::shard::Cell;
+use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::values::{read_current, unreadable, value_of};
 use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
@@ -131,7 +131,7 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
     check(&state.principal, &id, &filter)?;
     let handle = state.cache(&id).await?;
     let shard = shard(&handle.spec(), &filter, ask.shard)?;
-    let cell = state
+    let actor = state
         .conn
         .shared
         .caches
@@ -141,23 +141,23 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
     let conn = &state.conn;
     let open = conn.open_subscription(&state.used, state.user(id.namespace.as_str()))?;
     let positions = state.peer.extensions.contains(Extension::Positions);
-    let log = positions.then(|| cell.log_id(handle.spec().incarnation));
+    let log = positions.then(|| actor.log_id(handle.spec().incarnation));
     let from = ask.from_offset.map(Offset);
     let (mut reset, mut is_stale) = (None, false);
     if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
-        reset = position::check(&*cell, log, (known, from)).await?;
+        reset = position::check(&*actor, log, (known, from)).await?;
         // Compaction may have removed the records that would show a cut.
-        let is_compacted = cell
+        let is_compacted = actor
             .log()
             .is_some_and(|log| from < log.reader().cleaned_to());
         is_stale = reset.is_some() || (known != log && is_compacted);
     }
     // No later change undoes one that was lost, so the watcher needs the current values.
-    let mut attached = attach(&cell, from.filter(|_| !is_stale)).await?;
+    let mut attached = attach(&actor, from.filter(|_| !is_stale)).await?;
     attached.resnapshot |= is_stale;
     let with_values = ask.retained || attached.resnapshot;
     let retained = if with_values {
-        current(&cell, &filter, attached.live).await?
+        current(&actor, &filter, attached.live).await?
     } else {
         Vec::new()
     };
@@ -188,7 +188,7 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         peer: state.peer,
         durable: matches!(handle.spec().kind, Kind::Durable { .. }),
         position: attached.from,
-        log: cell.log().map(|log| log.reader()),
+        log: actor.log().map(|log| log.reader()),
         reader: attached.reader,
         mailbox: attached.mailbox,
         send,
@@ -213,23 +213,23 @@ struct Attached {
     resnapshot: bool,
 }
 
-async fn attach(cell: &Arc<Cell>, from: Option<Offset>) -> Result<Attached, NotWatched> {
-    let is_collapsed = || from.is_some_and(|from| from < cell.history_start());
+async fn attach(actor: &Arc<CacheActor>, from: Option<Offset>) -> Result<Attached, NotWatched> {
+    let is_collapsed = || from.is_some_and(|from| from < actor.history_start());
     let collapsed = is_collapsed();
     let start = match from {
         Some(from) if !collapsed => Start::Offset(from),
         Some(_) | None => Start::Latest,
     };
-    let attached = match subscribe(cell, start).await {
+    let attached = match subscribe(actor, start).await {
         // Compaction came by meanwhile.
         Ok(_) if !collapsed && is_collapsed() => Err(SubscribeRefused::TooOld {
-            oldest: cell.history_start(),
+            oldest: actor.history_start(),
         }),
         attached => attached,
     };
     match attached {
         Err(SubscribeRefused::TooOld { .. }) => {
-            let attached = subscribe(cell, Start::Latest).await;
+            let attached = subscribe(actor, Start::Latest).await;
             let attached = attached.map_err(|why| refused(why, from))?;
             Ok(Attached {
                 resnapshot: true,
@@ -244,10 +244,10 @@ async fn attach(cell: &Arc<Cell>, from: Option<Offset>) -> Result<Attached, NotW
     }
 }
 
-async fn subscribe(cell: &Arc<Cell>, start: Start) -> Result<Attached, SubscribeRefused> {
-    let (id, mailbox) = cell.subscribe(start);
+async fn subscribe(actor: &Arc<CacheActor>, start: Start) -> Result<Attached, SubscribeRefused> {
+    let (id, mailbox) = actor.subscribe(start);
     let reader = Reader {
-        cell: Arc::clone(cell),
+        actor: Arc::clone(actor),
         id,
         mailbox: Arc::clone(&mailbox),
     };
@@ -292,12 +292,12 @@ fn refused(why: SubscribeRefused, from: Option<Offset>) -> NotWatched {
 
 /// The live entries of the watched keys whose records lie below `until`, in order of these.
 async fn current(
-    cell: &Arc<Cell>,
+    actor: &Arc<CacheActor>,
     filter: &Filter,
     until: Offset,
 ) -> Result<Vec<(Key, Entry)>, Failure> {
-    let (cell, filter) = (Arc::clone(cell), filter.clone());
-    let listing = tokio::task::spawn_blocking(move || list(&cell, &filter, until));
+    let (actor, filter) = (Arc::clone(actor), filter.clone());
+    let listing = tokio::task::spawn_blocking(move || list(&actor, &filter, until));
     listing.await.unwrap_or_else(|_| {
         Err(Failure::new(
             Code::Internal,
@@ -306,10 +306,10 @@ async fn current(
     })
 }
 
-fn list(cell: &Cell, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>, Failure> {
+fn list(actor: &CacheActor, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>, Failure> {
     let mut found: Vec<(Key, Entry)> = Vec::new();
     if let Filter::Key(key) = filter {
-        let entry = cell.current(key).map(|(entry, _)| entry);
+        let entry = actor.current(key).map(|(entry, _)| entry);
         let entry = entry.filter(|entry| entry.is_live(steady_now()) && entry.offset < until);
         return Ok(entry
             .map(|entry| (Key::from(key.as_ref()), entry))
@@ -318,7 +318,7 @@ fn list(cell: &Cell, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>
     }
     let mut after: Option<Key> = None;
     loop {
-        let rows = cell.walk(filter.prefix(), after.as_ref(), ROWS_PER_STEP);
+        let rows = actor.walk(filter.prefix(), after.as_ref(), ROWS_PER_STEP);
         let Some((last, _)) = rows.last() else { break };
         after = Some(Key::clone(last));
         let now = steady_now();
@@ -340,14 +340,14 @@ fn list(cell: &Cell, filter: &Filter, until: Offset) -> Result<Vec<(Key, Entry)>
 
 /// A reader of a shard; dropped, it unsubscribes.
 struct Reader {
-    cell: Arc<Cell>,
+    actor: Arc<CacheActor>,
     id: ReaderId,
     mailbox: Arc<Mailbox>,
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.cell.unsubscribe(self.id, &self.mailbox);
+        self.actor.unsubscribe(self.id, &self.mailbox);
     }
 }
 
@@ -411,7 +411,7 @@ impl Egress {
                 }
                 continue;
             }
-            self.reader.cell.pull(self.reader.id, PULL_BYTES);
+            self.reader.actor.pull(self.reader.id, PULL_BYTES);
             let said = loop {
                 if let Err(barred) = self.access.look() {
                     return self.barred(barred).await;
@@ -471,8 +471,8 @@ impl Egress {
     async fn next_retained(&mut self) -> Result<Vec<Bytes>, Failure> {
         let step = self.retained.len().min(RETAINED_PER_WRITE);
         let rows: Vec<_> = self.retained.drain(..step).collect();
-        let cell = Arc::clone(&self.reader.cell);
-        let reading = tokio::task::spawn_blocking(move || retained_frames(&cell, rows));
+        let actor = Arc::clone(&self.reader.actor);
+        let reading = tokio::task::spawn_blocking(move || retained_frames(&actor, rows));
         reading.await.unwrap_or_else(|_| {
             Err(Failure::new(
                 Code::Internal,
@@ -552,12 +552,12 @@ fn is_overtaken(position: Offset, log: Option<&LogReader>) -> bool {
 
 /// The events of current values, which are in order of their offsets. One that was overwritten and compacted away
 /// meanwhile is told as the key's value of now, so that there are as many as were announced. Blocking.
-fn retained_frames(cell: &Cell, rows: Vec<(Key, Entry)>) -> Result<Vec<Bytes>, Failure> {
-    let log = cell.log().map(|log| log.reader());
+fn retained_frames(actor: &CacheActor, rows: Vec<(Key, Entry)>) -> Result<Vec<Bytes>, Failure> {
+    let log = actor.log().map(|log| log.reader());
     let mut ahead = Ahead::default();
     let mut frames = Vec::with_capacity(rows.len());
     for (key, entry) in rows {
-        let mut value = cell.value(entry.offset);
+        let mut value = actor.value(entry.offset);
         if let (None, Some(log)) = (&value, &log) {
             value = ahead.value(log, &key, entry.offset)?;
         }
@@ -567,7 +567,7 @@ fn retained_frames(cell: &Cell, rows: Vec<(Key, Entry)>) -> Result<Vec<Bytes>, F
             length: entry.length,
             value,
         };
-        let found = read_current(cell, log.as_ref(), &key, found)?;
+        let found = read_current(actor, log.as_ref(), &key, found)?;
         let version = found.as_ref().map_or(entry.offset, |found| found.version);
         let value = found.and_then(|found| Some((found.value?, found.expires)));
         frames.push(event(&key, value, version, steady_now()));

@@ -8,14 +8,19 @@
 //! that the Kafka protocol has for it, 0 for none.
 
 mod append;
+mod classic_group;
 mod consumer;
 mod error;
 mod fetch;
 mod log;
 mod offsets;
-mod team;
 
 pub use self::append::{RawAppend, RawAppended};
+pub use self::classic_group::{
+    KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed, KafkaGroup, KafkaHeartbeat,
+    KafkaHeartbeaten, KafkaJoin, KafkaJoined, KafkaLeave, KafkaLeft, KafkaList, KafkaListed,
+    KafkaListing, KafkaMember, KafkaSync, KafkaSynced, Leaving, Left, Member, Protocol, Share,
+};
 pub use self::consumer::{
     ConsumerDescribe, ConsumerDescribed, ConsumerGroup, ConsumerHeartbeat, ConsumerHeld,
     ConsumerMember, ConsumerTopic,
@@ -32,9 +37,4 @@ pub use self::log::{
 pub use self::offsets::{
     CommittedShard, CommittedStream, KafkaCommit, KafkaCommits, KafkaCommitted, KafkaForget,
     KafkaForgotten, KafkaOffsets, OffsetOf, OffsetsOf, ShardsOf,
-};
-pub use self::team::{
-    KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed, KafkaGroup, KafkaHeartbeat,
-    KafkaHeartbeaten, KafkaJoin, KafkaJoined, KafkaLeave, KafkaLeft, KafkaList, KafkaListed,
-    KafkaListing, KafkaMember, KafkaSync, KafkaSynced, Leaving, Left, Member, Protocol, Share,
 };

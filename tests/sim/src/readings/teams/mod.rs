@@ -13,8 +13,8 @@ mod consumers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use felix_engine::kafka_groups::{
-    Change, CommitAsk, ConsumerOptions, Coordinator, GroupAnswer, GroupEffect, GroupId,
-    GroupOptions, Partition, Position, Replay, Topic, TopicName,
+    Change, ConsumerOptions, Coordinator, GroupAnswer, GroupEffect, GroupId, GroupOptions,
+    OffsetCommit, Partition, Position, Replay, Topic, TopicName,
 };
 use felix_engine::membership::{ClassicInput, ClassicOptions, MembershipRefused, Who};
 use felix_engine::{
@@ -301,7 +301,7 @@ impl Teams {
             metadata: "".into(),
             committed_at: machine.now,
         };
-        let ask = CommitAsk {
+        let ask = OffsetCommit {
             who,
             generation,
             positions: vec![(partition(shard), position)],

@@ -12,7 +12,7 @@ use felix_journal::ReadRefused;
 use felix_model::Offset;
 use felix_model::forms::Commit;
 
-use super::{Cell, Inner, Settle};
+use super::{Inner, Settle, StreamActor};
 use crate::logs::log::Log;
 
 /// Hears what became of a commit, on whatever thread finished it. It must not block.
@@ -61,7 +61,7 @@ impl Saved {
 /// One row of a listed state.
 pub(crate) type Row = (Bytes, StateFound);
 
-impl Cell {
+impl StreamActor {
     /// Judges and appends a commit. The marker that says that this shard has commits must be on disk.
     pub(crate) fn commit(self: &Arc<Self>, op: CommitOp, options: StateOptions, done: Done) {
         self.with(|inner| {
@@ -131,7 +131,7 @@ impl Cell {
     }
 
     /// Begins a snapshot of the state: its front, what gives the rest, and what is then to be said to
-    /// [`Cell::state_saved`].
+    /// [`StreamActor::state_saved`].
     pub(crate) fn state_snapshot(&self) -> Option<(Vec<u8>, StateSnapshot, Saved)> {
         let inner = self.lock();
         let covered = inner.core.committed();
@@ -158,7 +158,12 @@ impl Cell {
 }
 
 impl Inner {
-    fn commit(&mut self, cell: &Arc<Cell>, asked: (Ticket, CommitOp), options: StateOptions) {
+    fn commit(
+        &mut self,
+        actor: &Arc<StreamActor>,
+        asked: (Ticket, CommitOp),
+        options: StateOptions,
+    ) {
         let mut effects = std::mem::take(&mut self.effects);
         let now = self.now();
         let view = self.view.get_or_insert_with(|| {
@@ -171,7 +176,7 @@ impl Inner {
             Box::new(StateView::new(options, StateFold::new(options.once)))
         });
         view.commit(now, &mut self.core, asked, &mut effects, &mut self.answers);
-        self.perform_all(cell, effects);
+        self.perform_all(actor, effects);
     }
 
     pub(super) fn answer_commits(&mut self) {

@@ -1,6 +1,6 @@
 //! What the core decided, as replies.
 
-use felix_engine::kafka_groups::{Held, NotCommitted, NotHeld, Partition};
+use felix_engine::kafka_groups::{HeartbeatRefused, MemberAssignment, NotCommitted, Partition};
 use felix_engine::membership::{ClassicAnswer, Joined, MembershipRefused, Who};
 use felix_wire::extension::raw::{
     ConsumerHeld, ConsumerTopic, KafkaCommits, KafkaForgotten, KafkaHeartbeaten, KafkaJoined,
@@ -203,7 +203,10 @@ fn left(answer: Result<ClassicAnswer, MembershipRefused>) -> KafkaLeft {
 }
 
 /// What a member of a group in which the broker shares out is told.
-pub(super) fn held(heard: Result<Held, NotHeld>, heartbeat_ms: u32) -> ConsumerHeld {
+pub(super) fn held(
+    heard: Result<MemberAssignment, HeartbeatRefused>,
+    heartbeat_ms: u32,
+) -> ConsumerHeld {
     match heard {
         Ok(held) => ConsumerHeld {
             error: 0,
@@ -214,11 +217,11 @@ pub(super) fn held(heard: Result<Held, NotHeld>, heartbeat_ms: u32) -> ConsumerH
         },
         Err(why) => {
             let error = match &why {
-                NotHeld::Membership(why) => refused(why),
-                NotHeld::FencedEpoch { .. } => RawError::FencedMemberEpoch,
-                NotHeld::Unreleased => RawError::UnreleasedInstanceId,
-                NotHeld::Incomplete => RawError::InvalidRequest,
-                NotHeld::OtherKind => RawError::GroupIdNotFound,
+                HeartbeatRefused::Membership(why) => refused(why),
+                HeartbeatRefused::FencedEpoch { .. } => RawError::FencedMemberEpoch,
+                HeartbeatRefused::Unreleased => RawError::UnreleasedInstanceId,
+                HeartbeatRefused::Incomplete => RawError::InvalidRequest,
+                HeartbeatRefused::OtherKind => RawError::GroupIdNotFound,
             };
             not_held(error, &why.to_string())
         }

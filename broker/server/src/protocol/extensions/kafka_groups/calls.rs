@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_engine::kafka_groups::{Assignor, Beat, GroupId, NotHeld, Partition, Topic, TopicName};
+use felix_engine::kafka_groups::{
+    Assignor, Beat, GroupId, HeartbeatRefused, Partition, Topic, TopicName,
+};
 use felix_engine::membership::{
     ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
 };
@@ -12,7 +14,7 @@ use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawErr
 use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
 
 use super::answers::{Parked, held, not_held, refuse_join};
-use super::coordinator::Lane;
+use super::coordinator::CoordinatorShard;
 use super::{OPTIONS, describe, number, offsets};
 use crate::protocol::extensions::calls::{Caller, Turn};
 use crate::protocol::extensions::raw::{failure, own_tenant};
@@ -107,7 +109,7 @@ pub(super) async fn coordinator(
     state: &mut StreamState,
     group: &Text,
     action: Action,
-) -> Result<(GroupId, Arc<Lane>), Failure> {
+) -> Result<(GroupId, Arc<CoordinatorShard>), Failure> {
     let group = group.as_str();
     if group.is_empty() || group.len() > NAME_BYTES_MAX {
         return Err(failure(
@@ -131,13 +133,13 @@ pub(super) async fn coordinator(
         group: group.to_owned(),
     };
     let shared = &state.conn.shared;
-    let lane = state
+    let group_shard = state
         .conn
         .service
         .kafka_groups
-        .lane(shared, &group_id)
+        .group_shard(shared, &group_id)
         .await;
-    let lane = lane.map_err(|error| {
+    let group_shard = group_shard.map_err(|error| {
         if error.code() == Some(Code::NotLeader) {
             return error.with_reason(RawError::NotCoordinator.word());
         }
@@ -148,7 +150,7 @@ pub(super) async fn coordinator(
             why,
         )
     })?;
-    Ok((group_id, lane))
+    Ok((group_id, group_shard))
 }
 
 /// Whether the caller may act on a group. A Kafka group is not one stream's; who may act on a group of this name on some
@@ -193,11 +195,11 @@ async fn classic(
     input: impl FnOnce(felix_engine::Ticket) -> ClassicInput,
 ) -> Result<(), Unanswered> {
     let found = coordinator(state, group, Action::GroupConsume).await;
-    let (group_id, lane) = match found {
+    let (group_id, group_shard) = match found {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
-    lane.park(parked, caller, |now, core, ticket, effects| {
+    group_shard.park(parked, caller, |now, core, ticket, effects| {
         core.classic(now, &group_id, input(ticket), effects);
     });
     Ok(())
@@ -299,7 +301,7 @@ async fn heartbeat(
     ask: ConsumerHeartbeat,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
+    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupConsume).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
@@ -361,9 +363,10 @@ async fn heartbeat(
                 width: record.shards,
             })
     };
-    let told = |heard: Result<_, NotHeld>| reply(held(heard, OPTIONS.consumer.heartbeat_ms));
+    let told =
+        |heard: Result<_, HeartbeatRefused>| reply(held(heard, OPTIONS.consumer.heartbeat_ms));
     let failed = told(Err(MembershipRefused::NotCoordinator.into()));
-    lane.beat(caller, failed, |now, core, effects| {
+    group_shard.beat(caller, failed, |now, core, effects| {
         told(core.beat(now, &group_id, beat, &find, effects))
     });
     Ok(())

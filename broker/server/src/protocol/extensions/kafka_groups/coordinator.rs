@@ -19,13 +19,13 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::answers::{Parked, Reply, not_committed};
 use crate::clock::now;
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::protocol::extensions::calls::Caller;
 
 /// One shard's groups.
 #[derive(Debug)]
-pub(super) struct Lane {
-    cell: Arc<Cell>,
+pub(super) struct CoordinatorShard {
+    actor: Arc<StreamActor>,
     core: Mutex<Coordinator>,
     parked: Mutex<ParkedCalls>,
     /// The next deadline may have changed, or the shard is closed.
@@ -65,29 +65,32 @@ enum Then {
     Tell(oneshot::Sender<bool>),
 }
 
-impl Lane {
+impl CoordinatorShard {
     /// Reads the groups of a shard, and begins to serve them.
-    pub(super) async fn open(cell: Arc<Cell>, options: GroupOptions) -> Result<Arc<Self>, Failure> {
-        let closed = cell.closed();
-        let reading = Arc::clone(&cell);
+    pub(super) async fn open(
+        actor: Arc<StreamActor>,
+        options: GroupOptions,
+    ) -> Result<Arc<Self>, Failure> {
+        let closed = actor.closed();
+        let reading = Arc::clone(&actor);
         let read = tokio::task::spawn_blocking(move || read(&reading, options));
         let core = read
             .await
             .map_err(|_| Failure::new(Code::Internal, "reading the groups was interrupted"))??;
         let (written, finished) = mpsc::unbounded_channel();
-        let lane = Arc::new(Self {
-            cell,
+        let group_shard = Arc::new(Self {
+            actor,
             core: Mutex::new(core),
             parked: Mutex::default(),
             wake: Notify::new(),
             written,
         });
-        tokio::spawn(run(Arc::clone(&lane), finished, closed));
-        Ok(lane)
+        tokio::spawn(run(Arc::clone(&group_shard), finished, closed));
+        Ok(group_shard)
     }
 
-    pub(super) fn is_of(&self, cell: &Arc<Cell>) -> bool {
-        Arc::ptr_eq(&self.cell, cell) && !self.parked().closed
+    pub(super) fn is_of(&self, actor: &Arc<StreamActor>) -> bool {
+        Arc::ptr_eq(&self.actor, actor) && !self.parked().closed
     }
 
     /// Another reads the shard from here on. Whoever waits hears that the coordinator is gone.
@@ -261,7 +264,7 @@ impl Lane {
                 return self.told(then, false);
             }
         };
-        self.cell.append(
+        self.actor.append(
             draft,
             None,
             None,
@@ -323,7 +326,7 @@ impl Lane {
 impl Then {
     fn hear(self, written: bool) {
         match self {
-            // Members are told by the lane, which knows where they are.
+            // Members are told by the shard, which knows where they are.
             Self::Nobody | Self::Members(_) => {}
             Self::Beat { told, caller } => {
                 let [done, failed] = *told;
@@ -344,12 +347,12 @@ impl Then {
 
 /// Tells the core of time and of what was written, until the shard is another's.
 async fn run(
-    lane: Arc<Lane>,
+    group_shard: Arc<CoordinatorShard>,
     mut finished: mpsc::UnboundedReceiver<Written>,
     mut closed: oneshot::Receiver<()>,
 ) {
     loop {
-        let deadline = lane.core().next_deadline();
+        let deadline = group_shard.core().next_deadline();
         let wait = deadline.map(|due| Duration::from_millis(due.0.saturating_sub(now().0)));
         let due = async {
             match wait {
@@ -360,25 +363,25 @@ async fn run(
         tokio::select! {
             biased;
             written = finished.recv() => match written {
-                Some(written) => lane.finish(written),
+                Some(written) => group_shard.finish(written),
                 None => return,
             },
             _ = &mut closed => {
-                lane.close();
+                group_shard.close();
                 break;
             }
-            () = lane.wake.notified() => {
-                if lane.parked().closed {
+            () = group_shard.wake.notified() => {
+                if group_shard.parked().closed {
                     break;
                 }
             }
-            () = due => lane.hear(|now, core, effects| core.tick(now, effects)),
+            () = due => group_shard.hear(|now, core, effects| core.tick(now, effects)),
         }
     }
     // What is in flight is answered yet.
     finished.close();
     while let Some(written) = finished.recv().await {
-        lane.finish(written);
+        group_shard.finish(written);
     }
 }
 
@@ -396,16 +399,16 @@ fn draft(changes: &[Change]) -> Result<Draft, String> {
 }
 
 /// Reads all groups of a shard. Blocking.
-fn read(cell: &Cell, options: GroupOptions) -> Result<Coordinator, Failure> {
+fn read(actor: &StreamActor, options: GroupOptions) -> Result<Coordinator, Failure> {
     let failed = |error: &dyn std::fmt::Display| {
         tracing::error!(%error, "the groups of a shard cannot be read");
         Failure::new(Code::Storage, error.to_string()).with_retry(Retry::Retry)
     };
     let mut replay = Replay::new(options);
-    let Some(log) = cell.log() else {
+    let Some(log) = actor.log() else {
         return Err(failed(&"the groups' stream has no log"));
     };
-    let marks = cell.marks();
+    let marks = actor.marks();
     let read = log.replay(marks.start..marks.committed, |batch| {
         for record in Records::new(batch)? {
             let record = record?;

@@ -49,8 +49,8 @@ pub(super) async fn describe(
         }
         let found = coordinator(state, &group, Action::GroupConsume).await;
         described.push(match found {
-            Ok((group_id, lane)) => {
-                lane.look(|core| classic(&group_id, core.view(&group_id).as_ref()))
+            Ok((group_id, group_shard)) => {
+                group_shard.look(|core| classic(&group_id, core.view(&group_id).as_ref()))
             }
             Err(failure) => no_group(group, RawError::of(&failure.into())),
         });
@@ -114,7 +114,7 @@ pub(super) async fn describe_consumers(
         }
         let found = coordinator(state, &group, Action::GroupConsume).await;
         described.push(match found {
-            Ok((group_id, lane)) => {
+            Ok((group_id, group_shard)) => {
                 let principal = &state.principal;
                 // Of a member that reads more than the caller may, the rest is not named.
                 let may_see = |name: &TopicName| {
@@ -128,7 +128,8 @@ pub(super) async fn describe_consumers(
                         },
                     )
                 };
-                lane.look(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
+                group_shard
+                    .look(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
             }
             Err(failure) => no_consumers(group, RawError::of(&failure.into())),
         });
@@ -205,19 +206,19 @@ pub(super) async fn list_groups(
     };
     let mut found: BTreeMap<String, KafkaListing> = BTreeMap::new();
     for shard in 0..SHARDS {
-        let lane = match state
+        let group_shard = match state
             .conn
             .service
             .kafka_groups
-            .lane_at(&shared, ShardIndex(shard))
+            .group_shard_at(&shared, ShardIndex(shard))
             .await
         {
-            Ok(lane) => lane,
+            Ok(group_shard) => group_shard,
             // The caller asks the other coordinators too.
             Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,
             Err(failure) => return Err((caller, failure)),
         };
-        lane.look(|core| {
+        group_shard.look(|core| {
             for (group, protocol_type, view) in core.groups(&tenant) {
                 let kind = match view {
                     GroupView::Classic(_) => "classic",

@@ -20,7 +20,7 @@ use felix_model::routing::{KAFKA_GROUP_SHARDS as SHARDS, kafka_group_shard};
 use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
 use felix_wire::error::Failure;
 
-use self::coordinator::Lane;
+use self::coordinator::CoordinatorShard;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::operations::shared::Shared;
 
@@ -49,7 +49,7 @@ const OPTIONS: GroupOptions = GroupOptions {
 #[derive(Debug, Default)]
 pub(crate) struct KafkaGroups {
     handle: OnceLock<Arc<StreamHandle>>,
-    lanes: Mutex<Vec<(ShardIndex, Arc<Lane>)>>,
+    group_shards: Mutex<Vec<(ShardIndex, Arc<CoordinatorShard>)>>,
     opening: tokio::sync::Mutex<()>,
 }
 
@@ -83,49 +83,69 @@ fn shard_of(group_id: &GroupId) -> ShardIndex {
 
 impl KafkaGroups {
     /// The coordinator of a group.
-    async fn lane(&self, shared: &Arc<Shared>, group_id: &GroupId) -> Result<Arc<Lane>, Failure> {
-        self.lane_at(shared, shard_of(group_id)).await
+    async fn group_shard(
+        &self,
+        shared: &Arc<Shared>,
+        group_id: &GroupId,
+    ) -> Result<Arc<CoordinatorShard>, Failure> {
+        self.group_shard_at(shared, shard_of(group_id)).await
     }
 
     /// The coordinator of a shard. One whose shard was closed is replaced by one that reads it anew.
-    async fn lane_at(&self, shared: &Arc<Shared>, shard: ShardIndex) -> Result<Arc<Lane>, Failure> {
+    async fn group_shard_at(
+        &self,
+        shared: &Arc<Shared>,
+        shard: ShardIndex,
+    ) -> Result<Arc<CoordinatorShard>, Failure> {
         let handle = self.handle.get_or_init(|| shared.shards.handle(spec()));
-        if let Some(lane) = self.current(handle, shard) {
-            return Ok(lane);
+        if let Some(group_shard) = self.current(handle, shard) {
+            return Ok(group_shard);
         }
         // Outside the lock, so that a shard that waits for its replicas holds up no other.
         shared.shards.open(handle, shard).await?;
         // Two coordinators of one shard would each miss what the other writes.
         let _opening = self.opening.lock().await;
-        if let Some(lane) = self.current(handle, shard) {
-            return Ok(lane);
+        if let Some(group_shard) = self.current(handle, shard) {
+            return Ok(group_shard);
         }
-        let cell = shared.shards.open(handle, shard).await?;
-        let lane = Lane::open(cell, OPTIONS).await?;
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        lanes.retain(|(at, before)| {
+        let actor = shared.shards.open(handle, shard).await?;
+        let group_shard = CoordinatorShard::open(actor, OPTIONS).await?;
+        let mut group_shards = self
+            .group_shards
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        group_shards.retain(|(at, before)| {
             if *at == shard {
                 before.close();
             }
             *at != shard
         });
-        lanes.push((shard, Arc::clone(&lane)));
-        Ok(lane)
+        group_shards.push((shard, Arc::clone(&group_shard)));
+        Ok(group_shard)
     }
 
-    fn current(&self, handle: &StreamHandle, shard: ShardIndex) -> Option<Arc<Lane>> {
-        let cell = handle.open_cell(shard)?;
-        let lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        let (_, lane) = lanes.iter().find(|(at, _)| *at == shard)?;
-        lane.is_of(&cell).then(|| Arc::clone(lane))
+    fn current(&self, handle: &StreamHandle, shard: ShardIndex) -> Option<Arc<CoordinatorShard>> {
+        let actor = handle.open_actor(shard)?;
+        let group_shards = self
+            .group_shards
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (_, group_shard) = group_shards.iter().find(|(at, _)| *at == shard)?;
+        group_shard.is_of(&actor).then(|| Arc::clone(group_shard))
     }
 
     /// Forgets positions that nobody has used for long, and those of streams that are gone.
     pub(crate) fn sweep(&self, catalogue: &Catalogue) {
-        let lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        let lanes: Vec<_> = lanes.iter().map(|(_, lane)| Arc::clone(lane)).collect();
-        for lane in lanes {
-            lane.sweep(&|tenant, wanted| {
+        let group_shards = self
+            .group_shards
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let group_shards: Vec<_> = group_shards
+            .iter()
+            .map(|(_, group_shard)| Arc::clone(group_shard))
+            .collect();
+        for group_shard in group_shards {
+            group_shard.sweep(&|tenant, wanted| {
                 catalogue.tenant(tenant).is_some_and(|entry| {
                     let namespaces = entry.namespaces.values();
                     let mut streams = namespaces.flat_map(|it| it.streams.values());

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use felix_auth::{Action, Resource};
 use felix_engine::kafka_groups::{
-    CommitAsk, GroupId, GroupView, METADATA_BYTES_MAX, Partition, Position,
+    GroupId, GroupView, METADATA_BYTES_MAX, OffsetCommit, Partition, Position,
 };
 use felix_engine::membership::Who;
 use felix_model::StreamId;
@@ -51,7 +51,7 @@ pub(super) async fn commit(
     ask: &KafkaCommit,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
+    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupConsume).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
@@ -83,7 +83,7 @@ pub(super) async fn commit(
             }
         }
     }
-    let commit = CommitAsk {
+    let commit = OffsetCommit {
         who: Who {
             member: ask.member.as_str().into(),
             instance: ask.instance.as_ref().map(|name| name.as_str().into()),
@@ -91,7 +91,7 @@ pub(super) async fn commit(
         generation: ask.generation,
         positions,
     };
-    lane.write(caller, |core| match core.commit(&group_id, &commit) {
+    group_shard.write(caller, |core| match core.commit(&group_id, &commit) {
         Ok(changes) => (changes, Reply::Commit(errors)),
         Err(why) => {
             let error = not_committed(&why).number();
@@ -108,7 +108,7 @@ pub(super) async fn fetch(
     ask: &KafkaOffsets,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupConsume).await {
+    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupConsume).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
@@ -116,7 +116,7 @@ pub(super) async fn fetch(
         member: ask.member.as_ref().map_or("", Text::as_str).into(),
         instance: None,
     };
-    if let Err(why) = lane.look(|core| core.may_ask(&group_id, &who, ask.epoch)) {
+    if let Err(why) = group_shard.look(|core| core.may_ask(&group_id, &who, ask.epoch)) {
         let error = not_committed(&why).number();
         let streams = List::default();
         caller.answer(Ok(WireReply::KafkaOffsets(KafkaCommitted {
@@ -130,12 +130,14 @@ pub(super) async fn fetch(
             let mut streams = Vec::with_capacity(named.len());
             for of in named.iter() {
                 let found = numbered(state, &group_id, &of.namespace, &of.stream).await;
-                streams.push(lane.look(|core| committed(&of, found, core.positions(&group_id))));
+                streams.push(
+                    group_shard.look(|core| committed(&of, found, core.positions(&group_id))),
+                );
             }
             streams
         }
         None => {
-            let held = lane.look(|core| core.positions(&group_id).cloned());
+            let held = group_shard.look(|core| core.positions(&group_id).cloned());
             everything(state, &group_id, &held.unwrap_or_default())
         }
     };
@@ -222,11 +224,11 @@ pub(super) async fn forget(
     ask: &KafkaForget,
     caller: Caller,
 ) -> Result<(), Unanswered> {
-    let (group_id, lane) = match coordinator(state, &ask.group, Action::GroupManage).await {
+    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupManage).await {
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
-    let read = lane.look(|core| subscribed(core.view(&group_id).as_ref()));
+    let read = group_shard.look(|core| subscribed(core.view(&group_id).as_ref()));
     let (mut errors, mut partitions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
         let found = numbered(state, &group_id, &stream.namespace, &stream.stream).await;
@@ -245,7 +247,7 @@ pub(super) async fn forget(
             }
         }
     }
-    lane.write(caller, |core| {
+    group_shard.write(caller, |core| {
         match core.forget_positions(&group_id, &partitions) {
             Ok(changes) => (changes, Reply::Forget(errors)),
             Err(why) => {
@@ -333,9 +335,9 @@ pub(super) async fn delete(
         let found = coordinator(state, &group, Action::GroupManage).await;
         errors.push(match found {
             Err(failure) => RawError::of(&failure.into()).number(),
-            Ok((group_id, lane)) => {
+            Ok((group_id, group_shard)) => {
                 let foreign = foreign(state, &group_id);
-                lane.delete(&group_id, &foreign).await
+                group_shard.delete(&group_id, &foreign).await
             }
         });
     }

@@ -84,14 +84,14 @@ async fn try_append(
         handle: Arc::clone(&handle),
         index,
     };
-    let cell = shard.cell(&shared).await?;
-    same_generation(ask.generation, &cell).map_err(|error| {
-        let message = format!("the shard's generation is {}", cell.generation().0);
+    let actor = shard.actor(&shared).await?;
+    same_generation(ask.generation, &actor).map_err(|error| {
+        let message = format!("the shard's generation is {}", actor.generation().0);
         failure(Code::NotLeader, error, message)
     })?;
     let batch = Admitted {
         shard: index,
-        cell: Arc::clone(&cell),
+        actor: Arc::clone(&actor),
         draft,
         size: Size {
             records,
@@ -123,7 +123,7 @@ async fn try_append(
         true
     })
     .await?;
-    Ok(cell.marks().start)
+    Ok(actor.marks().start)
 }
 
 /// Whether a batch may be appended, by its header, its checksum and its records.

@@ -11,7 +11,7 @@ use felix_wire::extension::raw::{
 use felix_wire::extension::requests::{List, Reply};
 use felix_wire::publish::Names;
 
-use super::lookup::{cell, list};
+use super::lookup::{actor, list};
 use super::{Shard, answer, own_tenant};
 use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::{Kind, StreamSpec};
@@ -189,7 +189,7 @@ const EMPTY: DescribedShard = DescribedShard {
 
 /// Whether a shard is neither open nor on disk. In a cluster it could be on another disk.
 async fn is_unused(shared: &Shared, shard: &Shard) -> bool {
-    if shard.handle.open_cell(shard.index).is_some()
+    if shard.handle.open_actor(shard.index).is_some()
         || shared.names.catalogue().cluster().is_formed()
     {
         return false;
@@ -215,15 +215,15 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             shards.push(EMPTY);
             continue;
         }
-        shards.push(match cell(shared, &shard).await {
-            Ok(cell) => {
-                let marks = cell.marks();
+        shards.push(match actor(shared, &shard).await {
+            Ok(actor) => {
+                let marks = actor.marks();
                 DescribedShard {
                     error: 0,
-                    generation: cell.generation().0.into(),
+                    generation: actor.generation().0.into(),
                     start: marks.start.0,
                     high_watermark: marks.committed.0,
-                    bytes: cell.log().map_or(0, |log| log.reader().bytes()),
+                    bytes: actor.log().map_or(0, |log| log.reader().bytes()),
                 }
             }
             Err(error) => DescribedShard {

@@ -24,7 +24,7 @@ use super::{Shard, own_tenant, same_generation};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_SHARDS_MAX, FETCH_WAIT_MAX, FETCHED_UNREAD_BYTES};
 use crate::logs::log::Marks;
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::events::log;
 use crate::protocol::extensions::calls::Caller;
@@ -56,7 +56,7 @@ struct Collected {
     batches: Vec<Bytes>,
     bytes: usize,
     has_error: bool,
-    cells: Vec<Arc<Cell>>,
+    actors: Vec<Arc<StreamActor>>,
 }
 
 /// What a look at one shard came to.
@@ -139,7 +139,7 @@ async fn later(fetch: Fetch, caller: Caller, deadline: Instant) {
         }
         match &watch {
             // What was committed since the first look is seen by the second, which comes at once.
-            None => watch = Some(Watch::new(found.cells.iter())),
+            None => watch = Some(Watch::new(found.actors.iter())),
             Some(watch) => {
                 watch.woken(deadline).await;
             }
@@ -156,12 +156,12 @@ impl Fetch {
                 collected.refuse(shard.as_ref().err().copied());
                 continue;
             };
-            let cell = shard.handle.open_cell(shard.index)?;
-            if is_of_earlier(ask, &cell) {
+            let actor = shard.handle.open_actor(shard.index)?;
+            if is_of_earlier(ask, &actor) {
                 return None;
             }
             let room = self.room(&collected, ask);
-            let looked = look(&cell, ask, room)?;
+            let looked = look(&actor, ask, room)?;
             collected.take(looked, ask);
         }
         Some(collected)
@@ -178,8 +178,8 @@ impl Fetch {
                     continue;
                 }
             };
-            let cell = match shard.cell(&self.shared).await {
-                Ok(cell) => cell,
+            let actor = match shard.actor(&self.shared).await {
+                Ok(actor) => actor,
                 Err(failure) => {
                     collected.refuse(Some(RawError::of(&failure.into())));
                     continue;
@@ -190,18 +190,18 @@ impl Fetch {
             } else {
                 Room::NONE
             };
-            match parting(&cell, ask).await {
+            match parting(&actor, ask).await {
                 Ok(None) => {
-                    let looked = match look(&cell, ask, room) {
+                    let looked = match look(&actor, ask, room) {
                         Some(looked) => looked,
-                        None => read(&cell, ask, room).await,
+                        None => read(&actor, ask, room).await,
                     };
                     collected.take(looked, ask);
                 }
-                Ok(Some(end)) => collected.part(cell.marks(), &end),
+                Ok(Some(end)) => collected.part(actor.marks(), &end),
                 Err(error) => collected.refuse(Some(error)),
             }
-            collected.cells.push(cell);
+            collected.actors.push(actor);
         }
         collected
     }
@@ -299,20 +299,20 @@ impl Collected {
 }
 
 /// Whether the asker's last record is of an earlier generation than the shard's, so that its log may end otherwise.
-fn is_of_earlier(ask: &FetchShard, cell: &Cell) -> bool {
-    let current = u64::from(cell.generation().0);
+fn is_of_earlier(ask: &FetchShard, actor: &StreamActor) -> bool {
+    let current = u64::from(actor.generation().0);
     ask.last_generation.is_some_and(|last| last < current)
 }
 
 /// Where the asker's log and ours part, if they do: its last record is of a generation that ended here before it.
-async fn parting(cell: &Arc<Cell>, ask: &FetchShard) -> Result<Option<EpochEnd>, RawError> {
-    let (Some(of), Some(log)) = (ask.last_generation, cell.log()) else {
+async fn parting(actor: &Arc<StreamActor>, ask: &FetchShard) -> Result<Option<EpochEnd>, RawError> {
+    let (Some(of), Some(log)) = (ask.last_generation, actor.log()) else {
         return Ok(None);
     };
-    if !is_of_earlier(ask, cell) {
+    if !is_of_earlier(ask, actor) {
         return Ok(None);
     }
-    let (marks, reader) = (cell.marks(), log.reader());
+    let (marks, reader) = (actor.marks(), log.reader());
     let end = blocking(move || end_of(&reader, of, marks.start, marks.committed)).await?;
     let is_before = |number: i64, other: u64| u64::try_from(number).is_ok_and(|it| it < other);
     let parts = is_before(end.generation, of) || is_before(end.end, ask.offset);
@@ -321,12 +321,12 @@ async fn parting(cell: &Arc<Cell>, ask: &FetchShard) -> Result<Option<EpochEnd>,
 }
 
 /// What is in memory of a shard; `None` when the log has to be read.
-fn look(cell: &Arc<Cell>, ask: &FetchShard, room: Room) -> Option<Result<Found, RawError>> {
-    if let Err(error) = same_generation(ask.generation, cell) {
+fn look(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Option<Result<Found, RawError>> {
+    if let Err(error) = same_generation(ask.generation, actor) {
         return Some(Err(error));
     }
     let from = Offset(ask.offset);
-    let (marks, recent) = cell.recent(from, room.bytes as u64);
+    let (marks, recent) = actor.recent(from, room.bytes as u64);
     if from < marks.start || from > marks.committed {
         return Some(Err(RawError::OffsetOutOfRange));
     }
@@ -375,15 +375,15 @@ fn raw(batch: &Batch) -> Result<Bytes, RawError> {
 }
 
 /// Reads a shard's log.
-async fn read(cell: &Arc<Cell>, ask: &FetchShard, room: Room) -> Result<Found, RawError> {
-    let Some(log) = cell.log() else {
+async fn read(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Result<Found, RawError> {
+    let Some(log) = actor.log() else {
         // What an in-memory stream does not hold any more is gone.
         return Err(RawError::OffsetOutOfRange);
     };
-    let cell = Arc::clone(cell);
+    let actor = Arc::clone(actor);
     let from = Offset(ask.offset);
     let reading = tokio::task::spawn_blocking(move || {
-        let until = cell.marks().committed;
+        let until = actor.marks().committed;
         let page = match log.reader().read(from, room.bytes, until) {
             Ok(page) => page,
             Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => {
@@ -399,7 +399,7 @@ async fn read(cell: &Arc<Cell>, ask: &FetchShard, room: Room) -> Result<Found, R
         let batches: Vec<_> = batches
             .collect::<Result<_, _>>()
             .map_err(|_| RawError::CorruptMessage)?;
-        found(cell.marks(), &batches, room)
+        found(actor.marks(), &batches, room)
     });
     reading.await.unwrap_or(Err(RawError::StorageError))
 }

@@ -15,7 +15,7 @@ use felix_wire::publish::Names;
 
 use super::{Shard, answer, own_tenant, same_generation, signed};
 use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
@@ -147,9 +147,9 @@ fn unreadable(refused: &ReadRefused) -> RawError {
     }
 }
 
-pub(super) async fn cell(shared: &Shared, shard: &Shard) -> Result<Arc<Cell>, RawError> {
-    let cell = shard.cell(shared).await;
-    cell.map_err(|failure| RawError::of(&Refused::from(failure)))
+pub(super) async fn actor(shared: &Shared, shard: &Shard) -> Result<Arc<StreamActor>, RawError> {
+    let actor = shard.actor(shared).await;
+    actor.map_err(|failure| RawError::of(&Refused::from(failure)))
 }
 
 pub(super) async fn blocking<T: Send + 'static>(
@@ -162,14 +162,14 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<OffsetFound, RawError> {
-    let cell = cell(shared, shard).await?;
-    same_generation(ask.generation, &cell)?;
-    let marks = cell.marks();
+    let actor = actor(shared, shard).await?;
+    same_generation(ask.generation, &actor)?;
+    let marks = actor.marks();
     let at = |offset: Offset| OffsetFound {
         error: 0,
         offset: signed(offset),
         timestamp_ms: -1,
-        generation: i64::from(cell.generation().0),
+        generation: i64::from(actor.generation().0),
     };
     let none = OffsetFound {
         error: 0,
@@ -177,7 +177,7 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
         timestamp_ms: -1,
         generation: -1,
     };
-    let reader = cell.log().map(|log| log.reader());
+    let reader = actor.log().map(|log| log.reader());
     match (ask.at, reader) {
         (place::LATEST, _) => Ok(at(marks.committed)),
         (place::EARLIEST | place::EARLIEST_LOCAL, None) => Ok(at(marks.start)),
@@ -185,7 +185,7 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
             let (start, end) = (marks.start, marks.committed);
             let found = blocking(move || generation_at(&reader, start, end)).await?;
             Ok(OffsetFound {
-                generation: found.map_or_else(|| i64::from(cell.generation().0), i64::from),
+                generation: found.map_or_else(|| i64::from(actor.generation().0), i64::from),
                 ..at(start)
             })
         }
@@ -292,9 +292,9 @@ const NO_END: EpochEnd = EpochEnd {
 };
 
 async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd, RawError> {
-    let cell = cell(shared, shard).await?;
-    same_generation(ask.generation, &cell)?;
-    let (marks, current) = (cell.marks(), u64::from(cell.generation().0));
+    let actor = actor(shared, shard).await?;
+    same_generation(ask.generation, &actor)?;
+    let (marks, current) = (actor.marks(), u64::from(actor.generation().0));
     let of = ask.of;
     if of == current {
         return Ok(EpochEnd {
@@ -303,7 +303,7 @@ async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd,
             end: signed(marks.committed),
         });
     }
-    let Some(log) = cell.log().filter(|_| of < current) else {
+    let Some(log) = actor.log().filter(|_| of < current) else {
         return Ok(NO_END);
     };
     let reader = log.reader();

@@ -19,7 +19,7 @@ use felix_wire::extension::requests::{Ask, Reply};
 
 use super::calls::{Caller, Turn};
 use crate::logs::stream::StreamHandle;
-use crate::logs::stream::shard::Cell;
+use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::stream::StreamState;
 
@@ -106,7 +106,7 @@ pub(crate) struct Shard {
 
 impl Shard {
     /// The shard, opened if need be.
-    pub(crate) async fn cell(&self, shared: &Shared) -> Result<Arc<Cell>, Failure> {
+    pub(crate) async fn actor(&self, shared: &Shared) -> Result<Arc<StreamActor>, Failure> {
         if self.index.0 >= self.handle.spec().shards {
             return Err(no_such_shard(self.index.0));
         }
@@ -123,8 +123,8 @@ pub(crate) fn no_such_shard(shard: u32) -> Failure {
 }
 
 /// Whether the caller's generation is the shard's.
-pub(crate) fn same_generation(asked: Option<u64>, cell: &Cell) -> Result<(), RawError> {
-    let generation = u64::from(cell.generation().0);
+pub(crate) fn same_generation(asked: Option<u64>, actor: &StreamActor) -> Result<(), RawError> {
+    let generation = u64::from(actor.generation().0);
     match asked {
         Some(asked) if asked < generation => Err(RawError::FencedLeaderEpoch),
         Some(asked) if asked > generation => Err(RawError::UnknownLeaderEpoch),

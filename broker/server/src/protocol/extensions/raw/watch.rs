@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::logs::stream::shard::{Cell, CommitWatch};
+use crate::logs::stream::shard::{CommitWatch, StreamActor};
 
 /// One who waits. Commits that came since it began to, or since it last woke, wake it at once.
 #[derive(Debug)]
@@ -15,10 +15,10 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new<'a>(cells: impl Iterator<Item = &'a Arc<Cell>>) -> Self {
+    pub(super) fn new<'a>(actors: impl Iterator<Item = &'a Arc<StreamActor>>) -> Self {
         let waker = Arc::new(Notify::new());
         Self {
-            _shards: cells.map(|cell| cell.watch(&waker)).collect(),
+            _shards: actors.map(|actor| actor.watch(&waker)).collect(),
             waker,
         }
     }

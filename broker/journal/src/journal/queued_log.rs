@@ -20,7 +20,7 @@ use crate::log::{
 
 /// A log with its inbox. Whoever holds `writer` may take from the inbox, so batches are written in the order in which
 /// they were queued, by whichever thread.
-pub(super) struct Cell {
+pub(super) struct QueuedLog {
     inbox: Mutex<Inbox>,
     writer: Mutex<Writer>,
     sync: SyncMode,
@@ -51,19 +51,19 @@ pub(super) struct Writer {
     last_write: Instant,
 }
 
-impl fmt::Debug for Cell {
+impl fmt::Debug for QueuedLog {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
-            .debug_struct("Cell")
+            .debug_struct("QueuedLog")
             .field("sync", &self.sync)
             .finish_non_exhaustive()
     }
 }
 
 /// A log that is held.
-pub(super) struct Held<'a>(MutexGuard<'a, Writer>);
+pub(super) struct WriterGuard<'a>(MutexGuard<'a, Writer>);
 
-impl std::ops::Deref for Held<'_> {
+impl std::ops::Deref for WriterGuard<'_> {
     type Target = Log;
 
     fn deref(&self) -> &Log {
@@ -71,13 +71,13 @@ impl std::ops::Deref for Held<'_> {
     }
 }
 
-impl std::ops::DerefMut for Held<'_> {
+impl std::ops::DerefMut for WriterGuard<'_> {
     fn deref_mut(&mut self) -> &mut Log {
         &mut self.0.log
     }
 }
 
-impl Cell {
+impl QueuedLog {
     pub(super) fn new(
         log: Log,
         sync: SyncMode,
@@ -112,8 +112,8 @@ impl Cell {
     }
 
     /// Holds the log. Nothing is written meanwhile.
-    pub(super) fn log(&self) -> Held<'_> {
-        Held(self.writer())
+    pub(super) fn log(&self) -> WriterGuard<'_> {
+        WriterGuard(self.writer())
     }
 
     /// Writes one group; whether there is more.

@@ -14,8 +14,8 @@ use quinn::SendStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::frames::Frames;
+use crate::in_process::NearCall;
 use crate::limits::{CALL_BYTES, CALLS_UNANSWERED};
-use crate::near::NearCall;
 use crate::publish::{Outbox, TokenUsed};
 use crate::session::{NotAsked, Opened, ran_out};
 
@@ -25,12 +25,12 @@ pub(crate) enum Line {
     /// A stream; it ends with its connection.
     Stream(Arc<Shared>),
     /// Into a broker of this process.
-    Near(Arc<NearLine>),
+    Near(Arc<InProcessLine>),
 }
 
 /// The way into a broker of this process.
 #[derive(Debug)]
-pub(crate) struct NearLine {
+pub(crate) struct InProcessLine {
     calls: mpsc::Sender<NearCall>,
     /// The token ran out.
     over: AtomicBool,
@@ -76,7 +76,7 @@ enum Over {
         shared: Arc<Shared>,
         correlation: u64,
     },
-    Near(Arc<NearLine>),
+    Near(Arc<InProcessLine>),
 }
 
 impl Sent {
@@ -112,7 +112,7 @@ impl Drop for Sent {
     }
 }
 
-impl NearLine {
+impl InProcessLine {
     async fn send(self: &Arc<Self>, call: &Call) -> Result<Sent, NotAsked> {
         let (answer, answered) = oneshot::channel();
         let sent = self.calls.send((call.clone(), answer)).await;
@@ -154,7 +154,7 @@ impl Line {
 
     /// A way into a broker of this process.
     pub(crate) fn near(calls: mpsc::Sender<NearCall>, key: TokenUsed) -> Self {
-        Self::Near(Arc::new(NearLine {
+        Self::Near(Arc::new(InProcessLine {
             calls,
             over: AtomicBool::new(false),
             key,

@@ -22,9 +22,9 @@ use crate::backoff::{self, Backoff};
 use crate::client::Inner;
 use crate::error::{CallFailed, Refused, Retry};
 use crate::groups::millis_u32;
+use crate::in_process::Near;
 use crate::limits::HOPS_MAX;
 use crate::link::Link;
-use crate::near::Near;
 use crate::publish::TokenUsed;
 use crate::session::{CALLS, NotAsked, is_about_token, open, ran_out};
 

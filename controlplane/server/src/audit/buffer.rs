@@ -34,7 +34,7 @@ pub(crate) struct Note<'a> {
 /// What is new is written at once. What repeats is counted, and the counts are written once a round: whoever fails a
 /// thousand times a second makes two lines in a round, and a crash takes counts but no first time.
 #[derive(Debug, Default)]
-pub(crate) struct Notebook {
+pub(crate) struct AuditBuffer {
     notes: Mutex<Notes>,
     news: Notify,
     /// Held while something is written, so that whoever writes after somebody has what that one took behind him.
@@ -76,7 +76,7 @@ struct Page {
     records: Vec<(Key, AuditRecord)>,
 }
 
-impl Notebook {
+impl AuditBuffer {
     /// Notes something about the request that is being answered.
     pub(crate) fn note(&self, note: Note<'_>) {
         let current = request::current();
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn after_a_crowd_rounds_are_longer_and_then_as_before() {
-        let book = Notebook::default();
+        let book = AuditBuffer::default();
         assert_eq!(book.pause(), AUDIT_PAUSE);
         for n in 0..=AUDIT_NOTES_PER_TENANT_MAX {
             add(&mut book.guard(), None, key(&n.to_string()), "");
