@@ -12,7 +12,12 @@ tool_programs() {
   timeout --foreground 60m cargo build --workspace --bins --tests --examples --locked --quiet
 }
 
-tool_cc() { debian cc build-essential; }
+# Only felix-pipeline needs more than the compiler: it builds librdkafka.
+tool_cc() {
+  debian c++ build-essential && debian cmake cmake && debian pkg-config pkg-config &&
+    { pkg-config --exists openssl zlib || apt_install libssl-dev zlib1g-dev; }
+}
+
 tool_rustfmt() { cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt; }
 tool_clippy() { cargo clippy --version >/dev/null 2>&1 || rustup component add clippy; }
 tool_go() { debian go golang-go; }

@@ -1,0 +1,1 @@
+//! Moves records between Kafka topics and Felix streams with a named delivery guarantee.
