@@ -85,7 +85,8 @@ pub(crate) fn manifests(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let mut found = Vec::new();
     for member in &workspace.members {
         let text = tree.text(&member.manifest);
-        if !text.contains("[lints]\nworkspace = true") {
+        // The Node.js addon says in its manifest why it cannot.
+        if member.name != "felix-node" && !text.contains("[lints]\nworkspace = true") {
             found.push(Complaint::new(
                 &member.manifest,
                 0,

@@ -1,0 +1,1 @@
+//! Runs the Rust client for the Python and Node.js packages.

@@ -1,0 +1,1 @@
+//! Exposes `felix-bridge` to Python.
