@@ -198,7 +198,7 @@ services:
       test: ["CMD", "felix-ready", "8787", "/live"]
     volumes:
       - trust:/etc/felix/trust:ro
-      - ./clients/felixctl/src/dev/board.toml:/etc/felix-gateway/scope.toml:ro
+      - ./clients/dev/src/board.toml:/etc/felix-gateway/scope.toml:ro
       - ./clients/typescript/examples/whiteboard/dist:/srv/whiteboard:ro
 
   prometheus:

@@ -6,12 +6,19 @@
 //!
 //! Begin with [`load`], which turns defaults, a file and the environment into a typed configuration.
 
+mod duration;
 mod export;
-mod life;
+mod lifecycle;
+mod private_file;
 mod settings;
+mod size;
 mod slots;
+pub mod text;
 
+pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
-pub use life::{log_to_stderr, stop_signal};
+pub use lifecycle::{log_to_stderr, stop_signal};
+pub use private_file::write_private;
 pub use settings::{LoadRefused, flag, list, load, to_toml};
+pub use size::{BadSize, show_size, size};
 pub use slots::{Slot, Slots};

@@ -2,10 +2,10 @@
 //! crash in the middle of a write must leave the old file or the new one, never half of either.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
+pub use felix_process::write_private;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::Connection;
@@ -245,44 +245,10 @@ pub enum Taken {
     Replace,
 }
 
-/// Writes a file that only its owner may read, as a whole or not at all: a new file beside it
-/// under a name nobody can guess, flushed, renamed over the old one, the directory flushed.
-///
-/// # Errors
-/// When any of these steps fails; the old file is still there then.
-pub fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let directory = match file.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    fs::create_dir_all(directory)?;
-    let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = directory.join(format!(".{name}.{:016x}", random()?));
-    let written = write_new(&temporary, bytes).and_then(|()| fs::rename(&temporary, file));
-    if let Err(error) = written {
-        // The error that matters is the first one; what is left behind is an unused file.
-        let _ = fs::remove_file(&temporary);
-        return Err(error);
-    }
-    File::open(directory)?.sync_all()
-}
-
-fn write_new(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.open(file)?;
-    file.write_all(bytes)?;
-    file.sync_all()
-}
-
-fn random() -> io::Result<u64> {
-    getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn connection(tenant: &str) -> Connection {

@@ -29,7 +29,6 @@ pub mod settings;
 pub mod sign_in;
 pub mod suggest;
 pub mod surroundings;
-mod text;
 pub mod trust;
 
 use std::ffi::OsString;
@@ -38,6 +37,7 @@ use std::pin::Pin;
 
 use clap::FromArgMatches as _;
 use clap::error::ErrorKind;
+use felix_process::text;
 
 use cli::Cli;
 use exit::{Exit, Failure};

@@ -7,7 +7,7 @@ use felix_client::{Client, Record};
 use felix_controlplane_client::Held;
 use tokio::task::JoinHandle;
 
-use super::ready::Ready;
+use super::Ready;
 use super::seed::{NAMESPACE, STREAM, TENANT};
 use crate::commands::{App, seen};
 use crate::exit::Failure;

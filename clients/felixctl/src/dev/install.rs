@@ -11,7 +11,7 @@ use felix_meta::record::Grouping;
 use felix_model::TenantId;
 use serde_json::{Value, json};
 
-use super::{certificate, seed};
+use super::{certificates, seed};
 use crate::api;
 use crate::cli;
 use crate::commands::App;
@@ -43,7 +43,7 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
         .await
         .map_err(|error| Failure::failed(error.to_string()))?;
     fs::create_dir_all(&args.directory).map_err(|error| failed(&args.directory, &error))?;
-    certificate::prepare(&args.directory.join("tls"))
+    certificates(&args.directory.join("tls"))
         .map_err(|error| Failure::failed(error.to_string()))?;
     let plain = api::Api::new(
         &url,

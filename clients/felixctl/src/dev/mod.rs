@@ -1,42 +1,25 @@
 //! `felixctl dev`: a control plane, a gateway and one or more brokers, with sample content.
 
-mod broker;
-mod browsers;
-mod certificate;
-mod cluster;
+mod announce;
 mod demo;
-mod home;
 mod install;
-mod node;
-mod ports;
-mod provider;
 mod ready;
-mod roles;
-mod seed;
-mod tokens;
-mod told;
-
-pub use certificate::{CertificateFailed, Files, prepare as certificates};
-pub(crate) use cluster::run_broker;
-pub use home::Home;
-pub use install::run as install;
-pub use node::Node;
-pub use ports::{NoRoom, Ports};
-pub use provider::{CLIENT_ID, Provider, ProviderFailed};
-pub use ready::{CONTEXT, ContextState, Ready, ReadyNode};
 
 use std::time::Instant;
 
-use told::Told;
+pub use felix_dev::{
+    BOOTSTRAP_SECRET_FILE, BOOTSTRAP_URL_FILE, CLIENT_ID, CertificateFailed, Files, Home, NoRoom,
+    Node, Ports, Provider, ProviderFailed, Ready, ReadyNode, certificates,
+};
+use felix_dev::{FailureKind, seed};
+use felix_process::stop_signal;
+pub use install::run as install;
+pub use ready::{CONTEXT, ContextState};
 
+use self::announce::Announced;
 use crate::cli;
 use crate::commands::App;
 use crate::exit::{Exit, Failure};
-
-/// File of the data directory that holds the secret of the bootstrap listener.
-pub const BOOTSTRAP_SECRET_FILE: &str = "bootstrap.secret";
-/// File of the data directory that says where the bootstrap listener is while the node runs.
-pub const BOOTSTRAP_URL_FILE: &str = "bootstrap.url";
 
 /// Starts a node, tells the world, and serves until Ctrl-C or SIGTERM; then stops it cleanly. A
 /// second Ctrl-C does not wait.
@@ -54,23 +37,27 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
             None => Home::kept(&app.surroundings.dev_dir()?)?,
         }
     };
-    let stop = stop_signal()?;
+    let stop = stop_signal();
     let (node, ready) = Box::pin(Node::start_with(home, &ports, args.nodes)).await?;
     let context = save_context(app, args, &ready);
     // The ready file comes last: whoever waits for it may count on everything else.
     if let Some(file) = &args.ready_file {
         ready.write(file)?;
     }
-    let told = Told {
+    let announced = Announced {
         context: match context {
             ContextState::Selected => Some(app.config_file()?),
             ContextState::Skipped | ContextState::Failed(_) => None,
         },
         ready_file: args.ready_file.clone(),
     };
-    let telling = tokio::spawn(told.keep(ready.clone(), node.tokens()));
-    app.output
-        .say(&ready.screen(app.output.style, &context, started.elapsed().as_millis()))?;
+    let telling = tokio::spawn(announced.keep(ready.clone(), node.tokens()));
+    app.output.say(&ready::screen(
+        &ready,
+        app.output.style,
+        &context,
+        started.elapsed().as_millis(),
+    ))?;
     let demo = if args.demo {
         Some(demo::start(app, &ready, node.tokens().0).await?)
     } else {
@@ -83,7 +70,7 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
     }
     app.output.say("stopping")?;
     tokio::select! {
-        stopped = node.stop() => stopped,
+        stopped = node.stop() => Ok(stopped?),
         _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, "stopped at once")),
     }
 }
@@ -94,7 +81,7 @@ fn save_context(app: &App, args: &cli::Dev, ready: &Ready) -> ContextState {
     }
     let saved = app
         .config_file()
-        .and_then(|file| Ok(ready.save_context(&file)?));
+        .and_then(|file| Ok(ready::save_context(ready, &file)?));
     // A node without a context is a node all the same: the ready file and flags still work.
     match saved {
         Ok(()) => ContextState::Selected,
@@ -102,32 +89,21 @@ fn save_context(app: &App, args: &cli::Dev, ready: &Ready) -> ContextState {
     }
 }
 
-/// Ends when the process is told to stop. The handlers are in place when this returns, so a signal
-/// during the start is not lost.
-fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
+/// `felixctl dev-broker PLAN`: one broker of a development cluster.
+pub(crate) async fn run_broker(app: &App, plan: &std::path::Path) -> Result<(), Failure> {
+    Ok(felix_dev::run_broker(plan, &|line| app.output.text(line)).await?)
 }
 
-fn start_failed(what: &str, error: &dyn std::error::Error) -> Failure {
-    let message = format!("{what} cannot start: {error}");
-    let failure = Failure::failed(message.clone());
-    // All of them say it in their own words, and all words end in the system's.
-    if message.contains("in use") {
-        return Failure {
-            exit: Exit::Conflict,
-            ..failure
+impl From<felix_dev::Failure> for Failure {
+    fn from(failure: felix_dev::Failure) -> Self {
+        let exit = match failure.kind {
+            FailureKind::Usage => Exit::Usage,
+            FailureKind::Conflict => Exit::Conflict,
+            FailureKind::Other => Exit::Failed,
+        };
+        Self {
+            hint: failure.hint,
+            ..Self::new(exit, failure.message)
         }
-        .with_hint(
-            "another node may be running; --port-base moves the ports, --data-dir the directory",
-        );
     }
-    failure
 }

@@ -1,113 +1,16 @@
-//! What the development node tells the world once it is ready: the ready file for programs, the
-//! context for later commands, the lines on the screen for people.
+//! Saves the context of a development node and prints its addresses.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use serde::Serialize;
+use felix_dev::Ready;
 
-use super::broker::BrokerPlan;
 use crate::cli::Connection;
-use crate::contexts::{Contexts, ContextsRefused, Taken, write_private};
-use crate::exit::Failure;
+use crate::contexts::{Contexts, ContextsRefused, Taken};
 use crate::output::Style;
 use crate::secret::Secret;
 
 /// Name of the context that `dev` writes.
 pub const CONTEXT: &str = "dev";
-
-/// How to connect to the node. This is the content of the ready file; its keys do not change.
-#[derive(Clone, Serialize)]
-pub struct Ready {
-    /// Addresses for clients, `host:port`.
-    pub brokers: Vec<String>,
-    /// File with the authority to trust.
-    pub ca_file: PathBuf,
-    /// Name in the certificate.
-    pub server_name: String,
-    /// The tenant.
-    pub tenant: String,
-    /// The namespace.
-    pub namespace: String,
-    /// Token for brokers.
-    pub token: String,
-    /// Address of the control plane.
-    pub controlplane_url: String,
-    /// Token for the control plane.
-    pub controlplane_token: String,
-    /// The broker's metrics and administration listener.
-    pub broker_admin_url: String,
-    /// The listener that mints tokens.
-    pub bootstrap_url: String,
-    /// Where Kafka clients connect: `host:port` of each listener, separated by commas.
-    pub kafka_bootstrap: String,
-    /// Where browsers and their programs connect.
-    pub gateway_url: String,
-    /// The console, for people.
-    pub console_url: String,
-    /// The whiteboard, for people.
-    pub whiteboard_url: String,
-    /// The development identity provider, as its tokens name it.
-    pub issuer_url: String,
-    /// Where the data is; null when it goes with the process.
-    pub data_dir: Option<PathBuf>,
-    /// The brokers and their processes.
-    pub nodes: Vec<ReadyNode>,
-}
-
-/// One broker in the ready file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ReadyNode {
-    /// Its name, as `felixctl shard ls` shows it.
-    pub name: String,
-    /// Its address for clients.
-    pub address: String,
-    /// The address of its Kafka listener.
-    pub kafka_address: String,
-    /// Its metrics and administration listener.
-    pub admin_url: String,
-    /// Its latest process.
-    pub pid: u32,
-    /// Where its logs are.
-    pub data_dir: PathBuf,
-    /// The arguments that start it again, program first.
-    pub command: Vec<String>,
-    #[serde(skip)]
-    pub(super) pid_file: Option<PathBuf>,
-}
-
-impl ReadyNode {
-    /// A broker in this process.
-    pub(super) fn new(plan: &BrokerPlan, command: Vec<String>) -> Self {
-        Self {
-            name: plan.name.clone(),
-            address: plan.ports.broker.to_string(),
-            kafka_address: plan.ports.kafka.to_string(),
-            admin_url: format!("http://{}", plan.ports.broker_admin),
-            pid: std::process::id(),
-            data_dir: plan.data_dir.clone(),
-            command,
-            pid_file: None,
-        }
-    }
-}
-
-pub(super) fn own_command() -> Vec<String> {
-    std::env::args_os()
-        .map(|arg| arg.to_string_lossy().into_owned())
-        .collect()
-}
-
-/// The arguments that run felixctl, which another program may embed as its subcommand `felixctl`.
-pub(super) fn program() -> std::io::Result<Vec<String>> {
-    let mut program = vec![std::env::current_exe()?.display().to_string()];
-    program.extend(
-        own_command()
-            .into_iter()
-            .nth(1)
-            .filter(|arg| arg == "felixctl"),
-    );
-    Ok(program)
-}
 
 fn shell_word(word: &str) -> String {
     if word
@@ -119,153 +22,136 @@ fn shell_word(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-impl std::fmt::Debug for Ready {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Ready")
-            .field("brokers", &self.brokers)
-            .field("controlplane_url", &self.controlplane_url)
-            .finish_non_exhaustive()
-    }
+/// Writes and selects the context `dev`.
+///
+/// # Errors
+/// When the contexts cannot be read or written.
+pub(super) fn save_context(ready: &Ready, file: &Path) -> Result<(), ContextsRefused> {
+    let mut contexts = Contexts::load(file)?;
+    let connection = Connection {
+        brokers: Some(ready.brokers.clone()),
+        tenant: Some(ready.tenant.clone()),
+        namespace: Some(ready.namespace.clone()),
+        token: Some(ready.token.as_str().into()),
+        token_file: None,
+        service_account_key_file: None,
+        controlplane_url: Some(ready.controlplane_url.clone()),
+        controlplane_token: Some(ready.controlplane_token.as_str().into()),
+        controlplane_token_file: None,
+        controlplane_ca_file: None,
+        ca_file: Some(ready.ca_file.clone()),
+        client_cert_file: None,
+        client_key_file: None,
+        server_name: Some(ready.server_name.clone()),
+        broker_admin_url: Some(ready.broker_admin_url.clone()),
+        sign_in: None,
+    };
+    contexts.add(CONTEXT, connection, Taken::Replace)?;
+    contexts.select(CONTEXT)?;
+    contexts.save(file)
 }
 
-impl Ready {
-    /// Writes the ready file. It appears whole or not at all, so whoever waits for it can read it
-    /// at once, and only its owner can, because it holds tokens.
-    ///
-    /// # Errors
-    /// When it cannot be written.
-    pub fn write(&self, file: &Path) -> Result<(), Failure> {
-        let mut text = serde_json::to_string_pretty(self)
-            .map_err(|error| Failure::failed(error.to_string()))?;
-        text.push('\n');
-        write_private(file, text.as_bytes())
-            .map_err(|error| Failure::failed(format!("{}: {error}", file.display())))
+/// Puts the tokens of `ready` into the context `dev` in place of those of `before`. A context that was changed or
+/// removed meanwhile is somebody else's, and stays as it is; which one is selected does too.
+///
+/// # Errors
+/// When the contexts cannot be read or written.
+pub(super) fn renew_context(
+    ready: &Ready,
+    file: &Path,
+    before: &Ready,
+) -> Result<(), ContextsRefused> {
+    let mut contexts = Contexts::load(file)?;
+    let Some(connection) = contexts.contexts.get_mut(CONTEXT) else {
+        return Ok(());
+    };
+    let holds = |held: &Option<Secret>, token: &str| {
+        held.as_ref().is_some_and(|held| held.reveal() == token)
+    };
+    if !holds(&connection.token, &before.token)
+        || !holds(&connection.controlplane_token, &before.controlplane_token)
+    {
+        return Ok(());
     }
+    connection.token = Some(ready.token.as_str().into());
+    connection.controlplane_token = Some(ready.controlplane_token.as_str().into());
+    contexts.save(file)
+}
 
-    /// Writes and selects the context `dev`.
-    ///
-    /// # Errors
-    /// When the contexts cannot be read or written.
-    pub fn save_context(&self, file: &Path) -> Result<(), ContextsRefused> {
-        let mut contexts = Contexts::load(file)?;
-        let connection = Connection {
-            brokers: Some(self.brokers.clone()),
-            tenant: Some(self.tenant.clone()),
-            namespace: Some(self.namespace.clone()),
-            token: Some(self.token.as_str().into()),
-            token_file: None,
-            service_account_key_file: None,
-            controlplane_url: Some(self.controlplane_url.clone()),
-            controlplane_token: Some(self.controlplane_token.as_str().into()),
-            controlplane_token_file: None,
-            controlplane_ca_file: None,
-            ca_file: Some(self.ca_file.clone()),
-            client_cert_file: None,
-            client_key_file: None,
-            server_name: Some(self.server_name.clone()),
-            broker_admin_url: Some(self.broker_admin_url.clone()),
-            sign_in: None,
-        };
-        contexts.add(CONTEXT, connection, Taken::Replace)?;
-        contexts.select(CONTEXT)?;
-        contexts.save(file)
+/// What stands on the screen.
+#[must_use]
+pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_ms: u128) -> String {
+    let data = match &ready.data_dir {
+        Some(directory) => format!("{} (kept)", directory.display()),
+        None => "in a temporary directory, gone when this node stops".into(),
+    };
+    let selected = match context {
+        ContextState::Selected => format!("{CONTEXT} (written and selected)"),
+        ContextState::Skipped => "not written".into(),
+        ContextState::Failed(why) => format!("not written: {why}"),
+    };
+    let broker = ready.brokers.join(",");
+    let lines = [
+        ("broker", format!("{broker} (QUIC)")),
+        (
+            "Kafka",
+            format!("{} (TCP, no login)", ready.kafka_bootstrap),
+        ),
+        ("gateway", format!("{} (browsers)", ready.gateway_url)),
+        ("sign-in", format!("{} (no passwords)", ready.issuer_url)),
+        ("control plane", ready.controlplane_url.clone()),
+        ("metrics", format!("{}/metrics", ready.broker_admin_url)),
+        (
+            "tenant",
+            format!("{}, namespace {}", ready.tenant, ready.namespace),
+        ),
+        ("data", data),
+        ("context", selected),
+    ];
+    let head = format!("Felix is ready after {took_ms} ms.");
+    let mut text = format!("{}\n\n", style.good(&style.bold(&head)));
+    for (name, value) in lines {
+        text.push_str(&format!(
+            "  {} {value}\n",
+            style.dim(&format!("{name:<14}"))
+        ));
     }
-
-    /// Puts the tokens of `self` into the context `dev` in place of those of `before`. A context that was changed or
-    /// removed meanwhile is somebody else's, and stays as it is; which one is selected does too.
-    ///
-    /// # Errors
-    /// When the contexts cannot be read or written.
-    pub fn renew_context(&self, file: &Path, before: &Self) -> Result<(), ContextsRefused> {
-        let mut contexts = Contexts::load(file)?;
-        let Some(connection) = contexts.contexts.get_mut(CONTEXT) else {
-            return Ok(());
-        };
-        let holds = |held: &Option<Secret>, token: &str| {
-            held.as_ref().is_some_and(|held| held.reveal() == token)
-        };
-        if !holds(&connection.token, &before.token)
-            || !holds(&connection.controlplane_token, &before.controlplane_token)
-        {
-            return Ok(());
-        }
-        connection.token = Some(self.token.as_str().into());
-        connection.controlplane_token = Some(self.controlplane_token.as_str().into());
-        contexts.save(file)
+    text.push_str("\nTry it in another terminal:\n\n");
+    // With --demo the stream never rests, so -e alone would not end kcat.
+    let kcat = format!("kcat -b {} -t orders -C -e -c 10", ready.kafka_bootstrap);
+    for line in [
+        "felixctl sub orders --from earliest",
+        "felixctl pub orders 'hello' --key cust-7",
+        "felixctl stream info orders",
+        &kcat,
+    ] {
+        text.push_str(&format!("  {}\n", style.bold(line)));
     }
-
-    /// What stands on the screen.
-    #[must_use]
-    pub fn screen(&self, style: Style, context: &ContextState, took_ms: u128) -> String {
-        let data = match &self.data_dir {
-            Some(directory) => format!("{} (kept)", directory.display()),
-            None => "in a temporary directory, gone when this node stops".into(),
-        };
-        let selected = match context {
-            ContextState::Selected => format!("{CONTEXT} (written and selected)"),
-            ContextState::Skipped => "not written".into(),
-            ContextState::Failed(why) => format!("not written: {why}"),
-        };
-        let broker = self.brokers.join(",");
-        let lines = [
-            ("broker", format!("{broker} (QUIC)")),
-            ("Kafka", format!("{} (TCP, no login)", self.kafka_bootstrap)),
-            ("gateway", format!("{} (browsers)", self.gateway_url)),
-            ("sign-in", format!("{} (no passwords)", self.issuer_url)),
-            ("control plane", self.controlplane_url.clone()),
-            ("metrics", format!("{}/metrics", self.broker_admin_url)),
-            (
-                "tenant",
-                format!("{}, namespace {}", self.tenant, self.namespace),
-            ),
-            ("data", data),
-            ("context", selected),
-        ];
-        let head = format!("Felix is ready after {took_ms} ms.");
-        let mut text = format!("{}\n\n", style.good(&style.bold(&head)));
-        for (name, value) in lines {
+    text.push_str("\nOr in a browser, as Ada, Grace, Linus or anybody:\n\n");
+    for (name, value) in [
+        ("whiteboard", &ready.whiteboard_url),
+        ("console", &ready.console_url),
+    ] {
+        text.push_str(&format!(
+            "  {} {}\n",
+            style.dim(&format!("{name:<14}")),
+            style.bold(value)
+        ));
+    }
+    if ready.nodes.len() > 1 {
+        text.push_str("\nKill the leader that `felixctl shard ls orders` shows, and watch another take over:\n\n");
+        for node in &ready.nodes {
+            let command: Vec<_> = node.command.iter().map(|word| shell_word(word)).collect();
+            let kill = style.bold(&format!("kill -9 {}", node.pid));
             text.push_str(&format!(
-                "  {} {value}\n",
-                style.dim(&format!("{name:<14}"))
+                "  {:<14} {kill}\n    start again: {}\n",
+                node.name,
+                command.join(" ")
             ));
         }
-        text.push_str("\nTry it in another terminal:\n\n");
-        // With --demo the stream never rests, so -e alone would not end kcat.
-        let kcat = format!("kcat -b {} -t orders -C -e -c 10", self.kafka_bootstrap);
-        for line in [
-            "felixctl sub orders --from earliest",
-            "felixctl pub orders 'hello' --key cust-7",
-            "felixctl stream info orders",
-            &kcat,
-        ] {
-            text.push_str(&format!("  {}\n", style.bold(line)));
-        }
-        text.push_str("\nOr in a browser, as Ada, Grace, Linus or anybody:\n\n");
-        for (name, value) in [
-            ("whiteboard", &self.whiteboard_url),
-            ("console", &self.console_url),
-        ] {
-            text.push_str(&format!(
-                "  {} {}\n",
-                style.dim(&format!("{name:<14}")),
-                style.bold(value)
-            ));
-        }
-        if self.nodes.len() > 1 {
-            text.push_str("\nKill the leader that `felixctl shard ls orders` shows, and watch another take over:\n\n");
-            for node in &self.nodes {
-                let command: Vec<_> = node.command.iter().map(|word| shell_word(word)).collect();
-                let kill = style.bold(&format!("kill -9 {}", node.pid));
-                text.push_str(&format!(
-                    "  {:<14} {kill}\n    start again: {}\n",
-                    node.name,
-                    command.join(" ")
-                ));
-            }
-        }
-        text.push_str("\nCtrl-C stops it.\n");
-        text
     }
+    text.push_str("\nCtrl-C stops it.\n");
+    text
 }
 
 /// What became of the context.
@@ -341,7 +227,7 @@ mod tests {
             .add("prod", Connection::default(), Taken::Refuse)
             .expect("added");
         contexts.save(&file).expect("saved");
-        ready().save_context(&file).expect("saved");
+        save_context(&ready(), &file).expect("saved");
         let contexts = Contexts::load(&file).expect("read");
         assert_eq!(contexts.current.as_deref(), Some("dev"));
         assert!(contexts.contexts.contains_key("prod"));
@@ -361,16 +247,16 @@ mod tests {
             let connection = contexts.get(CONTEXT).expect("a context").clone();
             connection.token.expect("a token").reveal().to_owned()
         };
-        next.renew_context(&file, &ready()).expect("nothing to do");
+        renew_context(&next, &file, &ready()).expect("nothing to do");
         assert!(!file.exists());
-        ready().save_context(&file).expect("saved");
+        save_context(&ready(), &file).expect("saved");
         let mut contexts = Contexts::load(&file).expect("read");
         contexts
             .add("prod", Connection::default(), Taken::Refuse)
             .expect("added");
         contexts.select("prod").expect("selected");
         contexts.save(&file).expect("saved");
-        next.renew_context(&file, &ready()).expect("renewed");
+        renew_context(&next, &file, &ready()).expect("renewed");
         assert_eq!(token(), "t2");
         let contexts = Contexts::load(&file).expect("read");
         assert_eq!(contexts.current.as_deref(), Some("prod"), "still selected");
@@ -379,13 +265,13 @@ mod tests {
             token: "t3".into(),
             ..next
         };
-        other.renew_context(&file, &ready()).expect("left alone");
+        renew_context(&other, &file, &ready()).expect("left alone");
         assert_eq!(token(), "t2");
     }
 
     #[test]
     fn the_screen_shows_addresses_and_four_lines_to_paste() {
-        let screen = ready().screen(Style::new(false), &ContextState::Selected, 412);
+        let screen = screen(&ready(), Style::new(false), &ContextState::Selected, 412);
         insta::assert_snapshot!(screen);
     }
 }

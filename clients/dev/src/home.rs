@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::contexts::write_private;
-use crate::exit::Failure;
+use crate::failure::Failure;
+use felix_process::write_private;
 
 use super::BOOTSTRAP_SECRET_FILE;
 

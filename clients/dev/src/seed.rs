@@ -8,25 +8,25 @@ use felix_meta::record::{CacheSpec, Consistency, Grouping, NamespaceSpec, Policy
 use felix_model::{BadName, Namespace, TenantId};
 
 /// The tenant.
-pub(super) const TENANT: &str = "dev";
+pub const TENANT: &str = "dev";
 /// The namespace.
-pub(super) const NAMESPACE: &str = "default";
+pub const NAMESPACE: &str = "default";
 /// The durable stream.
-pub(super) const STREAM: &str = "orders";
+pub const STREAM: &str = "orders";
 /// The caches.
 const CACHES: [&str; 2] = ["config", "stats"];
 /// Who a developer is.
-pub(super) const DEVELOPER: &str = "p:dev";
+pub const DEVELOPER: &str = "p:dev";
 /// Who the broker is.
 const BROKER: &str = "p:broker";
 /// What lets somebody operate the cluster.
-pub(super) const OPERATOR_ROLE: &str = "role:operator";
+pub const OPERATOR_ROLE: &str = "role:operator";
 /// Life of every token handed out, in seconds: 30 days, good only from this machine.
 const TOKEN_SECONDS: u64 = 30 * 24 * 3600;
 
 /// Why the node could not be filled.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SeedFailed {
+pub enum SeedFailed {
     /// The control plane refused or did not answer.
     #[error("the development content cannot be made: {0}")]
     Call(#[from] CallFailed),
@@ -117,7 +117,7 @@ pub(super) fn tokens(mint: &DevTokens) -> Result<Tokens, SeedFailed> {
 
 /// The developer is administrator of the tenant and operator of the cluster; the broker may only
 /// look.
-pub(super) fn initialize_spec() -> InitializeSpec {
+pub fn initialize_spec() -> InitializeSpec {
     let policy = |subject: &str, action: &str| Policy {
         subject: subject.to_owned(),
         object: "cluster:*".to_owned(),
@@ -152,7 +152,7 @@ pub(super) fn initialize_spec() -> InitializeSpec {
 ///
 /// # Errors
 /// When the control plane refuses for another reason.
-pub(super) async fn content(api: &Api, copies: u32) -> Result<(), SeedFailed> {
+pub async fn content(api: &Api, copies: u32) -> Result<(), SeedFailed> {
     let tenant: TenantId = TENANT.parse()?;
     let namespace: Namespace = NAMESPACE.parse()?;
     let spec = NamespaceSpec {

@@ -10,7 +10,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-use crate::contexts::write_private;
+use felix_process::write_private;
 
 /// Names the server certificate is good for: this machine and nothing else.
 const NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];

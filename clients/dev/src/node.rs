@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use felix_controlplane::ControlPlane;
 use felix_controlplane_client::{Api, Held, TokenSource};
 
-use super::broker::{Broker, BrokerPlan};
+use super::broker::BrokerPlan;
 use super::browsers::{self, Behind};
 use super::cluster::Cluster;
 use super::home::Home;
@@ -16,9 +16,10 @@ use super::ports::Ports;
 use super::provider::Provider;
 use super::ready::{Ready, ReadyNode, own_command};
 use super::tokens::Kept;
-use super::{BOOTSTRAP_URL_FILE, certificate, seed, start_failed};
-use crate::contexts::write_private;
-use crate::exit::Failure;
+use super::{BOOTSTRAP_URL_FILE, certificate, seed};
+use crate::failure::{Failure, start_failed};
+use felix_host::Broker;
+use felix_process::write_private;
 
 #[derive(Debug)]
 enum Brokers {
@@ -48,7 +49,8 @@ impl Node {
         Self::start_with(home, ports, None).await
     }
 
-    pub(super) async fn start_with(
+    /// Like [`Self::start`], with this many brokers. `None` runs as many as the directory has.
+    pub async fn start_with(
         home: Home,
         ports: &Ports,
         nodes: Option<u16>,
@@ -91,8 +93,8 @@ impl Node {
         let (brokers, nodes) = match plans.collect::<Vec<_>>().as_mut_slice() {
             [plan] => {
                 seed::content(&api, 1).await.map_err(seed_failed)?;
-                let broker = Broker::start(plan, kept.all()).await?;
-                plan.ports = broker.ports(plan.ports);
+                let broker = plan.start(kept.all()).await?;
+                plan.ports = plan.ports_of(&broker);
                 (
                     Brokers::Here(Box::new(broker)),
                     vec![ReadyNode::new(plan, own_command())],
@@ -162,7 +164,7 @@ impl Node {
     }
 
     /// The tokens in force, for who passes them on.
-    pub(super) fn tokens(&self) -> (Held, Held) {
+    pub fn tokens(&self) -> (Held, Held) {
         (self.kept.client.clone(), self.kept.controlplane.clone())
     }
 
@@ -177,7 +179,7 @@ impl Node {
         self.gateway.shutdown().await;
         self.provider.shutdown().await;
         let stopped = match self.brokers {
-            Brokers::Here(broker) => broker.stop().await,
+            Brokers::Here(broker) => broker.stop().await.map_err(Failure::from),
             Brokers::Processes(cluster) => cluster.stop().await,
         };
         self.kept.end().await;

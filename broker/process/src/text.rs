@@ -1,23 +1,23 @@
 //! Reads text the way editors and shells save it: UTF-8 or UTF-16, with or without a byte-order
-//! mark, with LF or CRLF. Every text file that felixctl reads goes through here.
+//! mark, with LF or CRLF. Every text file that a program reads goes through here.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-use crate::parse::show_size;
+use crate::size::show_size;
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 const UTF16_LE_MARK: &[u8] = b"\xff\xfe";
 const UTF16_BE_MARK: &[u8] = b"\xfe\xff";
 
 /// Reads a text file of at most `limit` bytes.
-pub(crate) fn read(file: &Path, limit: u64) -> io::Result<String> {
+pub fn read(file: &Path, limit: u64) -> io::Result<String> {
     decode(&read_bytes(File::open(file)?, limit)?)
 }
 
 /// Reads to the end, and fails with `FileTooLarge` as soon as there are more than `limit` bytes.
-pub(crate) fn read_bytes(from: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+pub fn read_bytes(from: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(limit + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > limit {
@@ -28,7 +28,7 @@ pub(crate) fn read_bytes(from: impl Read, limit: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Turns the contents of a text file into a string with LF line ends.
-pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let mut utf8 = Vec::new();
     to_utf8(bytes)?.read_to_end(&mut utf8)?;
     match String::from_utf8(utf8) {
@@ -40,7 +40,7 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
 }
 
 /// Drops a byte-order mark and converts UTF-16. Input without a mark passes through unchanged.
-pub(crate) fn to_utf8<'a>(mut from: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
+pub fn to_utf8<'a>(mut from: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
     // One byte at a time: a pipe may pause after a line that is shorter than a mark.
     let mut head = Vec::new();
     loop {
@@ -112,7 +112,10 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::seeded())]
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..Default::default()
+        })]
 
         #[test]
         fn every_encoding_gives_the_same_text(text in "[\\PC\n]*") {

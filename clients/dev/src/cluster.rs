@@ -23,12 +23,11 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::broker::{Broker, BrokerPlan};
+use super::broker::BrokerPlan;
 use super::ready::{ReadyNode, program};
-use super::{seed, stop_signal};
-use crate::commands::App;
-use crate::contexts::write_private;
-use crate::exit::{Exit, Failure};
+use super::seed;
+use crate::failure::{Failure, FailureKind};
+use felix_process::write_private;
 
 const PARENT_LOCK: &str = "parent.lock";
 const BROKERS_LOCK: &str = "brokers.lock";
@@ -159,17 +158,21 @@ impl Cluster {
 }
 
 /// `felixctl dev-broker PLAN`: serves until it is told to stop or `felixctl dev` ends.
-pub(crate) async fn run_broker(app: &App, plan_file: &Path) -> Result<(), Failure> {
-    let stop = stop_signal()?;
+pub async fn run_broker(
+    plan_file: &Path,
+    print: &dyn Fn(&str) -> std::io::Result<()>,
+) -> Result<(), Failure> {
+    let stop = felix_process::stop_signal();
     let plan: BrokerPlan = read_json(plan_file)?;
     let running = File::open(plan_file.with_file_name(BROKERS_LOCK))?;
     running.lock_shared()?;
     let parent = File::open(plan_file.with_file_name(PARENT_LOCK))?;
     if parent.try_lock_shared().is_ok() {
-        return Err(
-            Failure::new(Exit::Conflict, "this broker's cluster is not running")
-                .with_hint("start it with `felixctl dev`"),
-        );
+        return Err(Failure::new(
+            FailureKind::Conflict,
+            "this broker's cluster is not running",
+        )
+        .with_hint("start it with `felixctl dev`"));
     }
     let read_tokens = || read_json::<[String; 3]>(&plan_file.with_file_name(TOKENS));
     let tokens = read_tokens()?.map(|token| Held::new(&token));
@@ -184,11 +187,11 @@ pub(crate) async fn run_broker(app: &App, plan_file: &Path) -> Result<(), Failur
         }
     };
     let broker = tokio::select! {
-        broker = Broker::start(&plan, tokens.clone()) => broker?,
+        broker = plan.start(tokens.clone()) => broker?,
         () = follow_parent() => return Ok(()),
     };
     write_json(&plan_file.with_extension("pid"), &std::process::id())?;
-    app.output.text(&format!(
+    print(&format!(
         "Broker {} is ready at {}.\n",
         plan.name, plan.ports.broker
     ))?;
@@ -197,7 +200,7 @@ pub(crate) async fn run_broker(app: &App, plan_file: &Path) -> Result<(), Failur
         () = follow_parent() => {}
     }
     let late = |_| Failure::failed(format!("broker {} did not stop in time", plan.name));
-    timeout(STOP_TIME, broker.stop()).await.map_err(late)?
+    Ok(timeout(STOP_TIME, broker.stop()).await.map_err(late)??)
 }
 
 /// The first broker has the directory of the single node, so no other data is worth waiting for.

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::ProviderFailed;
 use super::desk::SignedIn;
-use crate::contexts::write_private;
+use felix_process::write_private;
 
 /// Name of the key's file.
 const KEY_FILE: &str = "provider.key";

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// The addresses of a development node. Port 0 lets the system choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ struct Whiteboard;
 
 /// Why boards cannot be made.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TemplateFailed {
+pub enum TemplateFailed {
     /// The control plane refused or did not answer.
     #[error("the template of boards cannot be set: {0}")]
     Call(#[from] CallFailed),

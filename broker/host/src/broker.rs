@@ -1,0 +1,59 @@
+//! Runs a broker and its Kafka listener, which calls it without the network.
+
+use std::sync::Arc;
+
+/// Why a [`Broker`] did not start or did not stop cleanly.
+#[derive(Debug, thiserror::Error)]
+pub enum BrokerFailed {
+    /// The broker did not start.
+    #[error("the broker cannot start: {0}")]
+    Broker(#[from] felix_broker::StartRefused),
+    /// The Kafka listener did not start.
+    #[error("the Kafka listener cannot start: {0}")]
+    Kafka(#[from] felix_kafka::StartRefused),
+    /// This many logs could not be flushed.
+    #[error("the last records of {0} logs could not be flushed")]
+    Unflushed(usize),
+}
+
+/// A running broker with its Kafka listener.
+#[derive(Debug)]
+pub struct Broker {
+    /// The Kafka listener.
+    pub kafka: felix_kafka::Running,
+    /// The broker.
+    pub broker: felix_broker::Running,
+}
+
+impl Broker {
+    /// Starts the broker, then a listener that is connected to it.
+    pub async fn start(
+        broker: (felix_broker::Config, felix_broker::Embedding),
+        (mut kafka, mut embedding): (felix_kafka::Config, felix_kafka::Embedding),
+    ) -> Result<Self, BrokerFailed> {
+        let advertised = broker.0.advertise.clone();
+        let broker = Box::pin(felix_broker::start(broker.0, broker.1)).await?;
+        kafka.brokers = vec![advertised.unwrap_or_else(|| broker.address().to_string())];
+        embedding.near = Some(Arc::new(InProcess(broker.near())));
+        let kafka = felix_kafka::start(kafka, embedding).await?;
+        Ok(Self { kafka, broker })
+    }
+
+    /// Answers what was accepted, and flushes.
+    pub async fn stop(self) -> Result<(), BrokerFailed> {
+        self.kafka.shutdown().await;
+        match self.broker.shutdown().await.unflushed_logs {
+            0 => Ok(()),
+            logs => Err(BrokerFailed::Unflushed(logs)),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct InProcess(felix_broker::InProcess);
+
+impl felix_client::Near for InProcess {
+    fn open<'a>(&'a self, tenant: &'a str, token: &'a str) -> felix_client::Opening<'a> {
+        Box::pin(self.0.open(tenant, token))
+    }
+}

@@ -1,0 +1,83 @@
+//! Runs one development broker with its Kafka listener in this process.
+
+use std::path::PathBuf;
+
+use felix_controlplane_client::Held;
+use felix_host::Broker;
+use serde::{Deserialize, Serialize};
+
+use super::ports::BrokerPorts;
+use super::{certificate, seed};
+use crate::failure::Failure;
+
+/// Name of the cluster: a directory of another one is refused rather than mixed up.
+const CLUSTER: &str = "dev";
+
+/// Everything but the tokens that a broker needs to start.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct BrokerPlan {
+    pub name: String,
+    pub data_dir: PathBuf,
+    pub ports: BrokerPorts,
+    pub tls: certificate::Files,
+    pub controlplane_url: String,
+}
+
+impl BrokerPlan {
+    pub(super) async fn start(
+        &self,
+        [client, controlplane, node]: [Held; 3],
+    ) -> Result<Broker, Failure> {
+        // Quotas and the meaning of acks come from the environment, as for a broker on its own.
+        let from_environment =
+            felix_broker::Config::load(None).map_err(|error| Failure::usage(error.to_string()))?;
+        let broker = felix_broker::Config {
+            listen: self.ports.broker,
+            metrics_listen: self.ports.broker_admin,
+            peer_listen: self.ports.peer,
+            kafka_advertise: self.ports.peer.map(|_| self.ports.kafka.to_string()),
+            data_dir: Some(self.data_dir.clone()),
+            node_id: self.name.clone(),
+            controlplane_url: self.controlplane_url.clone(),
+            tls_cert: Some(self.tls.certificate.clone()),
+            tls_key: Some(self.tls.key.clone()),
+            advertise: None,
+            ..from_environment
+        };
+        let embedding = felix_broker::Embedding {
+            token: Some(node.clone()),
+            cluster: Some(CLUSTER.to_owned()),
+            ..felix_broker::Embedding::default()
+        };
+        let broker = (broker, embedding);
+        let kafka = felix_kafka::Config {
+            listen: self.ports.kafka,
+            metrics_listen: self.ports.kafka_admin,
+            broker_ca: Some(self.tls.ca.clone()),
+            broker_name: Some("localhost".to_owned()),
+            controlplane_url: self.controlplane_url.clone(),
+            auto_create_topics: true,
+            ..felix_kafka::Config::default()
+        };
+        let embedding = felix_kafka::Embedding {
+            token: Some(node),
+            near: None,
+            anonymous: Some(felix_kafka::Anonymous {
+                tenant: seed::TENANT.to_owned(),
+                token: client,
+                controlplane_token: controlplane,
+            }),
+        };
+        Ok(Broker::start(broker, (kafka, embedding)).await?)
+    }
+
+    /// The planned ports, with those that the system chose filled in.
+    pub(super) fn ports_of(&self, running: &Broker) -> BrokerPorts {
+        BrokerPorts {
+            broker: running.broker.address(),
+            broker_admin: running.broker.metrics_address(),
+            kafka: running.kafka.address(),
+            ..self.ports
+        }
+    }
+}

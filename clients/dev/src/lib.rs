@@ -1,0 +1,31 @@
+//! The servers of `felixctl dev`: a control plane, a gateway, an identity provider and one or more brokers, with sample
+//! content. Nothing here prints or knows felixctl's contexts. Begin with [`Node::start_with`].
+
+mod broker;
+mod browsers;
+mod certificate;
+mod cluster;
+mod failure;
+mod home;
+mod node;
+mod ports;
+mod provider;
+mod ready;
+mod roles;
+pub mod seed;
+mod tokens;
+
+pub use browsers::TemplateFailed;
+pub use certificate::{CertificateFailed, Files, prepare as certificates};
+pub use cluster::run_broker;
+pub use failure::{Failure, FailureKind};
+pub use home::Home;
+pub use node::Node;
+pub use ports::{NoRoom, Ports};
+pub use provider::{CLIENT_ID, Provider, ProviderFailed};
+pub use ready::{Ready, ReadyNode};
+
+/// File of the data directory that holds the secret of the bootstrap listener.
+pub const BOOTSTRAP_SECRET_FILE: &str = "bootstrap.secret";
+/// File of the data directory that says where the bootstrap listener is while the node runs.
+pub const BOOTSTRAP_URL_FILE: &str = "bootstrap.url";

@@ -1,0 +1,154 @@
+//! Describes a running node in the ready file.
+
+use std::path::{Path, PathBuf};
+
+use felix_controlplane_client::Held;
+use serde::Serialize;
+
+use super::broker::BrokerPlan;
+use super::cluster::{POLL, read_json};
+use crate::failure::Failure;
+use felix_process::write_private;
+
+/// How to connect to the node. This is the content of the ready file; its keys do not change.
+#[derive(Clone, Serialize)]
+pub struct Ready {
+    /// Addresses for clients, `host:port`.
+    pub brokers: Vec<String>,
+    /// File with the authority to trust.
+    pub ca_file: PathBuf,
+    /// Name in the certificate.
+    pub server_name: String,
+    /// The tenant.
+    pub tenant: String,
+    /// The namespace.
+    pub namespace: String,
+    /// Token for brokers.
+    pub token: String,
+    /// Address of the control plane.
+    pub controlplane_url: String,
+    /// Token for the control plane.
+    pub controlplane_token: String,
+    /// The broker's metrics and administration listener.
+    pub broker_admin_url: String,
+    /// The listener that mints tokens.
+    pub bootstrap_url: String,
+    /// Where Kafka clients connect: `host:port` of each listener, separated by commas.
+    pub kafka_bootstrap: String,
+    /// Where browsers and their programs connect.
+    pub gateway_url: String,
+    /// The console, for people.
+    pub console_url: String,
+    /// The whiteboard, for people.
+    pub whiteboard_url: String,
+    /// The development identity provider, as its tokens name it.
+    pub issuer_url: String,
+    /// Where the data is; null when it goes with the process.
+    pub data_dir: Option<PathBuf>,
+    /// The brokers and their processes.
+    pub nodes: Vec<ReadyNode>,
+}
+
+/// One broker in the ready file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ReadyNode {
+    /// Its name, as `felixctl shard ls` shows it.
+    pub name: String,
+    /// Its address for clients.
+    pub address: String,
+    /// The address of its Kafka listener.
+    pub kafka_address: String,
+    /// Its metrics and administration listener.
+    pub admin_url: String,
+    /// Its latest process.
+    pub pid: u32,
+    /// Where its logs are.
+    pub data_dir: PathBuf,
+    /// The arguments that start it again, program first.
+    pub command: Vec<String>,
+    #[serde(skip)]
+    pub(crate) pid_file: Option<PathBuf>,
+}
+
+impl ReadyNode {
+    /// A broker in this process.
+    pub(super) fn new(plan: &BrokerPlan, command: Vec<String>) -> Self {
+        Self {
+            name: plan.name.clone(),
+            address: plan.ports.broker.to_string(),
+            kafka_address: plan.ports.kafka.to_string(),
+            admin_url: format!("http://{}", plan.ports.broker_admin),
+            pid: std::process::id(),
+            data_dir: plan.data_dir.clone(),
+            command,
+            pid_file: None,
+        }
+    }
+}
+
+pub(super) fn own_command() -> Vec<String> {
+    std::env::args_os()
+        .map(|arg| arg.to_string_lossy().into_owned())
+        .collect()
+}
+
+/// The arguments that run felixctl, which another program may embed as its subcommand `felixctl`.
+pub(super) fn program() -> std::io::Result<Vec<String>> {
+    let mut program = vec![std::env::current_exe()?.display().to_string()];
+    program.extend(
+        own_command()
+            .into_iter()
+            .nth(1)
+            .filter(|arg| arg == "felixctl"),
+    );
+    Ok(program)
+}
+
+impl std::fmt::Debug for Ready {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Ready")
+            .field("brokers", &self.brokers)
+            .field("controlplane_url", &self.controlplane_url)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Ready {
+    /// Waits until the tokens have changed or a broker has restarted, and returns the new description.
+    pub async fn changed(&self, (client, controlplane): &(Held, Held)) -> Self {
+        loop {
+            tokio::select! {
+                () = client.other_than(&self.token) => {}
+                () = tokio::time::sleep(POLL), if self.nodes.len() > 1 => {}
+            }
+            let mut next = Self {
+                token: client.token().to_string(),
+                controlplane_token: controlplane.token().to_string(),
+                ..self.clone()
+            };
+            for node in &mut next.nodes {
+                let pid = node
+                    .pid_file
+                    .as_deref()
+                    .and_then(|file| read_json(file).ok());
+                node.pid = pid.unwrap_or(node.pid);
+            }
+            if next.token != self.token || next.nodes != self.nodes {
+                return next;
+            }
+        }
+    }
+
+    /// Writes the ready file. It appears whole or not at all, so whoever waits for it can read it
+    /// at once, and only its owner can, because it holds tokens.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn write(&self, file: &Path) -> Result<(), Failure> {
+        let mut text = serde_json::to_string_pretty(self)
+            .map_err(|error| Failure::failed(error.to_string()))?;
+        text.push('\n');
+        write_private(file, text.as_bytes())
+            .map_err(|error| Failure::failed(format!("{}: {error}", file.display())))
+    }
+}

@@ -1,0 +1,44 @@
+//! Keeps the context and the ready file current while a development node runs.
+
+use std::path::PathBuf;
+
+use felix_controlplane_client::Held;
+use felix_dev::Ready;
+
+use super::ready::renew_context;
+
+/// The files that hold the node's tokens.
+#[derive(Debug)]
+pub(super) struct Announced {
+    /// The file of contexts, when the node wrote one.
+    pub context: Option<PathBuf>,
+    /// The ready file, when one was asked for.
+    pub ready_file: Option<PathBuf>,
+}
+
+impl Announced {
+    /// Rewrites the context, then the ready file, when the tokens change or a broker restarts.
+    pub(super) async fn keep(self, mut ready: Ready, tokens: (Held, Held)) {
+        loop {
+            let next = ready.changed(&tokens).await;
+            self.write(&next, &ready);
+            ready = next;
+        }
+    }
+
+    fn write(&self, next: &Ready, before: &Ready) {
+        if let Some(file) = &self.context
+            && let Err(error) = renew_context(next, file, before)
+        {
+            tracing::warn!(%error, "the context still holds tokens that are refused");
+        }
+        if let Some(file) = &self.ready_file
+            && let Err(error) = next.write(file)
+        {
+            tracing::warn!(
+                error = error.message,
+                "the ready file still holds tokens that are refused"
+            );
+        }
+    }
+}
