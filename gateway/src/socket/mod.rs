@@ -140,13 +140,17 @@ async fn upgrade(
         }
     };
     let most = app.scope.message_bytes_max();
-    let tracker = app.sessions.clone();
+    // Counted before the 101 is sent: the connection's task may end before the callback starts, and a drain would see neither.
+    let session = app.sessions.token();
     upgrade
         .max_message_size(most)
         .max_frame_size(most)
         .read_buffer_size(SOCKET_READ_BYTES)
         .write_buffer_size(SOCKET_WRITE_BYTES)
-        .on_upgrade(move |socket| tracker.track_future(talk(app, (seat, waiting), caller, socket)))
+        .on_upgrade(move |socket| async move {
+            talk(app, (seat, waiting), caller, socket).await;
+            drop(session);
+        })
 }
 
 /// Where a socket is counted: for as long as it stands, and until it has joined.
