@@ -83,7 +83,7 @@ pub(super) struct UpstreamKey {
 }
 
 impl IssuerKeys {
-    /// Reads a key set document. Keys of other uses and kinds, keys that are too weak or too large, keys without an id
+    /// Reads a key set document. Keys of other uses and kinds, keys that are too weak or too large,
     /// and keys whose algorithm is not allowed are left out; an id that two keys share names neither.
     ///
     /// # Errors
@@ -136,9 +136,13 @@ impl IssuerKeys {
         self.len() == 0
     }
 
-    /// The key of this id.
+    /// The key of this id. An empty id means the set's only key.
     pub(super) fn find(&self, kid: &str) -> Found<'_> {
-        match self.0.get(kid) {
+        let named = match kid {
+            "" => self.0.values().next().filter(|_| self.0.len() == 1),
+            kid => self.0.get(kid),
+        };
+        match named {
             None => Found::Unknown,
             Some(Named::One(key)) => Found::Key(key),
             Some(Named::Ambiguous) => Found::Ambiguous,
@@ -210,10 +214,10 @@ impl UpstreamJwk {
                 .key_ops
                 .as_ref()
                 .is_none_or(|ops| ops.iter().any(|op| op == "verify"));
-        if !verifies {
+        let kid = self.kid.clone().unwrap_or_default();
+        if !verifies || kid.len() > KID_BYTES_MAX {
             return None;
         }
-        let kid = self.kid.clone().filter(|kid| kid.len() <= KID_BYTES_MAX)?;
         let algorithm = self.algorithm(allowed)?;
         let key = self.key()?;
         Some((kid, UpstreamKey { algorithm, key }))

@@ -129,12 +129,15 @@ impl Verifier {
         let url = self.keys_url(trust, at).await?;
         let seen = self.keys.get(&url, Need::Fresh, at).await?;
         let vouched = token.vouch(trust, &seen.document);
-        if vouched != Err(UpstreamRefused::UnknownKey) {
+        // Without a key id, a new key shows only as a signature that does not fit.
+        let may_be_new = vouched == Err(UpstreamRefused::UnknownKey)
+            || (token.kid().is_empty() && vouched.is_err());
+        if !may_be_new {
             return Ok(vouched?);
         }
         let newer = self.keys.get(&url, Need::After(seen.version), at).await?;
         if newer.version == seen.version {
-            return Err(UpstreamRefused::UnknownKey.into());
+            return Ok(vouched?);
         }
         Ok(token.vouch(trust, &newer.document)?)
     }

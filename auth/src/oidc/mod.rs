@@ -11,6 +11,7 @@
 //! Documents are fetched through [`Fetch`]; the one that talks to the network is [`crate::fetch::HttpFetch`].
 
 mod address;
+mod advice;
 mod algorithm;
 mod jwks;
 mod keyring;
@@ -18,6 +19,7 @@ mod token;
 mod url;
 
 pub use address::{AddressRules, is_allowed};
+pub use advice::{advice, needs_sign_in};
 pub use algorithm::{Algorithms, BadAlgorithms, UpstreamAlgorithm};
 pub use jwks::{BadDocument, IssuerKeys};
 pub use keyring::{Fetch, FetchFailed, Fetched, KeysUnavailable, Verifier, VerifyFailed};

@@ -52,7 +52,7 @@ pub struct Vouched {
     pub principal_id: String,
     /// Names of his groups with the issuer, sorted, without repeats.
     pub groups: Vec<String>,
-    /// Whether the token says anything of groups. One that does not says nothing of those he has left either.
+    /// False when the provider left the groups out because there are too many. Otherwise a missing claim means no groups.
     pub groups_are_told: bool,
     /// When the issuer made the token, unix seconds.
     pub issued_at: u64,
@@ -92,7 +92,7 @@ pub enum UpstreamRefused {
     /// It is bound to a key of the bearer, which cannot be checked here.
     #[error("the token is bound to a key of its bearer and cannot be presented alone")]
     Bound,
-    /// Its header names no key.
+    /// Its header names no key, and the issuer does not have exactly one.
     #[error("the token's header names no key (`kid`)")]
     NoKey,
     /// A claim that every token has is missing or of the wrong form.
@@ -254,7 +254,7 @@ impl UpstreamToken {
         &self.issuer
     }
 
-    /// The id of the key it says it was signed with.
+    /// The id of the key it says it was signed with; empty if it names none.
     #[must_use]
     pub fn kid(&self) -> &str {
         &self.kid
@@ -283,9 +283,7 @@ impl UpstreamToken {
             principal_id: principal_id(&self.issuer, &subject),
             subject,
             groups: self.mapped_groups(trust.groups_claim)?,
-            groups_are_told: self
-                .mapped(trust.groups_claim)
-                .is_some_and(|value| !value.is_null()),
+            groups_are_told: !self.omits(trust.groups_claim),
             issued_at: seconds(&self.claims, "iat", f64::floor)?,
             expires_at: self.expires_at,
         })
@@ -311,6 +309,7 @@ impl UpstreamToken {
                 };
             }
             Found::Key(_) => UpstreamRefused::KeyAlgorithm,
+            Found::Ambiguous | Found::Unknown if self.kid.is_empty() => UpstreamRefused::NoKey,
             Found::Ambiguous => UpstreamRefused::AmbiguousKey,
             Found::Unknown => UpstreamRefused::UnknownKey,
         };
@@ -393,6 +392,13 @@ impl UpstreamToken {
         Ok(groups)
     }
 
+    /// Whether a claim was replaced by a reference to it (OpenID Connect Core 5.6.2), as Entra ID does above 200 groups.
+    fn omits(&self, claim: &str) -> bool {
+        let references = self.claims.get("_claim_names");
+        let reference = references.and_then(|names| names.get(claim.trim_start_matches('/')));
+        reference.is_some() && self.mapped(claim).is_none()
+    }
+
     fn mapped(&self, claim: &str) -> Option<&Value> {
         let Some(path) = claim.strip_prefix('/') else {
             return self.claims.get(claim);
@@ -420,7 +426,7 @@ fn read_header(header: Map<String, Value>) -> Result<(UpstreamAlgorithm, String)
             return Err(UpstreamRefused::WrongType);
         }
     }
-    Ok((algorithm, header.kid.ok_or(UpstreamRefused::NoKey)?))
+    Ok((algorithm, header.kid.unwrap_or_default()))
 }
 
 /// Refuses tokens whose claims say that they are no access or ID token: logout and event tokens (`events`), refresh

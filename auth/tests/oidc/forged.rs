@@ -132,12 +132,23 @@ async fn a_key_id_means_nothing_but_a_key_of_the_issuers_own_set() {
             "{kid}"
         );
     }
-    let mut header = world.key.header();
-    header.as_object_mut().unwrap().remove("kid");
-    let token = world
-        .key
-        .sign_with(&header, &world.idp.claims("alice", NOW));
-    assert_eq!(world.refusal(&token).await, UpstreamRefused::NoKey);
+}
+
+#[tokio::test]
+async fn a_token_without_a_key_id_is_accepted_only_while_the_issuer_has_one_key() {
+    let world = World::new().await;
+    let sign = |key: &Key| key.sign_with(&json!({"alg": "ES256"}), &world.idp.claims("alice", NOW));
+    let next = Key::ec("k2");
+    assert!(world.verify(&sign(&world.key)).await.is_ok());
+    assert_eq!(
+        world.refusal(&sign(&next)).await,
+        UpstreamRefused::Signature
+    );
+    world.idp.publish(&[&next]);
+    assert!(world.verify_after(&sign(&next), 60).await.is_ok());
+    world.idp.publish(&[&world.key, &next]);
+    let refused = world.verify_after(&sign(&world.key), 120).await;
+    assert_eq!(refused, Err(UpstreamRefused::NoKey.into()));
 }
 
 #[tokio::test]

@@ -80,7 +80,7 @@ impl From<CallFailed> for Failed {
                 status: 403,
                 message,
                 ..
-            } if message == NOTHING_LEFT => Self::Decided(Refused::Forbidden(message)),
+            } if message.starts_with(NOTHING_LEFT) => Self::Decided(Refused::Forbidden(message)),
             CallFailed::Refused {
                 status: 403,
                 message,

@@ -47,7 +47,11 @@ impl SignIn {
             .await
             .map_err(failed)?;
         if let Some(error) = field(request, "error")? {
-            return Err(failed(ProviderFailed::Refused(words(&error))));
+            let refusal = match field(request, "error_description")? {
+                Some(description) => format!("{error}: {description}"),
+                None => error,
+            };
+            return Err(failed(ProviderFailed::Refused(words(&refusal))));
         }
         let code =
             secret_field(request, "code")?.ok_or_else(|| bad("the answer holds no code\n"))?;

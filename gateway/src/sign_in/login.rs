@@ -82,7 +82,13 @@ pub(super) fn refusal(failed: &ProviderFailed) -> Response {
         ProviderFailed::Refused(_) => StatusCode::FORBIDDEN,
         ProviderFailed::Unbelieved(_) => StatusCode::BAD_GATEWAY,
     };
-    answer(status, &format!("Signing in did not work: {failed}.\n"))
+    let reason = failed.to_string();
+    let fix = felix_auth::oidc::advice(&reason).map(|fix| format!("To fix it: {fix}.\n"));
+    let (reason, fix) = (reason.trim_end_matches('.'), fix.unwrap_or_default());
+    answer(
+        status,
+        &format!("Signing in did not work: {reason}.\n{fix}"),
+    )
 }
 
 pub(super) fn no_randomness(error: &getrandom::Error) -> Response {

@@ -154,7 +154,7 @@ impl Provider {
     pub(super) async fn ask(
         &self,
         redirect_uri: &str,
-        prompt: Option<&'static str>,
+        mut prompt: Option<&'static str>,
     ) -> Result<Asked, ProviderFailed> {
         let known = self.known(FRESH).await?;
         let client = self.client(&known, redirect_uri)?;
@@ -165,8 +165,19 @@ impl Provider {
                 || CsrfToken::new_random_len(32),
                 || Nonce::new_random_len(32),
             )
-            .set_pkce_challenge(challenge)
-            .add_scopes(self.scopes.iter().cloned().map(Scope::new));
+            .set_pkce_challenge(challenge);
+        let offered = known.metadata.scopes_supported();
+        for scope in self.scopes.iter().cloned().map(Scope::new) {
+            if scope.as_str() == "offline_access"
+                && offered.is_some_and(|all| !all.contains(&scope))
+            {
+                // Google refuses the scope. It takes this parameter, and gives a refresh token only after its consent page.
+                request = request.add_extra_param("access_type", "offline");
+                prompt = Some(prompt.map_or("consent", |_| "select_account consent"));
+            } else {
+                request = request.add_scope(scope);
+            }
+        }
         if let Some(prompt) = prompt {
             request = request.add_extra_param("prompt", prompt);
         }

@@ -94,8 +94,8 @@ impl Session {
                 let good = now() < state.until;
                 good.then(|| state.id_token.clone()).ok_or_else(over)
             }
-            // The provider's word for a grant that is no good any more; nothing else it says is a verdict on the person.
-            Err(ProviderFailed::Refused(word)) if word.starts_with("invalid_grant") => {
+            // Other refusals are about the gateway's client, not about the user.
+            Err(ProviderFailed::Refused(word)) if felix_auth::oidc::needs_sign_in(&word) => {
                 tracing::info!("a sign-in is over: the provider does not renew it");
                 self.end();
                 Err(over())

@@ -221,7 +221,16 @@ async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chose
 /// A first sign-in is mostly refused because nobody has given the person any right yet; whoever
 /// can must know for whom.
 fn explain_refusal(failure: Failure, sign_in: &SignIn, chosen: &Chosen) -> Failure {
+    // The control plane has added the reason.
+    if failure.message.contains("no permissions:") {
+        return failure;
+    }
     if !failure.message.contains("no permissions") {
+        if chosen.claims.text("ver") == Some("1.0") && sign_in.issuer.ends_with("/v2.0") {
+            return failure.with_hint(
+                "Entra ID issued a version 1 token; set requestedAccessTokenVersion to 2 in the API's manifest, and trust the API's client id as the audience",
+            );
+        }
         return failure.with_hint(
             "`felixctl idp ls` lists the providers and audiences that the tenant trusts",
         );

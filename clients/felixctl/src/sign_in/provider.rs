@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use felix_auth::oidc::{advice, needs_sign_in};
 use reqwest::{Client, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -243,20 +244,13 @@ impl Refused {
             message.push_str(&format!(" ({})", said(&self.error_description)));
         }
         let failure = Failure::new(Exit::Refused, message);
-        let hint = match self.error.as_str() {
-            "interaction_required" | "login_required" | "consent_required" | "invalid_grant" => {
-                "sign in again with `felixctl login`, and complete every step in the browser"
-            }
-            "invalid_client" => {
-                "check --client-id; register felixctl as a public (native) client, or give --client-secret-file"
-            }
-            "unauthorized_client" | "unsupported_grant_type" => {
-                "allow this client the authorization code grant, or the device grant for --device"
-            }
-            "invalid_scope" => "allow this client the scopes at the provider, or change --scope",
-            _ => return failure,
-        };
-        failure.with_hint(hint)
+        let again = needs_sign_in(&self.error).then_some(
+            "sign in again with `felixctl login`, and complete every step in the browser",
+        );
+        match advice(&failure.message).or(again) {
+            Some(hint) => failure.with_hint(hint),
+            None => failure,
+        }
     }
 
     pub(super) fn new(error: &str, description: &str) -> Self {

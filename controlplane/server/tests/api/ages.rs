@@ -66,12 +66,15 @@ async fn an_operator_says_how_old_sign_ins_may_get_and_those_with_keys_of_ours_g
 async fn a_group_that_was_left_is_left_in_every_session_once_the_provider_says_so() {
     let login = Login::new().await;
     let elsewhere = login.sign_in(&json!({})).await;
-    // A token that says nothing of groups is no news of them, and neither is one made before the session began.
+    // A token whose groups did not fit ends no session, and neither does one made before the session began.
     let id = principal_id(&login.idp.issuer, "alice");
     login
         .grant(&id, "stream.publish", "stream:acme/ns/own")
         .await;
-    let silent = login.upstream(|claims| drop(claims.as_object_mut().unwrap().remove("groups")));
+    let silent = login.upstream(|claims| {
+        claims.as_object_mut().unwrap().remove("groups");
+        claims["_claim_names"] = json!({"groups": "src1"});
+    });
     assert_eq!(login.exchange(&silent, &json!({})).await.status, 200);
     let older = login.upstream(|claims| {
         claims["groups"] = json!(["readers"]);
@@ -105,7 +108,7 @@ async fn a_group_that_was_left_is_left_in_every_session_once_the_provider_says_s
 async fn whoever_has_left_his_last_group_loses_his_sessions_although_he_gets_no_new_one() {
     let login = Login::new().await;
     let session = login.sign_in(&json!({})).await;
-    let left = login.upstream(|claims| claims["groups"] = json!([]));
+    let left = login.upstream(|claims| drop(claims.as_object_mut().unwrap().remove("groups")));
     let refused = login.exchange(&left, &json!({})).await;
     assert_eq!(refused.status, 403, "{refused:?}");
     let old = login

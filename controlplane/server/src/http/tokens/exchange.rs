@@ -16,7 +16,7 @@ use felix_meta::http::{ExchangeSpec, TOKEN_TYPE_JWT, TokenAnswer};
 use felix_meta::{Command, IssuerRecord, PrincipalRecord, SessionAsk, SessionRecord, TenantEntry};
 use felix_model::{TenantId, TimeMs};
 
-use super::ask::Wanted;
+use super::ask::{Wanted, nothing_left};
 use super::mint::{Holder, Terms, mint_again, mint_for};
 use super::{caller_place, login, newest, not_accepted};
 use crate::app::App;
@@ -26,6 +26,9 @@ use crate::http::body::{Raw, Unkept};
 use crate::http::caller::Ticket;
 use crate::http::error::Refusal;
 use crate::request;
+
+const GROUPS_OMITTED: &str = ": the provider left your groups out of the token because there are too many; in Entra ID, limit the \
+    groups claim to \"Groups assigned to the application\", or use app roles with --groups-claim roles";
 
 /// Exchanges the bearer, a token of an identity provider or a service account's key, for a Felix token.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/exchange", tag = "tokens",
@@ -49,12 +52,19 @@ pub(crate) async fn exchange(
         let spec: ExchangeSpec = body.read_or_default()?;
         let (wanted, ask) = Wanted::of_exchange(&spec)?;
         let may_act = actor(&app, &ticket, &tenant, &spec)?;
+        let groups_omitted = grounds.groups_omitted;
         let opening = Opening {
             grounds,
             ask,
             may_act,
         };
-        open_session(&app, (&tenant, &entry), &wanted, opening).await
+        let opened = open_session(&app, (&tenant, &entry), &wanted, opening).await;
+        opened.map_err(|mut refusal| {
+            if groups_omitted && refusal.message == nothing_left().message {
+                refusal.message.push_str(GROUPS_OMITTED);
+            }
+            refusal
+        })
     };
     login(&app, &tenant, exchanging).await.map(Unkept)
 }
@@ -66,6 +76,7 @@ pub(super) struct Grounds {
     pub(super) service_account: Option<String>,
     /// To be remembered, for display.
     pub(super) principal: Option<PrincipalRecord>,
+    pub(super) groups_omitted: bool,
 }
 
 type Believed = (TenantId, Arc<TenantEntry>, Grounds);
@@ -93,6 +104,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refus
         first_seen_ms: now(),
     };
     let grounds = Grounds {
+        groups_omitted: !vouched.groups_are_told,
         holder: holder(vouched),
         service_account: None,
         principal: Some(principal),
@@ -117,7 +129,7 @@ fn groups_of(vouched: &Vouched) -> Vec<String> {
 
 /// Ends the sessions of somebody that rest on a group in which he is no longer, so that what his provider says now counts
 /// everywhere and not only where he signs in. It counts from when the provider said it: an older token, which a page may
-/// still hold, is no news of a session that began after it, and one without groups says nothing of them.
+/// still hold, is no news of a session that began after it.
 async fn leave_groups(
     app: &App,
     (tenant, entry): (&TenantId, &TenantEntry),
@@ -225,7 +237,7 @@ async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refu
                     ..Holder::default()
                 },
                 service_account: Some(found.account),
-                principal: None,
+                ..Grounds::default()
             };
             Ok((credential.tenant, Arc::clone(entry), grounds))
         }

@@ -107,7 +107,7 @@ async fn login(
 fn proves_nothing(refusal: &Refusal) -> bool {
     match refusal.status {
         StatusCode::UNAUTHORIZED => true,
-        StatusCode::FORBIDDEN => refusal.message != ask::nothing_left().message,
+        StatusCode::FORBIDDEN => !refusal.message.starts_with(&ask::nothing_left().message),
         _ => false,
     }
 }
