@@ -11,7 +11,7 @@ kafka_python=$cache/kafka-venv/bin/python
 #    NAME               SUITE LANE    MIN TOOLS and COMMAND
 step format             quick first     5 rustfmt with_pinned_rust cargo fmt --all --check
 step tidy               quick first     5 programs "$bin/xtask" tidy
-step rust               quick first    40 'programs postgresql nextest' rust_tests
+step rust               quick first    40 'programs postgresql pgbouncer nextest' rust_tests
 # Rewrites the compiled files that other steps read.
 step typescript-build   full  first    10 typescript typescript_is_compiled
 

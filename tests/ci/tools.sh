@@ -33,6 +33,7 @@ tool_typescript() { tool_node && npm_install clients/typescript; }
 # Optional in the quick run, where only the tests that need them are skipped.
 optional() { [ "${missing_tools:?}" = skip ]; }
 tool_postgresql() { compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || apt_install postgresql || optional; }
+tool_pgbouncer() { debian pgbouncer pgbouncer || optional; }
 
 # Compiling nextest takes longer than it saves. Without it, `cargo test` runs the same tests.
 tool_nextest() { conda_forge cargo-nextest 0.9.132 || true; }

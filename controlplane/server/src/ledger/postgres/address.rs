@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use sqlx::ConnectOptions;
-use sqlx::postgres::PgConnectOptions;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use crate::config::Secret;
-use crate::limits::{POSTGRES_HOSTS_MAX, POSTGRES_STATEMENT_MS};
+use crate::limits::POSTGRES_HOSTS_MAX;
 
 /// Parameters of the URL that are understood. Others would be ignored, among them misspelt ones.
 const PARAMETERS: &[&str] = &[
@@ -74,12 +74,17 @@ impl Address {
         if hosts.len() > POSTGRES_HOSTS_MAX {
             return Err(AddressRefused::Hosts(hosts.len()));
         }
+        let has_root = path.contains("sslrootcert=") || std::env::var_os("PGSSLROOTCERT").is_some();
         let hosts = hosts
             .iter()
             .map(|host| {
-                let options: PgConnectOptions = format!("postgres://{user}{host}{path}")
+                let mut options: PgConnectOptions = format!("postgres://{user}{host}{path}")
                     .parse()
                     .map_err(|_| AddressRefused::Malformed)?;
+                // As in libpq. The driver alone would accept any certificate.
+                if has_root && matches!(options.get_ssl_mode(), PgSslMode::Require) {
+                    options = options.ssl_mode(PgSslMode::VerifyCa);
+                }
                 Ok(settled(options))
             })
             .collect::<Result<_, _>>()?;
@@ -95,10 +100,8 @@ impl Address {
 fn settled(options: PgConnectOptions) -> PgConnectOptions {
     let named = options.get_application_name().is_some();
     let options = options
-        .options([
-            ("statement_timeout", POSTGRES_STATEMENT_MS),
-            ("idle_in_transaction_session_timeout", POSTGRES_STATEMENT_MS),
-        ])
+        // PgBouncer refuses startup parameters that it does not track.
+        .extra_float_digits(None)
         // Values are records, and records hold private keys.
         .disable_statement_logging();
     match named {

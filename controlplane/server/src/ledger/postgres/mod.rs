@@ -36,6 +36,7 @@ mod stats;
 pub(crate) mod test_server;
 #[cfg(test)]
 mod tests;
+mod warning;
 
 use self::core::{Core, Tip};
 pub use address::{Address, AddressRefused};
@@ -182,7 +183,8 @@ impl PostgresLedger {
                 Err(error) => return Tried::Unknown(error),
             },
         };
-        match timeout(POSTGRES_WRITE_TIME, rows::insert(&mut connection, batch)).await {
+        let inserting = warning::as_error(rows::insert(&mut connection, batch));
+        match timeout(POSTGRES_WRITE_TIME, inserting).await {
             Ok(Ok(inserted)) => {
                 **writing = Some(connection);
                 Tried::Done(inserted)

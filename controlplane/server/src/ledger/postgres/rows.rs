@@ -7,7 +7,7 @@ use sqlx::postgres::PgRow;
 use sqlx::{Error, PgConnection, PgExecutor, Row};
 
 use super::core::{Chain, Tip};
-use crate::limits::POSTGRES_PAGE_RECORDS;
+use crate::limits::{POSTGRES_PAGE_RECORDS, POSTGRES_STATEMENT_MS};
 
 /// The channel on which every append is told.
 pub(super) const CHANNEL: &str = "felix_ledger";
@@ -102,6 +102,15 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<(), String>
     if standby {
         return Err("it is a standby, which takes no writes".into());
     }
+    sqlx::query(
+        "SELECT set_config('statement_timeout', $1, false), \
+             set_config('idle_in_transaction_session_timeout', $1, false), \
+             set_config('client_min_messages', 'warning', false)",
+    )
+    .bind(POSTGRES_STATEMENT_MS)
+    .execute(&mut *connection)
+    .await
+    .map_err(|error| error.to_string())?;
     // What is weaker than `on` would answer what a crash or a fail-over can take back; what is stronger stays.
     sqlx::query(
         "SELECT set_config('synchronous_commit', 'on', false) \

@@ -164,6 +164,29 @@ impl TestServer {
         standby
     }
 
+    /// PgBouncer in front of this server, or `None` if it is not installed.
+    pub(crate) fn pgbouncer(&self) -> Option<Self> {
+        const PROGRAM: &str = "/usr/sbin/pgbouncer";
+        if !Path::new(PROGRAM).exists() {
+            eprintln!("SKIPPED: PgBouncer is not installed (Debian package `pgbouncer`)");
+            return None;
+        }
+        let mut pooler = Self::new(self.programs.clone());
+        let settings = format!(
+            "[databases]\n* = host={} user=felix\n[pgbouncer]\nunix_socket_dir = {}\nlisten_port = 5432\nauth_type = any\n",
+            self.dir.path().display(),
+            pooler.dir.path().display(),
+        );
+        std::fs::write(pooler.dir.path().join("pgbouncer.ini"), settings).unwrap();
+        let mut keeper = Command::new("sh");
+        // Older versions ignore SIGQUIT when a shell starts them in the background.
+        let script = KEEPER.replace("-QUIT", "-KILL");
+        keeper.args(["-c", &script, "keeper", PROGRAM, "pgbouncer.ini"]);
+        keeper.stdin(Stdio::piped()).stderr(Stdio::null());
+        pooler.keeper = Some(pooler.as_its_user(&mut keeper).spawn().unwrap());
+        Some(pooler)
+    }
+
     /// Starts it again, now with connections by TCP as well, which must be encrypted.
     pub(crate) fn encrypt(&mut self, address: &str, certificate: &str, key: &str) {
         self.gone();

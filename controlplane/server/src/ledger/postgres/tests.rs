@@ -126,6 +126,15 @@ fn an_append_whose_answer_was_lost_is_there_once_and_known_to_be() {
 
 #[test]
 fn an_append_that_no_standby_has_is_not_answered_although_it_can_be_seen() {
+    assert_waits_for_a_standby_after("pg_terminate_backend");
+}
+
+#[test]
+fn a_cancelled_wait_for_a_standby_is_not_taken_for_success() {
+    assert_waits_for_a_standby_after("pg_cancel_backend");
+}
+
+fn assert_waits_for_a_standby_after(interrupt: &str) {
     let Some(server) = TestServer::start() else {
         return;
     };
@@ -141,7 +150,7 @@ fn an_append_that_no_standby_has_is_not_answered_although_it_can_be_seen() {
     let writer = Arc::clone(&ledger);
     let writing = std::thread::spawn(move || writer.append(Revision(1), &[Bytes::from("b")]));
     while waiting().is_empty() {}
-    let cut = format!("SELECT pg_terminate_backend({})", waiting());
+    let cut = format!("SELECT {interrupt}({})", waiting());
     assert_eq!(server.sql("postgres", &cut), "t");
     while other.confirm() != Ok(Revision(2)) {}
     // It is there for everybody to see. Whoever asks again waits again.
@@ -305,11 +314,29 @@ fn a_server_is_believed_only_with_a_certificate_that_was_said_to_be_good() {
     let ledger = open(&url("own", &own.cert.pem()));
     append(&ledger, 0, &["a"]);
     let plain = format!("postgres://felix@{host}:5432/felix?sslmode=disable");
-    for url in [url("other", &other.cert.pem()), plain] {
+    let require = |url: &str| url.replace("verify-full", "require");
+    append(&open(&require(&url("own", &own.cert.pem()))), 1, &["b"]);
+    let wrong_root = url("other", &other.cert.pem());
+    for url in [require(&wrong_root), wrong_root, plain] {
         let core = Core::new(address(&url), cluster());
         let refused = ledger.block_on(core.connect()).unwrap();
         assert!(refused.is_err(), "{url}");
     }
+}
+
+#[test]
+fn the_ledger_works_through_pgbouncer_with_its_defaults() {
+    let Some(server) = TestServer::start() else {
+        return;
+    };
+    server.database("felix");
+    let Some(pooler) = server.pgbouncer() else {
+        return;
+    };
+    let (ledger, other) = (open(&pooler.url("felix")), open(&pooler.url("felix")));
+    append(&ledger, 0, &["a"]);
+    until(&other, |_| other.revision() == Revision(1));
+    assert_eq!(read_all(&other, 0), ["a"]);
 }
 
 #[test]

@@ -27,6 +27,8 @@ mod serve;
 mod snapshot;
 mod stats;
 #[cfg(test)]
+mod storage_tests;
+#[cfg(test)]
 mod tests;
 mod transport;
 mod types;

@@ -1,0 +1,107 @@
+//! Runs openraft's own storage tests on our log and state machine.
+
+use std::fmt::Debug;
+use std::ops::RangeBounds;
+use std::path::Path;
+use std::sync::Arc;
+
+use felix_journal::{LogOptions, SimDisk};
+use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
+use openraft::testing::{StoreBuilder, Suite, blank_ent};
+use openraft::{LogIdOptionExt as _, OptionalSend, RaftLogReader};
+
+use super::log_store::LogStore;
+use super::machine::Machine;
+use super::place::Place;
+use super::records::RecordLog;
+use super::types::{Entry, LogId, StorageError, StorageId, Types, Vote};
+
+#[test]
+fn the_storage_passes_the_suite_of_openraft() {
+    assert_eq!(Suite::test_all(EmptyDisk), Ok(()));
+}
+
+struct EmptyDisk;
+
+impl StoreBuilder<Types, Consecutive, Machine> for EmptyDisk {
+    async fn build(&self) -> Result<((), Consecutive, Machine), StorageError> {
+        let place = Place::new(Arc::new(SimDisk::new(1)), Path::new("/data"));
+        let (options, storage) = (LogOptions::default(), StorageId(1));
+        LogStore::create(&place, options, storage).unwrap();
+        let log = LogStore::open(place.clone(), options, storage, 1).unwrap();
+        let records = RecordLog::open(place, options).unwrap();
+        Ok((
+            (),
+            Consecutive(log),
+            Machine::open(Arc::new(records)).unwrap(),
+        ))
+    }
+}
+
+/// The suite sets some logs up by appending out of sequence, which Raft never does and our log refuses. This fills the gaps
+/// with blank entries and skips entries that were already purged.
+struct Consecutive(LogStore);
+
+impl RaftLogReader<Types> for Consecutive {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> Result<Vec<Entry>, StorageError> {
+        self.0.try_get_log_entries(range).await
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        self.0.limited_get_log_entries(start, end).await
+    }
+}
+
+impl RaftLogStorage<Types> for Consecutive {
+    type LogReader = LogStore;
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<Types>,
+    ) -> Result<(), StorageError>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let state = self.0.get_log_state().await?;
+        let mut entries: Vec<Entry> = entries.into_iter().collect();
+        entries.retain(|entry| entry.log_id.index >= state.last_purged_log_id.next_index());
+        let gap =
+            state.last_log_id.next_index()..entries.first().map_or(0, |entry| entry.log_id.index);
+        let mut all: Vec<Entry> = gap.map(|index| blank_ent::<Types>(0, 0, index)).collect();
+        all.extend(entries);
+        self.0.append(all, callback).await
+    }
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+        self.0.get_log_state().await
+    }
+
+    async fn get_log_reader(&mut self) -> LogStore {
+        self.0.get_log_reader().await
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+        self.0.save_vote(vote).await
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
+        self.0.read_vote().await
+    }
+
+    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        self.0.truncate(log_id).await
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        self.0.purge(log_id).await
+    }
+}
