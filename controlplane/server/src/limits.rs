@@ -151,9 +151,8 @@ pub const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// How long the first request of a connection may take to be there with its whole head.
 pub const FIRST_REQUEST_TIME: Duration = Duration::from_secs(10);
 
-/// How long a connection may wait for its next request, head included. Load balancers keep connections for up to 600 s,
-/// and answer 502 when the server closes first.
-pub const IDLE_TIME: Duration = Duration::from_secs(620);
+/// How long a connection may wait for its next request, head included.
+pub const IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// How long a request's body may take.
 pub const BODY_TIME: Duration = Duration::from_secs(30);

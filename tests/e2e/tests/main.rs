@@ -12,6 +12,7 @@ mod drain;
 mod expiry;
 mod failover;
 mod groups;
+mod handshakes;
 mod issuers;
 mod kafka_answers;
 mod kafka_logins;

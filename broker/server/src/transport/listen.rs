@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use felix_process::Slots;
 use quinn::{Endpoint, Incoming};
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::TaskTracker;
 
 use super::tls::ServerConfigs;
@@ -16,6 +17,10 @@ use crate::protocol::service::Service;
 
 /// What the kernel is asked to buffer per direction; it grants at most its own maximum.
 const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
+
+/// Handshakes at a time with peers whose address may be forged. Further peers first answer a Retry (RFC 9000 section 8.1), which
+/// costs them a round trip and us no state.
+const UNVALIDATED_HANDSHAKES_MAX: usize = 64;
 
 /// Opens the UDP socket and the endpoint on it.
 ///
@@ -52,7 +57,18 @@ pub(crate) async fn accept(
     let shared = &service.shared;
     let slots = Arc::new(Slots::default());
     let next_id = AtomicU64::new(1);
+    let limit = shared
+        .config
+        .connections
+        .min(shared.config.connections_per_ip);
+    let unvalidated = Arc::new(Semaphore::new(UNVALIDATED_HANDSHAKES_MAX.min(limit / 4)));
     while let Some(incoming) = endpoint.accept().await {
+        let permit = Arc::clone(&unvalidated).try_acquire_owned().ok();
+        if permit.is_none() && !incoming.remote_address_validated() {
+            // Fails only for a peer that has answered a Retry, and that peer is validated.
+            let _ = incoming.retry();
+            continue;
+        }
         let remote = incoming.remote_address();
         let taken = if shared.draining() {
             None
@@ -73,7 +89,7 @@ pub(crate) async fn accept(
         let config = configs.for_peer(remote.ip());
         let service = Arc::clone(&service);
         tasks.spawn(async move {
-            shake_hands(incoming, config, id, service).await;
+            shake_hands(incoming, config, id, service, permit).await;
             drop(slot);
         });
     }
@@ -84,10 +100,13 @@ async fn shake_hands(
     config: Arc<quinn::ServerConfig>,
     id: u64,
     service: Arc<Service>,
+    permit: Option<OwnedSemaphorePermit>,
 ) {
     let shared = &service.shared;
     let handshake = async { incoming.accept_with(config)?.await };
-    match tokio::time::timeout(AUTHENTICATION_TIMEOUT, handshake).await {
+    let outcome = tokio::time::timeout(AUTHENTICATION_TIMEOUT, handshake).await;
+    drop(permit);
+    match outcome {
         Ok(Ok(connection)) => {
             shared.metrics.connections_total.increment(1);
             shared.metrics.connections.increment(1.0);
