@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use felix_process::Slots;
@@ -14,22 +14,25 @@ use crate::console::Console;
 use crate::door::Door;
 use crate::metrics::Metrics;
 use crate::rooms::Rooms;
-use crate::scope::Scope;
 use crate::scope::buckets::People;
+use crate::scope::{Scope, SharedStreams};
 use crate::upstream::feed::Feeds;
 use crate::upstream::reach::Reach;
 use crate::upstream::watched::Watches;
 
 /// A gateway's shared state. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct App(Arc<Shared>);
+pub(crate) struct App {
+    shared: Arc<Shared>,
+    pub(crate) scope: Arc<Scope>,
+}
 
 /// What there is of it.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
-    pub(crate) scope: Arc<Scope>,
+    pub(crate) shared_streams: OnceLock<Box<dyn SharedStreams>>,
     /// What people have left of their limits.
     pub(crate) people: People,
     /// Scopes whose streams and caches are there.
@@ -58,8 +61,17 @@ pub(crate) struct Shared {
 }
 
 impl App {
-    pub(crate) fn new(shared: Shared) -> Self {
-        Self(Arc::new(shared))
+    pub(crate) fn new(shared: Shared, scope: Arc<Scope>) -> Self {
+        let shared = Arc::new(shared);
+        Self { shared, scope }
+    }
+
+    /// Adds the streams that are shared now to the scope, for the life of one session.
+    pub(crate) fn for_session(mut self) -> Self {
+        if let Some(streams) = self.shared.shared_streams.get() {
+            Arc::make_mut(&mut self.scope).share(streams.names());
+        }
+        self
     }
 
     /// How long this gateway runs.
@@ -72,6 +84,6 @@ impl Deref for App {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
-        &self.0
+        &self.shared
     }
 }

@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 use crate::pages::Pages;
 use crate::rooms::Rooms;
 use crate::scope::buckets::People;
-use crate::scope::{Scope, ScopeRefused};
+use crate::scope::{Scope, ScopeRefused, SharedStreams};
 use crate::upstream::reach::{Reach, RootsRefused};
 use crate::{http, listen};
 
@@ -98,7 +98,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let reach = Reach::read(&config, &door.identity)?;
     let (listener, address) = bind(config.listen).await?;
     let console = door.console(&config)?;
-    let app = App::new(Shared {
+    let shared = Shared {
         metrics: Metrics::new(),
         people: People::new(&scope.limits),
         rooms: Rooms::default(),
@@ -109,13 +109,14 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         beacons: Arc::default(),
         started: Instant::now(),
         reach,
-        scope,
+        shared_streams: std::sync::OnceLock::new(),
         door,
         console,
         draining: CancellationToken::new(),
         sessions: TaskTracker::new(),
         config,
-    });
+    };
+    let app = App::new(shared, scope);
     let running = Running {
         address,
         stop: CancellationToken::new(),
@@ -136,6 +137,11 @@ impl Running {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Offers more streams than the scope file names. Only the first call counts.
+    pub fn share_streams(&self, streams: impl SharedStreams + 'static) {
+        self.app.shared_streams.get_or_init(|| Box::new(streams));
     }
 
     /// Takes no more browsers, tells those it has to go elsewhere, lets their writes finish, closes. `true` when all

@@ -43,5 +43,5 @@ pub use door::DoorRefused;
 pub use gateway::{Embedding, Running, StartRefused, start};
 pub use metrics::CATALOGUE as METRICS;
 pub use pages::{Page, Pages};
-pub use scope::ScopeRefused;
+pub use scope::{ScopeRefused, SharedStreams};
 pub use upstream::reach::RootsRefused;

@@ -69,8 +69,9 @@ test("the README's page signs in by cookie, shows what was said, and says someth
   assert.deepEqual(faults, []);
 });
 
-test("behind Vite with the README's settings, sign-in returns to the page, which reads the node's stream orders", async (t) => {
-  await node.does('pub', 'orders', 'first order');
+test("behind Vite with the README's settings, sign-in returns to the page, which reads a stream that was just created", async (t) => {
+  await node.does('stream', 'create', 'shop.orders');
+  await node.does('pub', 'shop.orders', 'first order');
   process.env.FELIX_GATEWAY = node.ready.gateway_url;
   const vite = await createVite({ root: project, logLevel: 'error', server: { host: '127.0.0.1', port: await reservePorts() } });
   t.after(() => vite.close());
@@ -83,7 +84,7 @@ test("behind Vite with the README's settings, sign-in returns to the page, which
   const first = await page.evaluate(async () => {
     const { connect } = await import('/node_modules/@felix/web/dist/index.js');
     const client = await connect({ url: '/ws', scope: { field: 'board', value: 'talk' } });
-    return (await client.subscribe('orders', { from: 'earliest' }).next()).value.text();
+    return (await client.subscribe('shop.orders', { from: 'earliest' }).next()).value.text();
   });
   assert.equal(first, 'first order');
 });

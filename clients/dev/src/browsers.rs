@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use felix_controlplane::Authority;
 use felix_controlplane_client::{Api, CallFailed};
-use felix_gateway::{Config, Embedding, Page, Pages, Running, StartRefused};
+use felix_gateway::{Config, Embedding, Page, Pages, Running, SharedStreams, StartRefused};
 use felix_meta::{CacheSpec, Overflow, StreamSpec, TemplateSpec};
-use felix_model::{BadName, Namespace, TenantId};
+use felix_model::{BadName, Namespace, StreamName, TenantId};
 use rust_embed::RustEmbed;
 
 use super::provider::CLIENT_ID;
@@ -70,6 +71,22 @@ pub(super) async fn start(
         pages: Some(Pages::new(find)),
     };
     felix_gateway::start(config, embedding).await
+}
+
+/// The developer's own streams: all but those of boards.
+#[derive(Debug)]
+pub(super) struct OwnStreams(pub(super) Authority);
+
+impl SharedStreams for OwnStreams {
+    fn names(&self) -> Vec<StreamName> {
+        let catalogue = self.0.catalogue();
+        let namespace = catalogue.namespace(seed::TENANT, seed::NAMESPACE);
+        let streams = namespace.into_iter().flat_map(|it| it.streams.values());
+        let names = streams.map(|record| record.stream.clone());
+        names
+            .filter(|name| !name.as_ref().starts_with(PREFIX))
+            .collect()
+    }
 }
 
 fn find(name: &str) -> Option<Page> {

@@ -123,6 +123,7 @@ impl Node {
         let gateway = browsers::start(ports.gateway, &behind)
             .await
             .map_err(|error| start_failed("the gateway", &error))?;
+        gateway.share_streams(browsers::OwnStreams(controlplane.authority().clone()));
         let gateway_url = format!("http://{}", gateway.address());
         let url_file = home.path().join(BOOTSTRAP_URL_FILE);
         write_private(&url_file, bootstrap_url.as_bytes())

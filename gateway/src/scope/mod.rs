@@ -6,9 +6,20 @@ mod file;
 
 use std::time::Duration;
 
+use felix_model::StreamName;
+
 pub use file::ScopeRefused;
 
 use self::buckets::Rates;
+
+/// Each shared stream adds two permissions to a token of limited size.
+const SHARED_STREAMS_MAX: usize = 32;
+
+/// Streams that every page may use under their own names, as far as the user's roles allow.
+pub trait SharedStreams: std::fmt::Debug + Send + Sync {
+    /// Called whenever a browser connects. The first 32 count.
+    fn names(&self) -> Vec<StreamName>;
+}
 
 /// The scope file, checked.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,6 +107,25 @@ impl Scope {
     /// [`ScopeRefused`] names the key.
     pub(crate) fn parse(text: &str) -> Result<Self, ScopeRefused> {
         file::parse(text)
+    }
+
+    /// Adds optional streams. An alias of the scope file keeps its meaning.
+    pub(crate) fn share(&mut self, mut names: Vec<StreamName>) {
+        names.retain(|name| name.as_ref().len() <= 64 && self.stream(name.as_ref()).is_none());
+        for name in names.iter().take(SHARED_STREAMS_MAX) {
+            self.streams.push(Stream {
+                resource: Resource {
+                    alias: name.to_string(),
+                    name: name.to_string(),
+                    optional: true,
+                    rate: Rates::default(),
+                },
+                publish: true,
+                subscribe: true,
+                stamp_sender: false,
+                payload_bytes_max: self.limits.payload_bytes_max,
+            });
+        }
     }
 
     /// Largest message of a browser that is read: the largest payload in base64, and what stands around it.

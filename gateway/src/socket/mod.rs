@@ -148,7 +148,7 @@ async fn upgrade(
         .read_buffer_size(SOCKET_READ_BYTES)
         .write_buffer_size(SOCKET_WRITE_BYTES)
         .on_upgrade(move |socket| async move {
-            talk(app, (seat, waiting), caller, socket).await;
+            talk(app.for_session(), (seat, waiting), caller, socket).await;
             drop(session);
         })
 }
