@@ -129,6 +129,10 @@ pub fn remove_log(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     match disk.rename(dir, &dropped) {
         Ok(()) => sync_parent(disk, dir)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        // An overlay file system cannot rename a directory of an image layer. Every caller repeats an interrupted removal.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            return remove_tree(disk, dir);
+        }
         Err(error) => return Err(DiskError::new("rename", dir, &error)),
     }
     remove_tree(disk, &dropped)
@@ -210,5 +214,20 @@ pub(crate) fn unlink_derived(disk: &dyn Disk, path: &Path) -> Result<(), DiskErr
             Err(DiskError::new("remove", path, &error))
         }
         Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Fault, SimDisk};
+
+    #[test]
+    fn a_log_is_removed_where_directories_cannot_be_renamed() {
+        let (disk, dir) = (SimDisk::new(1), Path::new("/data/log"));
+        create_dirs(&disk, &dir.join("below")).unwrap();
+        disk.fail(disk.calls(), Fault::CrossesDevices);
+        remove_log(&disk, dir).unwrap();
+        assert!(disk.list(Path::new("/data")).unwrap().is_empty());
     }
 }

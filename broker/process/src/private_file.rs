@@ -23,7 +23,18 @@ pub fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
-    File::open(directory)?.sync_all()
+    match File::open(directory)?.sync_all() {
+        // Some shared mounts have no sync for directories.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+            ) =>
+        {
+            Ok(())
+        }
+        synced => synced,
+    }
 }
 
 fn write_new(file: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -134,7 +134,7 @@ impl Injector {
         let Some(index) = due else { return };
         let fault = state.arms.remove(index).fault;
         let name = match fault {
-            Fault::Io => FaultName::Io,
+            Fault::Io | Fault::CrossesDevices => FaultName::Io,
             Fault::Full => FaultName::Full,
             Fault::Crash => FaultName::Stop,
         };

@@ -89,7 +89,7 @@ impl Disk for RealDisk {
         reason = "a directory is opened only to be synced"
     )]
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        sync_if_supported(&File::open(dir)?)
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -125,6 +125,15 @@ impl Disk for RealDisk {
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();
         Some(u128::from_str_radix(&digits, 16).ok()?.to_be_bytes())
+    }
+}
+
+/// Some shared mounts have no sync for directories. Like PostgreSQL, we go on without it; any other failure counts.
+fn sync_if_supported(dir: &File) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, Unsupported};
+    match dir.sync_all() {
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
     }
 }
 
@@ -210,6 +219,14 @@ fn write_group(file: &File, group: &[IoSlice<'_>], position: u64) -> io::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_that_cannot_be_synced_is_not_an_error() {
+        // A pipe answers EINVAL, as those mounts do.
+        let file = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().0));
+        assert!(file.sync_all().is_err());
+        assert!(sync_if_supported(&file).is_ok());
+    }
 
     #[test]
     fn a_dropped_lock_is_free_even_if_its_descriptor_was_copied() {

@@ -84,6 +84,8 @@ pub enum Fault {
     Io,
     /// No space left.
     Full,
+    /// The answer of an overlay file system to renaming a directory of a lower layer.
+    CrossesDevices,
     /// The machine stops in the middle of this call; every later one fails until [`SimDisk::power_cut`] or
     /// [`SimDisk::kill`].
     Crash,
@@ -315,6 +317,7 @@ impl Fault {
         match self {
             Self::Io => io_error(),
             Self::Full => io::Error::from(io::ErrorKind::StorageFull),
+            Self::CrossesDevices => io::Error::from(io::ErrorKind::CrossesDevices),
             Self::Crash => io::Error::other("the machine has stopped"),
         }
     }

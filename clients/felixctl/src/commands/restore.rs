@@ -259,9 +259,7 @@ fn name(scratch: &Path, data_dir: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::failed(format!("{}: {error}", data_dir.display()));
     fs::rename(scratch, data_dir).map_err(failed)?;
     match std::path::absolute(data_dir)?.parent() {
-        Some(parent) => fs::File::open(parent)
-            .and_then(|parent| parent.sync_all())
-            .map_err(failed),
+        Some(parent) => RealDisk.sync_dir(parent).map_err(failed),
         None => Ok(()),
     }
 }

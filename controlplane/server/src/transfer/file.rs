@@ -128,7 +128,7 @@ fn sync_dir(file: &Path) -> io::Result<()> {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     };
-    File::open(dir)?.sync_all()
+    felix_journal::Disk::sync_dir(&felix_journal::RealDisk, dir)
 }
 
 /// A file that is being read.
