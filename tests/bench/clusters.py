@@ -1,0 +1,137 @@
+"""Starts three servers of Felix, JetStream or Apache Kafka on loopback, and loads them."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path[:0] = [str(HERE.parent / "conformance"), str(HERE.parent / "cluster")]
+from brokers import until  # noqa: E402
+from node import free_ports  # noqa: E402
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "felix"
+NATS_VERSION = "v2.15.3"
+GENERATOR = CACHE / "replicated"
+
+
+def felix_programs() -> Path:
+    """The directory named by FELIX_PROGRAMS, or else a fresh `dist` build."""
+    if "FELIX_PROGRAMS" in os.environ:
+        return Path(os.environ["FELIX_PROGRAMS"])
+    target = Path(os.environ.get("CARGO_TARGET_DIR", CACHE / "target"))
+    subprocess.run(
+        ["cargo", "build", "-q", "--profile=dist", "-pfelixctl", "--target-dir", target], cwd=HERE, check=True
+    )
+    return target / "dist"
+
+
+def nats_server() -> Path:
+    program = CACHE / f"nats-{NATS_VERSION}" / "nats-server"
+    if not program.exists():
+        environment = os.environ | {"GOBIN": str(program.parent)}
+        subprocess.run(
+            ["go", "install", f"github.com/nats-io/nats-server/v2@{NATS_VERSION}"], env=environment, check=True
+        )
+    return program
+
+
+class Servers:
+    def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
+        home.mkdir()
+        self.home, self.cleanup = home, cleanup
+        self.environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
+
+    def spawn(self, command: list) -> subprocess.Popen:
+        with open(self.home / "servers.log", "ab") as log:
+            process = subprocess.Popen(command, env=self.environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
+        self.cleanup.callback(process.wait)
+        self.cleanup.callback(process.kill)
+        return process
+
+    def output(self, *command: object) -> str:
+        return subprocess.check_output(list(map(str, command)), env=self.environment, text=True, timeout=300)
+
+
+class Felix(Servers):
+    def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
+        super().__init__(home, cleanup)
+        self.felixctl, ready = felix_programs() / "felixctl", home / "ready.json"
+        dev = self.spawn([self.felixctl, "dev", "--nodes", "3", "--port-base", "0", "--ready-file", ready])
+        cleanup.callback(dev.wait)
+        cleanup.callback(dev.terminate)
+        until(lambda: dev.poll() is None and not ready.exists(), "the cluster to start")
+        self.ready = json.loads(ready.read_text())
+        self.nodes = {node["name"]: node for node in self.ready["nodes"]}
+
+    def run(self, *arguments: object) -> dict:
+        return json.loads(self.output(self.felixctl, *arguments, "--json"))
+
+    def load(self, stream: str, in_flight: int, seconds: int) -> dict:
+        leader = self.nodes[self.run("shard", "info", stream)["leader"]]["address"]
+        shape = ["--publishers", 1, "--in-flight", in_flight, "--duration", f"{seconds}s"]
+        return self.run("bench", "ingest", "--stream", stream, "--brokers", leader, *shape)
+
+
+class Peer(Servers):
+    def start(self, system: str, ports: list[int], commands: list[list]) -> None:
+        subprocess.run(["go", "build", "-o", GENERATOR, "."], cwd=HERE / "replicated", check=True)
+        self.system, self.commands = system, commands
+        self.addresses = [f"127.0.0.1:{port}" for port in ports]
+        self.servers = [self.spawn(command) for command in commands]
+
+    def run(self, address: str, *arguments: object) -> dict:
+        return json.loads(self.output(GENERATOR, self.system, address, *arguments))
+
+    def leader(self, stream: str) -> int:
+        return self.run(",".join(self.addresses), stream, "leader")["leader"]
+
+    def load(self, stream: str, in_flight: int, seconds: int) -> dict:
+        return self.run(self.addresses[self.leader(stream)], stream, "load", in_flight, seconds)
+
+    def failover(self) -> float:
+        """Kills the leader and returns how many seconds a publisher at another server waited."""
+        leader = self.leader("failover")
+        pause = self.run(self.addresses[leader - 1], "failover", "kill", self.servers[leader].pid)
+        self.servers[leader].wait()
+        self.servers[leader] = self.spawn(self.commands[leader])
+        return pause["pause_seconds"]
+
+
+class JetStream(Peer):
+    def __init__(self, home: Path, cleanup: contextlib.ExitStack, sync_interval: str) -> None:
+        super().__init__(home, cleanup)
+        ports = free_ports(6)
+        routes = [f"nats://127.0.0.1:{port}" for port in ports[3:]]
+        for n in range(3):
+            config = {
+                "server_name": f"n{n}",
+                "listen": f"127.0.0.1:{ports[n]}",
+                "jetstream": {"store_dir": str(home / str(n)), "sync_interval": sync_interval},
+                "cluster": {"name": "bench", "listen": f"127.0.0.1:{ports[3 + n]}", "routes": routes},
+            }
+            (home / f"{n}.conf").write_text(json.dumps(config, indent=1))
+        self.start("nats", ports[:3], [[nats_server(), "-c", home / f"{n}.conf"] for n in range(3)])
+
+
+class Kafka(Peer):
+    def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
+        super().__init__(home, cleanup)
+        ports = free_ports(6)
+        java = ["java", "-cp", (CACHE / "kafka-clients/java/classpath").read_text().strip()]
+        java += ["-Xms1g", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
+        for n in range(3):
+            config = {
+                "process.roles": "broker,controller",
+                "node.id": n,
+                "controller.quorum.voters": ",".join(f"{i}@127.0.0.1:{ports[3 + i]}" for i in range(3)),
+                "listeners": f"PLAINTEXT://127.0.0.1:{ports[n]},CONTROLLER://127.0.0.1:{ports[3 + n]}",
+                "controller.listener.names": "CONTROLLER",
+                "log.dirs": home / str(n),
+            }
+            file = home / f"{n}.conf"
+            file.write_text("".join(f"{key}={value}\n" for key, value in config.items()))
+            self.output(*java, "kafka.tools.StorageTool", "format", "-t", "Y2x1c3Rlci1iZW5jaG1hcg", "-c", file)
+        self.start("kafka", ports[:3], [[*java, "kafka.Kafka", home / f"{n}.conf"] for n in range(3)])
