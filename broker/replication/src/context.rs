@@ -69,6 +69,8 @@ pub(crate) struct Watched {
     pub(crate) reader: LogReader,
     pub(crate) mailbox: Mailbox,
     pub(crate) seen: (Extent, Offset),
+    /// Its end at the last call of [`crate::Replicas::take_changed`].
+    pub(crate) reported: Offset,
 }
 
 impl Context {

@@ -11,7 +11,7 @@ use felix_model::Offset;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::context::{Command, Context, Mailbox, blocking};
+use crate::context::{Command, Context, Mailbox, blocking, lock};
 use crate::leader::{Leader, NotLeading};
 use crate::options::{LogId, Options, Peer, Storage};
 use crate::peers::{Inbox, Peers, Tunnel};
@@ -149,6 +149,18 @@ impl Replicas {
         let (reply, answer) = oneshot::channel();
         self.logs.post(log, Command::Reader(reply));
         answer.await.ok()
+    }
+
+    /// The logs that were opened or written since the last call, about a second late. It wakes no idle log.
+    #[must_use]
+    pub fn take_changed(&self) -> Vec<LogId> {
+        let mut changed = Vec::new();
+        for (id, log) in lock(&self.context.open_logs).iter_mut() {
+            if std::mem::replace(&mut log.reported, log.seen.1) != log.seen.1 {
+                changed.push(Arc::clone(id));
+            }
+        }
+        changed
     }
 
     /// Reports damage that a reader found. The replica stops leading until it has copied the log from its peers.

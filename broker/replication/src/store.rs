@@ -123,6 +123,7 @@ impl Store {
             reader,
             mailbox: self.mailbox.clone(),
             seen: (extent, end),
+            reported: Offset::ZERO,
         };
         lock(&self.context.open_logs).insert(Arc::clone(&self.id), watched);
         Ok(Opened {

@@ -1,6 +1,6 @@
 //! Tracks which shards this broker leads or follows, and connects its replicas to the control plane.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -97,6 +97,8 @@ pub(crate) struct Cluster {
 struct State {
     shards: HashMap<ShardKey, Replicated>,
     by_log: HashMap<LogId, ShardKey>,
+    /// Shards whose replicas were closed since [`Cluster::take_changed`].
+    stopped: Vec<ShardKey>,
     /// When requests first and last found a shard without a leader.
     leaderless: HashMap<ShardKey, (Instant, Instant)>,
 }
@@ -211,6 +213,16 @@ impl Cluster {
         self.replicas.is_connected(MemberId(broker.0))
     }
 
+    /// The shards whose replicas were opened, written or closed since the last call.
+    pub(crate) fn take_changed(&self) -> HashSet<ShardKey> {
+        let logs = self.replicas.take_changed();
+        let State {
+            by_log, stopped, ..
+        } = &mut *lock(&self.state);
+        let changed = logs.iter().filter_map(|log| by_log.get(log).cloned());
+        changed.chain(stopped.drain(..)).collect()
+    }
+
     /// Trusts exactly the brokers that are registered.
     pub(crate) fn set_peers(&self, catalogue: &Catalogue) {
         let peers = catalogue.cluster().brokers().map(|broker| {
@@ -271,6 +283,7 @@ impl Cluster {
         }
         let mut state = lock(&self.state);
         state.shards.remove(key);
+        state.stopped.push(key.clone());
         state.leaderless.remove(key);
         logs
     }

@@ -17,6 +17,7 @@ use super::handle::Handle;
 use super::log::{Log, LogSpec, Marks, RecoveryError, Store};
 use super::open_failed::OpenFailed;
 use super::registry::Registry;
+use super::standby::Followed;
 use crate::metrics::Metrics;
 
 /// The settings of a stream or a cache, and how to build its shards.
@@ -71,6 +72,13 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         shard: ShardIndex,
         actor: &Self::Shard,
     );
+    /// Keeps a follower ready to take over. Blocking.
+    fn follow(
+        registry: &Registry<Self>,
+        handle: &Handle<Self>,
+        shard: ShardIndex,
+        replica: Followed<'_>,
+    ) -> Result<(), RecoveryError>;
     /// A remark for the shard listing.
     fn remark(&self, _actor: &Self::Shard) -> Option<String> {
         None

@@ -42,6 +42,9 @@ use crate::transport::{listen, tunnel};
 /// How often replicas are checked for damage that reads found.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A takeover replays about this much of a log.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(2);
+
 /// How often retention is applied.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -274,6 +277,19 @@ fn open_store(
     ))
 }
 
+fn update_standbys(shared: &Shared) {
+    let changed = shared
+        .shards
+        .cluster()
+        .map(|cluster| cluster.take_changed());
+    for key in changed.unwrap_or_default() {
+        match &key.resource {
+            felix_meta::ResourceId::Stream(id) => shared.shards.follow(id, key.shard),
+            felix_meta::ResourceId::Cache(id) => shared.caches.follow(id, key.shard),
+        }
+    }
+}
+
 impl Running {
     /// The way in for who lives in this process.
     #[must_use]
@@ -349,6 +365,7 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.save_all_producers()
         });
+        self.every(STANDBY_INTERVAL, update_standbys);
         self.every(REPAIR_INTERVAL, |shared| {
             shared.shards.repair_damaged();
             shared.caches.repair_damaged();

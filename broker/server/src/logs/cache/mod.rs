@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use felix_engine::cache::Fold;
+use felix_engine::keyed::OnceBounds;
 use felix_journal::{DiskError, SyncMode, data_dir};
 use felix_meta::{CacheRecord, ResourceId};
 use felix_model::{CacheId, Incarnation, ShardIndex};
@@ -21,6 +23,7 @@ use super::handle::Handle;
 use super::log::{RecoveryError, Store};
 use super::registry::Registry;
 use super::spec::{OnDisk, OpenShard, Spec};
+use super::standby::{Followed, Standby};
 use super::sync_mode;
 use crate::metrics::Metrics;
 
@@ -78,12 +81,19 @@ pub(crate) type Caches = Registry<CacheSpec>;
 /// One cache in service.
 pub(crate) type CacheHandle = Handle<CacheSpec>;
 
+/// What spares a shard from rebuilding its index.
+#[derive(Debug, Default)]
+pub(crate) struct IndexState {
+    /// The log's size when the index snapshot was last written.
+    snapshot_at: AtomicU64,
+    standby: Standby<Fold>,
+}
+
 impl Spec for CacheSpec {
     const NOUN: &'static str = "cache";
     type Id = CacheId;
     type Shard = CacheActor;
-    /// The log's size when the index snapshot was last written.
-    type PerShard = AtomicU64;
+    type PerShard = IndexState;
     type Common = ();
 
     fn id(&self) -> &CacheId {
@@ -142,6 +152,16 @@ impl Spec for CacheSpec {
         shard: ShardIndex,
     ) -> Result<Arc<CacheActor>, RecoveryError> {
         caches.recover(handle, shard)
+    }
+
+    fn follow(
+        _: &Caches,
+        handle: &CacheHandle,
+        shard: ShardIndex,
+        replica: Followed<'_>,
+    ) -> Result<(), RecoveryError> {
+        let standby = &handle.state(shard).ok_or("no such shard")?.standby;
+        standby.advance(replica, || Fold::new(OnceBounds::default()), open::apply)
     }
 
     fn snapshot(caches: &Caches, handle: &CacheHandle, shard: ShardIndex, actor: &CacheActor) {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use felix_engine::cache::{CacheOptions, CacheShard, Fold, KEY_BYTES_MAX};
 use felix_engine::keyed::OnceBounds;
 use felix_engine::{Input, Overflow, ProducerTable, Shard, ShardOptions};
-use felix_model::{Records, ShardIndex};
+use felix_model::{Offset, Records, ShardIndex};
 
 use super::shard::CacheActor;
 use super::{CacheHandle, CacheSpec, Caches, Kind, snapshot};
@@ -41,22 +41,22 @@ impl Caches {
         let (store, options) = (self.store()?, options(&spec));
         let opened = self.open_log(handle, shard)?;
         let path = index_file(&spec.directory(&store.root, shard));
-        let index = snapshot::read(store.disk.as_ref(), &path, opened.end)?;
-        if index.is_some()
-            && let Some(snapshot_at) = handle.state(shard)
-        {
-            snapshot_at.store(opened.log.reader().bytes(), Ordering::Relaxed);
-        }
-        let mut fold = index.map_or_else(
-            || Fold::new(options.once),
-            |loaded| Fold::from_snapshot(loaded, options.once),
+        let (state, reader) = (
+            handle.state(shard).ok_or("no such shard")?,
+            opened.log.reader(),
         );
-        opened.log.replay(fold.covered()..opened.end, |batch| {
-            for record in Records::new(batch)? {
-                fold.observe(&record?)?;
-            }
-            Ok(())
-        })?;
+        let (mut fold, from) = if let Some(ready) = state.standby.take(&reader) {
+            ready
+        } else if let Some(index) = snapshot::read(store.disk.as_ref(), &path, opened.end)? {
+            state.snapshot_at.store(reader.bytes(), Ordering::Relaxed);
+            let covered = index.covered;
+            (Fold::from_snapshot(index, options.once), covered)
+        } else {
+            (Fold::new(options.once), Offset::ZERO)
+        };
+        opened
+            .log
+            .replay(from..opened.end, |batch| apply(&mut fold, batch))?;
         let core = Shard::new(opened.shard_options(), ProducerTable::new(0))
             .with_visible_end(opened.visible_end());
         let core = CacheShard::new(core, options, fold);
@@ -82,6 +82,13 @@ impl Caches {
         );
         CacheActor::new(core, None, self.runtime.clone())
     }
+}
+
+pub(super) fn apply(fold: &mut Fold, batch: &bytes::Bytes) -> Result<(), RecoveryError> {
+    for record in Records::new(batch)? {
+        fold.observe(&record?)?;
+    }
+    Ok(())
 }
 
 fn options(spec: &CacheSpec) -> CacheOptions {

@@ -8,7 +8,7 @@ use felix_model::{ShardIndex, TenantId};
 
 use super::open::index_file;
 use super::shard::CacheActor;
-use super::{CacheHandle, Caches, snapshot};
+use super::{CacheHandle, Caches, IndexState, snapshot};
 use crate::logs::log::Log;
 use crate::logs::spec::{OpenShard, Spec};
 
@@ -93,7 +93,8 @@ impl Caches {
     }
 
     fn write_index_if_grown(&self, handle: &CacheHandle, shard: ShardIndex, actor: &CacheActor) {
-        let (Some(log), Some(snapshot_at)) = (actor.log(), handle.state(shard)) else {
+        let (Some(log), Some(IndexState { snapshot_at, .. })) = (actor.log(), handle.state(shard))
+        else {
             return;
         };
         let grown = log.reader().bytes();

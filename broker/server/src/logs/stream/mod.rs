@@ -16,12 +16,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use felix_engine::Overflow;
+use felix_engine::keyed::OnceBounds;
+use felix_engine::state::StateFold;
 use felix_journal::{DiskError, RetentionPolicy, SyncMode, data_dir};
 use felix_meta::{Cleanup, ResourceId};
 use felix_model::{Incarnation, Offset, Routing, ShardIndex, StreamId};
 use metrics::Gauge;
 
-use self::marker::Marked;
+use self::marker::{Marked, Marker};
 use self::retention::{RETENTION_SUSPENDED, has_bounds};
 use self::shard::StreamActor;
 use super::handle::Handle;
@@ -29,6 +31,7 @@ use super::log::{LogSpec, RecoveryError, Store};
 use super::open_failed::OpenFailed;
 use super::registry::Registry;
 use super::spec::{OnDisk, Spec};
+use super::standby::{Followed, Standby};
 use super::work_queue::timers::Timers;
 use crate::clock::now;
 use crate::metrics::Metrics;
@@ -138,6 +141,32 @@ impl Spec for StreamSpec {
         streams.recover(handle, shard)
     }
 
+    fn follow(
+        streams: &Streams,
+        handle: &StreamHandle,
+        shard: ShardIndex,
+        replica: Followed<'_>,
+    ) -> Result<(), RecoveryError> {
+        let (store, files) = (
+            streams.store()?,
+            handle.state(shard).ok_or("no such shard")?,
+        );
+        let directory = handle.spec().directory(&store.root, shard);
+        producer_snapshot::save_follower(
+            store,
+            &directory,
+            replica,
+            &mut super::lock(&files.producers_saved),
+        )?;
+        if Marker::Commits.is_at(store, &directory) {
+            let empty = || StateFold::new(OnceBounds::default());
+            files
+                .standby
+                .advance(replica, empty, state_snapshot::apply)?;
+        }
+        Ok(())
+    }
+
     fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, actor: &StreamActor) {
         streams.save_state(handle, shard, actor);
         streams.save_producers(handle, shard, actor);
@@ -156,6 +185,7 @@ pub(crate) struct SideFiles {
     /// How far the producer snapshot reaches. Held while that is read or written.
     producers_saved: Mutex<Offset>,
     marked: Marked,
+    standby: Standby<StateFold>,
 }
 
 /// State of the background work on streams.

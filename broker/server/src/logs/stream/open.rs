@@ -43,8 +43,14 @@ impl Streams {
         options.start = opened.start.max(kept);
         let mut state = None;
         if Marker::Commits.is_at(store, &directory) {
-            state =
-                state_snapshot::load(store, &directory, &opened, state_snapshot::options(&spec))?;
+            let standby = &handle.state(shard).ok_or("no such shard")?.standby;
+            state = state_snapshot::load(
+                store,
+                &directory,
+                &opened,
+                standby,
+                state_snapshot::options(&spec),
+            )?;
             if state.is_none() {
                 // Every commit was refused or lost in a power cut.
                 handle.unmark(store, shard, Marker::Commits);

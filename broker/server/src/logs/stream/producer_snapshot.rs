@@ -18,6 +18,7 @@ use crate::logs::lock;
 use crate::logs::log::{RecoveryError, Store};
 use crate::logs::position::cut_below;
 use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::standby::Followed;
 
 /// A snapshot is due when about this much log would have to be replayed.
 const UNSAVED_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -45,20 +46,13 @@ impl StreamHandle {
 impl Streams {
     /// Saves the producers of every log that has grown much since its last snapshot. Blocking.
     pub(crate) fn save_all_producers(&self) {
-        for handle in self.handles() {
-            for shard in handle.indexes().take_while(|_| !self.is_stopping()) {
-                let Some(files) = handle.state(shard) else {
-                    continue;
-                };
-                if let Some(actor) = handle.open_actor(shard) {
-                    let saved = *lock(&files.producers_saved);
-                    if actor.log().is_some_and(|log| is_due(&log.reader(), saved)) {
-                        self.save_producers(&handle, shard, &actor);
-                    }
-                } else if let Err(error) =
-                    self.save_follower(&handle, shard, &mut lock(&files.producers_saved))
-                {
-                    tracing::warn!(%error, "producers not saved; a take-over takes longer");
+        for (handle, shard, actor) in self.open_shards() {
+            if !self.is_stopping()
+                && let (Some(files), Some(log)) = (handle.state(shard), actor.log())
+            {
+                let saved = *lock(&files.producers_saved);
+                if is_due(&log.reader(), saved) {
+                    self.save_producers(&handle, shard, &actor);
                 }
             }
         }
@@ -88,46 +82,36 @@ impl Streams {
             }
         }
     }
+}
 
-    /// Advances the snapshot of a log that this broker follows, if one is due.
-    fn save_follower(
-        &self,
-        handle: &StreamHandle,
-        shard: ShardIndex,
-        saved: &mut Offset,
-    ) -> Result<(), RecoveryError> {
-        let (Some(cluster), Ok(spec)) = (self.cluster(), self.log_spec(&handle.spec(), shard))
-        else {
-            return Ok(());
-        };
-        let replica = || self.runtime.block_on(cluster.replicas.reader(&spec.id));
-        let Some((log, end)) =
-            replica().filter(|(log, end)| *end > log.start().max(*saved) && is_due(log, *saved))
-        else {
-            return Ok(());
-        };
-        let cleaned_to = log.cleaned_to();
-        let last = log.read(Offset(end.0 - 1), 1, end)?.batches.pop();
-        let Some(generation) = last.and_then(|batch| BatchHeader::parse(&batch).ok()?.generation())
-        else {
-            return Ok(());
-        };
-        let mut options = ShardOptions::durable(CommitWhen::Flushed);
-        (options.end, options.generation) = (end, generation);
-        let store = self.store()?;
-        let producers = recover(store, &spec.directory, &log, &options, saved)?;
-        // The log may have been replaced by a compacted copy while it was read.
-        if end > *saved && replica().is_some_and(|(log, _)| log.cleaned_to() == cleaned_to) {
-            let snapshot = ProducerSnapshot::of(&Shard::new(options, producers));
-            durable::replace(
-                store.disk.as_ref(),
-                &path(&spec.directory),
-                &snapshot.encode(),
-            )?;
-            *saved = end;
-        }
-        Ok(())
+/// Advances the snapshot of a log that this broker follows, if one is due.
+pub(super) fn save_follower(
+    store: &Store,
+    directory: &Path,
+    replica: Followed<'_>,
+    saved: &mut Offset,
+) -> Result<(), RecoveryError> {
+    let Some((log, end)) =
+        replica().filter(|(log, end)| *end > log.start().max(*saved) && is_due(log, *saved))
+    else {
+        return Ok(());
+    };
+    let cleaned_to = log.cleaned_to();
+    let last = log.read(Offset(end.0 - 1), 1, end)?.batches.pop();
+    let Some(generation) = last.and_then(|batch| BatchHeader::parse(&batch).ok()?.generation())
+    else {
+        return Ok(());
+    };
+    let mut options = ShardOptions::durable(CommitWhen::Flushed);
+    (options.end, options.generation) = (end, generation);
+    let producers = recover(store, directory, &log, &options, saved)?;
+    // The log may have been replaced by a compacted copy while it was read.
+    if end > *saved && replica().is_some_and(|(log, _)| log.cleaned_to() == cleaned_to) {
+        let snapshot = ProducerSnapshot::of(&Shard::new(options, producers));
+        durable::replace(store.disk.as_ref(), &path(directory), &snapshot.encode())?;
+        *saved = end;
     }
+    Ok(())
 }
 
 /// Loads the snapshot, sets `saved` to its end, replays the log from there and writes the markers for what it holds. A

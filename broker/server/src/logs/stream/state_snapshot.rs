@@ -15,6 +15,7 @@ use super::shard::{KeptState, Saved, StreamActor};
 use super::{StreamHandle, StreamSpec, Streams};
 use crate::logs::log::{Opened, RecoveryError, Store};
 use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::standby::Standby;
 
 /// How much of the values of one shard's state may be in memory.
 const VALUE_BYTES: u64 = 32 * 1024 * 1024;
@@ -39,21 +40,21 @@ pub(super) fn load(
     store: &Store,
     directory: &Path,
     opened: &Opened,
+    standby: &Standby<StateFold>,
     options: StateOptions,
 ) -> Result<Option<KeptState>, RecoveryError> {
-    let path = path(directory);
-    let mut fold = from_snapshot(store.disk.as_ref(), &path, opened.end);
-    let mut saved = Saved {
-        covered: fold.covered(),
-        bytes_since: 0,
+    let (reader, mut saved) = (opened.log.reader(), Saved::default());
+    let (mut fold, from) = if let Some(ready) = standby.take(&reader) {
+        saved.bytes_since = reader.bytes();
+        ready
+    } else {
+        let fold = from_snapshot(store.disk.as_ref(), &path(directory), opened.end);
+        saved.covered = fold.covered();
+        (fold, saved.covered)
     };
-    opened.log.replay(saved.covered..opened.end, |batch| {
+    opened.log.replay(from..opened.end, |batch| {
         saved.bytes_since += batch.len() as u64;
-        // Ordinary records are no part of the state.
-        if BatchHeader::parse(batch)?.is_internal() {
-            observe(&mut fold, batch);
-        }
-        Ok(())
+        apply(&mut fold, batch)
     })?;
     Ok(fold.has_commits().then(|| KeptState {
         view: StateView::new(options, fold),
@@ -61,15 +62,20 @@ pub(super) fn load(
     }))
 }
 
-fn observe(fold: &mut StateFold, batch: &bytes::Bytes) {
+pub(super) fn apply(fold: &mut StateFold, batch: &bytes::Bytes) -> Result<(), RecoveryError> {
+    // Ordinary records are no part of the state.
+    if !BatchHeader::parse(batch)?.is_internal() {
+        return Ok(());
+    }
     let records = Records::new(batch).into_iter().flatten();
     for record in records {
         let observed = record.and_then(|record| fold.observe(&record));
         if let Err(error) = observed {
             tracing::error!(%error, "a commit cannot be read; its changes are left out of the state");
-            return;
+            break;
         }
     }
+    Ok(())
 }
 
 fn from_snapshot(disk: &dyn Disk, path: &Path, end: Offset) -> StateFold {

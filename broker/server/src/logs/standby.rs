@@ -1,0 +1,193 @@
+//! Keeps a follower's state up to date with its log, so that taking over replays only the last seconds.
+
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use felix_journal::LogReader;
+use felix_model::{BatchHeader, Generation, Offset, ShardIndex};
+
+use super::handle::Handle;
+use super::lock;
+use super::log::{RecoveryError, replay_all};
+use super::position::cut_below;
+use super::registry::Registry;
+use super::spec::Spec;
+
+/// Returns a follower's log and its committed mark, or nothing once this broker no longer follows it.
+pub(crate) type Followed<'a> = &'a dyn Fn() -> Option<(LogReader, Offset)>;
+
+impl<S: Spec> Registry<S> {
+    /// Updates what this broker keeps ready for a shard whose replica has changed. Blocking.
+    pub(crate) fn follow(&self, id: &S::Id, shard: ShardIndex) {
+        let Some(handle) = self.get(id).filter(|_| !self.is_stopping()) else {
+            return;
+        };
+        if let Err(error) = S::follow(self, &handle, shard, &|| self.followed(&handle, shard)) {
+            tracing::warn!(name = S::label(id), shard = shard.0, %error, "a follower cannot read its log; a takeover will take longer");
+        }
+    }
+
+    fn followed(&self, handle: &Handle<S>, shard: ShardIndex) -> Option<(LogReader, Offset)> {
+        let cluster = self
+            .cluster()
+            .filter(|_| handle.open_actor(shard).is_none())?;
+        let log = handle.spec().key(shard).log("data");
+        self.runtime.block_on(cluster.replicas.reader(&log))
+    }
+}
+
+/// The state that a follower has built from the committed part of its log.
+#[derive(Debug)]
+pub(crate) struct Standby<T>(Mutex<Option<Box<Built<T>>>>);
+
+#[derive(Debug)]
+struct Built<T> {
+    state: T,
+    end: Offset,
+    /// Of the last batch, to notice a truncation.
+    generation: Generation,
+}
+
+impl<T> Default for Standby<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T> Standby<T> {
+    /// Applies the newly committed batches. Blocking.
+    pub(super) fn advance(
+        &self,
+        replica: Followed<'_>,
+        empty: impl FnOnce() -> T,
+        apply: impl Fn(&mut T, &Bytes) -> Result<(), RecoveryError>,
+    ) -> Result<(), RecoveryError> {
+        let mut slot = lock(&self.0);
+        let (kept, Some((log, committed))) = (slot.take(), replica()) else {
+            return Ok(());
+        };
+        let mut built = kept.filter(|built| built.fits(&log)).unwrap_or_else(|| {
+            Box::new(Built {
+                state: empty(),
+                end: Offset::ZERO,
+                generation: Generation::default(),
+            })
+        });
+        // A compaction beside the replay could let it see a value and miss its deletion.
+        let (from, floor) = (built.end, log.tombstone_floor());
+        if floor > from.max(log.cleaned_to()) {
+            return Ok(());
+        }
+        replay_all(&log, from..committed, |batch| {
+            let header = BatchHeader::parse(batch)?;
+            built.end = header.next_offset();
+            built.generation = header.generation().unwrap_or_default();
+            if header.is_control() {
+                return Ok(());
+            }
+            apply(&mut built.state, batch)
+        })?;
+        if replica().is_some_and(|(log, _)| log.tombstone_floor() <= from.max(floor)) {
+            *slot = Some(built);
+        }
+        Ok(())
+    }
+
+    /// Hands the state to a new leader, with the offset to replay from. Blocking.
+    pub(super) fn take(&self, log: &LogReader) -> Option<(T, Offset)> {
+        let built = lock(&self.0).take().filter(|built| built.fits(log))?;
+        Some((built.state, built.end))
+    }
+}
+
+impl<T> Built<T> {
+    /// Whether the log still holds what was applied, and every deletion after it.
+    fn fits(&self, log: &LogReader) -> bool {
+        self.end >= log.start().max(log.tombstone_floor())
+            && matches!(cut_below(log, self.generation, self.end), Ok(None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use felix_journal::{CompactOptions, Keep, Log, LogOptions, SimDisk};
+    use felix_model::Record;
+    use felix_model::batch::{BatchBuilder, BatchOptions, patch};
+
+    use super::*;
+
+    fn append(log: &mut Log, generation: u32, count: usize) {
+        for _ in 0..count {
+            let mut batch = BatchBuilder::new(BatchOptions::default());
+            batch.push(0, Some(b"key"), Some(b"value"), &[]).unwrap();
+            let mut batch = batch.finish().unwrap();
+            patch(&mut batch, log.end(), Generation(generation));
+            log.append(&[batch.freeze()]).unwrap();
+        }
+    }
+
+    /// A log of five records, and a standby that has noted the offsets of the first three.
+    fn followed() -> (Log, Standby<Vec<i64>>) {
+        let (mut log, _) = Log::open(
+            Arc::new(SimDisk::new(1)),
+            "/log".as_ref(),
+            LogOptions::default(),
+        )
+        .unwrap();
+        append(&mut log, 1, 5);
+        let standby = Standby::default();
+        for committed in [2, 3] {
+            let note = |offsets: &mut Vec<i64>, batch: &Bytes| {
+                offsets.push(BatchHeader::parse(batch)?.base_offset);
+                Ok(())
+            };
+            standby
+                .advance(&|| Some((log.reader(), Offset(committed))), Vec::new, note)
+                .unwrap();
+        }
+        (log, standby)
+    }
+
+    #[test]
+    fn a_new_leader_starts_from_each_committed_record_applied_once() {
+        let (log, standby) = followed();
+        assert_eq!(
+            standby.take(&log.reader()),
+            Some((vec![0, 1, 2], Offset(3)))
+        );
+    }
+
+    #[test]
+    fn state_from_records_that_were_cut_is_not_used() {
+        let (mut log, standby) = followed();
+        log.truncate_to(Offset(2)).unwrap();
+        append(&mut log, 2, 5);
+        assert_eq!(standby.take(&log.reader()), None);
+    }
+
+    #[test]
+    fn state_that_missed_a_compacted_deletion_is_not_used() {
+        struct DropFourth;
+        impl Keep for DropFourth {
+            fn keep(&mut self, _: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
+                stay.extend(records.iter().map(|record| record.offset != Offset(3)));
+            }
+            fn deletions_below(&self) -> Offset {
+                Offset(4)
+            }
+        }
+        let (mut log, standby) = followed();
+        let below = log.close_segment().unwrap();
+        log.compact(
+            CompactOptions {
+                below,
+                bytes_per_second: None,
+            },
+            &mut DropFourth,
+        )
+        .unwrap();
+        assert_eq!(standby.take(&log.reader()), None);
+    }
+}
