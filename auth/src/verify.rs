@@ -58,7 +58,7 @@ pub enum TokenRefused {
         late_by_seconds: u64,
     },
     /// The token is not good yet.
-    #[error("the token is good only in {early_by_seconds} s")]
+    #[error("the token becomes valid in {early_by_seconds} s; check this server's clock")]
     NotYetValid {
         /// Seconds until `nbf` or `iat`.
         early_by_seconds: u64,

@@ -47,6 +47,7 @@ step kafka-connect      full  clients  10 'programs kafka' "$kafka_python" tests
 step kafka-segments     full  clients  10 'programs python kafka' "$python" tests/kafka/dump_log_segments.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
+step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
 
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
@@ -66,6 +67,7 @@ step long-kills         long  first   240 programs "$bin/felix-e2e" kills --coun
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
+step long-outage        long  first    70 'programs cluster' python3 tests/cluster/recovery.py "$bin" --only control_plane --outage 3600
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture

@@ -68,7 +68,8 @@ tool_kafka() {
 }
 
 tool_cluster() {
-  tool_go && debian iptables iptables && debian ip iproute2 && virtualenv cluster-venv tests/cluster/requirements.txt
+  tool_go && debian iptables iptables && debian ip iproute2 && debian strace strace &&
+    virtualenv cluster-venv tests/cluster/requirements.txt
 }
 
 # Identity providers and browser drivers.

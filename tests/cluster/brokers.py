@@ -39,7 +39,7 @@ class Cluster:
         ready = home / "ready.json"
         # Fixed ports lie below those of outgoing connections, which could take the port of a stopped broker.
         ports = "20000" if self.private_network else "0"
-        dev = self.spawn("dev", ["dev", "--nodes", "3", "--port-base", ports, "--ready-file", str(ready)])
+        dev = self.dev = self.spawn("control-plane", ["dev", "--nodes", "3", "--port-base", ports, "--ready-file", str(ready)])
         until(lambda: dev.poll() is None and not ready.exists(), "the cluster to start")
         self.ready = json.loads(ready.read_text())
         self.nodes = {node["name"]: node for node in self.ready["nodes"]}

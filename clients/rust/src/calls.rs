@@ -159,7 +159,7 @@ impl Inner {
             Ok(Ok(answer)) => read(link, answer),
             Ok(Err(failed)) => Attempt::Failed(failed),
             Err(_) => {
-                let why = "no answer in time".to_owned();
+                let why = crate::rpc::TIMED_OUT.to_owned();
                 Attempt::Failed(CallFailed::Unanswered {
                     why,
                     changes: call.changes,

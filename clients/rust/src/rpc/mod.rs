@@ -61,6 +61,10 @@ impl How {
     }
 }
 
+/// Brokers hold requests while a shard has no leader, so an outage often shows as a timeout.
+pub(crate) const TIMED_OUT: &str =
+    "no answer in time; `felixctl broker ls` shows whether brokers are down";
+
 /// What became of one attempt.
 enum Attempt {
     Answered(Reply),
@@ -190,7 +194,7 @@ impl Inner {
         }
         let late = |_| NotAsked::Lost {
             sent: true,
-            why: "no answer in time".to_owned(),
+            why: TIMED_OUT.to_owned(),
         };
         let answered = async {
             let line = self.line(&via).await?;
@@ -367,7 +371,7 @@ impl<A: Asks> Dispatched<A> {
     pub(crate) async fn answer(self) -> Result<A::Reply, (CallFailed, Option<Address>)> {
         let answered = timeout_at(self.deadline, self.sent.answer()).await;
         let answered = answered.unwrap_or_else(|_| {
-            let why = "no answer in time".to_owned();
+            let why = TIMED_OUT.to_owned();
             Err(NotAsked::Lost { sent: true, why })
         });
         match attempt(answered, true, false) {
