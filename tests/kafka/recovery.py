@@ -41,7 +41,9 @@ def librdkafka_and_java_read_on_after_a_kill_a_reboot_and_a_lost_tail(machine: M
             taken = member.taken()
             assert append(connect(machine, topic), records) == first
             assert offsets(consumer, first + records - 1) == list(range(first, first + records))
-            until(lambda: member.taken() == taken + records)
+            until(lambda: member.taken() >= taken + records)
+            seen = member.look()
+            assert (seen["taken"], seen["rebalances"]) == (taken + records, 1), seen
 
         both_read(0, 20)
         machine.restart(signal.SIGKILL)
@@ -52,7 +54,6 @@ def librdkafka_and_java_read_on_after_a_kill_a_reboot_and_a_lost_tail(machine: M
         both_read(60, 40)
         machine.cut_power(lose)
         both_read(60, 50)
-        assert member.look()["rebalances"] == 1
 
 
 @check

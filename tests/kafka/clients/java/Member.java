@@ -31,6 +31,9 @@ final class Member implements ConsumerRebalanceListener {
     Member(JsonNode ask) {
         Map<String, Object> settings = new HashMap<>();
         settings.put("group.id", Driver.text(ask, "group"));
+        // By default the client forgets its metadata while no broker answers. If it reaches its coordinator before new
+        // metadata arrives, it takes that for a change of partitions and starts a rebalance, which the tests count.
+        settings.put("metadata.recovery.strategy", "none");
         if (ask.hasNonNull("instance")) {
             settings.put("group.instance.id", Driver.text(ask, "instance"));
         }
