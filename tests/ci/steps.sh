@@ -37,6 +37,7 @@ step compat-interfaces  quick clients   5 'programs python' "$python" tests/comp
 step python-client      quick clients  15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
+step kafka-topics       quick clients  10 'programs python' "$python" tests/kafka/topics.py "$bin"
 step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests/kafka/recovery.py "$bin"
 step kafka-differential full  clients  15 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin"
 step kafka-cluster      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/cluster.py "$bin"
@@ -69,6 +70,7 @@ step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-outage        long  first    70 'programs cluster' python3 tests/cluster/recovery.py "$bin" --only control_plane --outage 3600
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
+step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
 

@@ -2,7 +2,7 @@
 
     python tests/kafka/cluster.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 
-Needs tests/kafka/requirements.txt, and the Java part of tests/kafka/install in $FELIX_KAFKA_CLIENTS.
+Needs tests/kafka/requirements.txt, and the Java and Go parts of tests/kafka/install in $FELIX_KAFKA_CLIENTS.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import json
 import os
 import signal
 import struct
+import subprocess
 from collections.abc import Iterator
 
 import harness
@@ -26,7 +27,7 @@ from node import Node, running, scratch, wait_for
 from protocol import Member, Partition, Reader
 from robot import Wire, array, text
 
-from clients import confluent, java
+from clients import confluent, java, remote
 
 PARTITIONS = 6
 
@@ -96,6 +97,25 @@ def one_listener_serves_the_partitions_and_groups_of_all_brokers(nodes: list[Nod
         until(lambda: all(Partition(reader, partitions[0].topic).commit(Member(group), 1) == {"error": 0} for group in groups))
     admin = AdminClient({"bootstrap.servers": nodes[0].kafka_bootstrap})
     assert sorted(one.group_id for one in admin.list_consumer_groups().result(60).valid) == sorted(groups)
+
+
+@check
+def added_partitions_are_replicated(nodes: list[Node]) -> None:
+    with Wire(nodes[0]) as wire:
+        old = create(wire)[0]
+        new = Partition(wire, old.topic, PARTITIONS)
+        offset = old.produce(protocol.batch([(1, b"before")]))["offset"]
+        assert old.grow(PARTITIONS + 1) == {"error": 0, "message": None}
+        until(lambda: new.produce(protocol.batch([(1, b"after")]))["error"] == 0)
+        assert len(new.metadata()["replicas"]) == 3 and b"before" in old.fetch(offset)["batches"][0]
+
+
+@check
+def sarama_1_38_works_with_its_defaults(nodes: list[Node]) -> None:
+    node, program = nodes[0], remote.home("go") / "sarama138"
+    topic = node.create_stream()
+    lines = subprocess.check_output([program, node.kafka_bootstrap, topic, node.tenant, node.token], text=True)
+    assert lines.splitlines() == ["record 0", "record 1", "record 2", "committed 3"], lines
 
 
 @check

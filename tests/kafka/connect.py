@@ -91,13 +91,17 @@ def a_cluster_of_workers_keeps_what_it_knows_in_compacted_topics(node):
         file = properties(directory / "worker", **worker(node, directory), **kept, group_id=f"connect-{name}")
         with jvm.running(directory, f"{WORKERS}.ConnectDistributed", file, info=True) as output:
             url = until(lambda: address(output), SECONDS)
-            for what, settings in (("in", source(topic, there)), ("out", sink(topic, here))):
-                config = {key.replace("_", "."): str(value) for key, value in settings.items()}
-                body = {"name": f"lines-{what}-{name}", "config": config}
-                until(lambda: posted(url, body), SECONDS)
+            add_connectors(url, name, topic, there, here)
             carried(here, ["one", "two"], output)
             status = send("GET", f"{url}connectors/lines-out-{name}/status", None, {})
             assert status["tasks"][0]["state"] == "RUNNING", status
+
+
+def add_connectors(url: str, name: str, topic: str, read: pathlib.Path, write: pathlib.Path) -> None:
+    for what, settings in (("in", source(topic, read)), ("out", sink(topic, write))):
+        config = {key.replace("_", "."): str(value) for key, value in settings.items()}
+        body = {"name": f"lines-{what}-{name}", "config": config}
+        until(lambda: posted(url, body), SECONDS)
 
 
 def address(output: pathlib.Path) -> str | None:

@@ -81,10 +81,10 @@ def kafka_topics_creates_lists_describes_and_deletes(node):
 
 
 @check
-def kafka_topics_is_told_why_partitions_are_not_added(node):
+def kafka_topics_adds_partitions(node):
     name = node.create_stream()
-    said = topic(node, "--alter", "--topic", name, "--partitions", "4", ok=False)
-    assert "fixed" in said, said
+    topic(node, "--alter", "--topic", name, "--partitions", "4")
+    assert "PartitionCount: 4" in topic(node, "--describe", "--topic", name)
 
 
 @check
@@ -224,7 +224,7 @@ def kafka_configs_describes_and_alters(node):
     assert "max.message.bytes" in tool(*configs, "--describe", "--all")
     tool(*configs, "--alter", "--delete-config", "retention.ms")
     assert "retention.ms=3600000" not in tool(*configs, "--describe")
-    said = tool(*configs, "--alter", "--add-config", "compression.type=zstd", ok=False)
+    said = tool(*configs, "--alter", "--add-config", "compression.type=rar", ok=False)
     assert "compression.type" in said, said
     number = leader(topic(node, "--describe", "--topic", name))
     broker = ("kafka.admin.ConfigCommand", *at(node), "--entity-type", "brokers", "--entity-name", number)

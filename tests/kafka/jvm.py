@@ -22,7 +22,8 @@ def is_there() -> bool:
 
 
 def command(main: str, *arguments: str) -> list[str]:
-    return ["java", *OPTIONS, "-cp", (HOME / "classpath").read_text().strip(), main, *map(str, arguments)]
+    classpath = f"{HOME}/classes:{(HOME / 'classpath').read_text().strip()}"
+    return ["java", *OPTIONS, "-cp", classpath, main, *map(str, arguments)]
 
 
 def tool(main: str, *arguments: str, data: bytes = b"", ok: bool = True) -> str:

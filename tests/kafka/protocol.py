@@ -13,15 +13,17 @@ Response = dict[str, Any]
 NO_PRODUCER = (-1, -1, -1)
 JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP = 11, 12, 13, 14
 CREATE_TOPICS, DELETE_RECORDS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_CONFIGS = 19, 21, 23, 32
+CREATE_PARTITIONS, INCREMENTAL_ALTER_CONFIGS = 37, 44
 TIMEOUT = struct.pack(">i", 60_000)
 
 
-def batch(records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_PRODUCER) -> bytes:
+def batch(records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_PRODUCER, key: bytes = b"") -> bytes:
     """Encodes (timestamp, value) pairs. `producer` is id, epoch and first sequence."""
     times = [time for time, _ in records]
     covered = struct.pack(">hiqqqhii", 0, len(records) - 1, times[0], max(times), *producer, len(records))
     for offset, (time, value) in enumerate(records):
-        body = b"\0" + varint(time - times[0]) + varint(offset) + varint(-1) + varint(len(value)) + value + b"\0"
+        body = b"\0" + varint(time - times[0]) + varint(offset) + varint(len(key) or -1) + key
+        body += varint(len(value)) + value + b"\0"
         covered += varint(len(body)) + body
     return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, robot.crc32c(covered)) + covered
 
@@ -83,6 +85,16 @@ class Partition:
     def config(self, name: str) -> Response:
         reader = self.ask(DESCRIBE_CONFIGS, 1, array(b"\2" + text(self.topic) + array(text(name))) + b"\0")
         return reader.skip(4).fields(name="text", value="text", read_only="b", source="b")
+
+    def alter(self, name: str, value: str | None) -> Response:
+        """Sets a topic setting, or deletes it with `None`."""
+        change = text(name) + bytes([value is None]) + text(value)
+        body = array(b"\2" + text(self.topic) + array(change)) + b"\0"
+        return Reader(self.wire.ask(INCREMENTAL_ALTER_CONFIGS, 0, body)).skip(8).fields(error="h")
+
+    def grow(self, partitions: int, validate_only: bool = False) -> Response:
+        body = array(text(self.topic) + struct.pack(">ii", partitions, -1)) + TIMEOUT + bytes([validate_only])
+        return self.ask(CREATE_PARTITIONS, 1, body).fields(error="h", message="text")
 
     def metadata(self) -> Response:
         reader = self.ask(robot.METADATA, 7, array(text(self.topic)) + b"\0").skip(1)

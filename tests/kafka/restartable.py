@@ -8,6 +8,8 @@ import pathlib
 import random
 import signal
 import socket
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 
 import harness  # noqa: F401 (makes `node` importable)
@@ -55,6 +57,10 @@ class Machine(contextlib.ExitStack):
                 mark = file.read_bytes()
                 mark = mark[:8] + bytes(16) + mark[24:60]
                 file.write_bytes(mark + robot.crc32c(mark).to_bytes(4, "big"))
+
+    def felixctl(self, *arguments: str) -> str:
+        home = {"XDG_CONFIG_HOME": f"{self.directory}/config", "XDG_DATA_HOME": f"{self.directory}/data"}
+        return subprocess.check_output([f"{sys.argv[1]}/felixctl", *arguments], env=home, text=True)
 
     def log_directory(self, topic: str) -> pathlib.Path:
         marks = (self.data / "broker").rglob("durable.mark")

@@ -130,6 +130,25 @@ def the_size_limit_that_is_shown_holds_and_a_refusal_affects_one_request(machine
 
 
 @check
+def an_out_of_order_refusal_on_one_partition_duplicates_nothing_on_another(machine: Machine) -> None:
+    first = connect(machine, machine.node.create_stream(shards=2))
+    producer = protocol.init_producer_id(first.wire)["id"]
+
+    def send(index: int, epoch: int, sequence: int) -> tuple[int, int]:
+        log = Partition(connect(machine, first.topic).wire, first.topic, index)
+        response = log.produce(protocol.batch([(1, b"value")], (producer, epoch, sequence)))
+        return response["error"], response["offset"]
+
+    assert send(0, 0, 0) == send(1, 0, 0) == (0, 0)
+    machine.restart(signal.SIGKILL)
+    assert send(0, 0, 5) == (45, -1)
+    assert send(0, 1, 0) == (0, 1)
+    # The producer missed the response from partition 1, and repeats that batch under its old epoch.
+    assert send(1, 0, 0) == (0, 0)
+    assert send(1, 1, 0) == (0, 1)
+
+
+@check
 def metadata_creates_no_logs(machine: Machine) -> None:
     log = connect(machine, machine.node.create_stream(shards=64))
     assert log.metadata()["epoch"] == 0

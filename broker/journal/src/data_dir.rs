@@ -28,6 +28,10 @@ const STREAMS: &str = "streams";
 const LANE: &str = "group";
 const CACHES: &str = "caches";
 
+/// Longest stream name that fits a file name together with any incarnation. A longer one is split over two
+/// directories: `<first part>+/<rest>@<incarnation>`.
+const NAME_PART_BYTES: usize = 234;
+
 /// What a file system puts into its own root.
 const FILE_SYSTEM_OWN: &str = "lost+found";
 
@@ -240,6 +244,10 @@ pub fn log_dir(
         namespace,
         stream,
     } = stream;
+    let stream = match stream.as_str().split_at_checked(NAME_PART_BYTES) {
+        Some((first, rest)) if !rest.is_empty() => format!("{first}+/{rest}"),
+        _ => stream.to_string(),
+    };
     root.join(STREAMS)
         .join(tenant.as_ref() as &str)
         .join(namespace.as_ref() as &str)
@@ -325,7 +333,7 @@ fn walk<T: Ord>(disk: &dyn Disk, top: &Path, place: ParsePath<T>) -> Result<Vec<
     for tenant in directories(disk, top)? {
         for namespace in directories(disk, &top.join(&tenant))? {
             let in_namespace = top.join(&tenant).join(&namespace);
-            for name in directories(disk, &in_namespace)? {
+            for name in resource_directories(disk, &in_namespace)? {
                 for shard in directories(disk, &in_namespace.join(&name))? {
                     let dir = in_namespace.join(&name).join(&shard).join("data");
                     match place(&tenant, &namespace, &name, &shard, &dir) {
@@ -341,6 +349,20 @@ fn walk<T: Ord>(disk: &dyn Disk, top: &Path, place: ParsePath<T>) -> Result<Vec<
     }
     found.sort();
     Ok(found)
+}
+
+/// The paths of the streams or caches in a namespace's directory, relative to it.
+fn resource_directories(disk: &dyn Disk, namespace: &Path) -> Result<Vec<String>, DiskError> {
+    let mut paths = Vec::new();
+    for name in directories(disk, namespace)? {
+        if name.ends_with('+') {
+            let below = directories(disk, &namespace.join(&name))?;
+            paths.extend(below.iter().map(|rest| format!("{name}/{rest}")));
+        } else {
+            paths.push(name);
+        }
+    }
+    Ok(paths)
 }
 
 fn cache_place(
@@ -366,7 +388,7 @@ fn cache_place(
 fn place(tenant: &str, namespace: &str, stream: &str, shard: &str, dir: &Path) -> Option<LogPlace> {
     let (stream, incarnation) = stream.rsplit_once('@')?;
     Some(LogPlace {
-        stream: StreamId::on_disk(tenant, namespace, stream).ok()?,
+        stream: StreamId::on_disk(tenant, namespace, &stream.replace("+/", "")).ok()?,
         incarnation: Incarnation(incarnation.parse().ok()?),
         shard: ShardIndex(shard.parse().ok()?),
         dir: dir.to_path_buf(),

@@ -1,9 +1,12 @@
 //! Every bound of the formats, with its reason. None of them is a knob: what a stream may choose for
 //! itself is in the catalogue, and is at most what stands here.
 
-/// Longest name of a tenant, namespace, stream, cache or cluster. A directory name on every file system
-/// we run on takes 255 bytes, and a stream's directory adds `@` and its incarnation.
+/// Longest name of a tenant, namespace, cache or cluster. A directory name on every file system
+/// we run on takes 255 bytes, and a cache's directory adds `@` and its incarnation.
 pub const NAME_BYTES_MAX: usize = 128;
+
+/// Longest name of a stream, which is that of a Kafka topic.
+pub const STREAM_NAME_BYTES_MAX: usize = 249;
 
 /// Longest node id: a full host name, as DNS has it.
 pub const NODE_ID_BYTES_MAX: usize = 253;

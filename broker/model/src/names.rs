@@ -3,7 +3,8 @@
 //!
 //! Names of tenants, namespaces, streams and caches are 1 to 128 ASCII letters, digits, `-`, `_` and
 //! `.`, and begin with a letter or digit. So `.` and `..` are no names, nothing in a name separates
-//! paths, no two names look alike, and a name that begins with `_` is free for internal use.
+//! paths, no two names look alike, and a name that begins with `_` is free for internal use. Streams
+//! are also Kafka topics, so their names may begin with `_` and have 249 bytes.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::limits::{NAME_BYTES_MAX, NODE_ID_BYTES_MAX};
+use crate::limits::{NAME_BYTES_MAX, NODE_ID_BYTES_MAX, STREAM_NAME_BYTES_MAX};
 
 /// Why a string is not a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +50,8 @@ pub enum BadName {
 enum Alphabet {
     /// Letters of both cases.
     Name,
+    /// The same, and `_` may come first.
+    Stream,
     /// As host names: small letters only, so that two spellings never mean one machine.
     Host,
 }
@@ -56,7 +59,7 @@ enum Alphabet {
 impl Alphabet {
     fn is_letter_or_digit(self, byte: u8) -> bool {
         match self {
-            Self::Name => byte.is_ascii_alphanumeric(),
+            Self::Name | Self::Stream => byte.is_ascii_alphanumeric(),
             Self::Host => byte.is_ascii_lowercase() || byte.is_ascii_digit(),
         }
     }
@@ -74,7 +77,7 @@ impl Alphabet {
         }) {
             return Err(BadName::Byte { byte, at });
         }
-        if !self.is_letter_or_digit(first) {
+        if !self.is_letter_or_digit(first) && !matches!((self, first), (Self::Stream, b'_')) {
             return Err(BadName::Start { byte: first });
         }
         Ok(())
@@ -193,7 +196,7 @@ name! {
 
 name! {
     /// A stream within its namespace.
-    StreamName, Alphabet::Name, NAME_BYTES_MAX
+    StreamName, Alphabet::Stream, STREAM_NAME_BYTES_MAX
 }
 
 name! {
@@ -236,7 +239,7 @@ impl StreamId {
         })
     }
 
-    /// The broker's own stream of what groups of the Kafka protocol commit. Its parts are no names, so that nobody can
+    /// The broker's own stream of what groups of the Kafka protocol commit. Its tenant is not a valid name, so nobody can
     /// create it, ask for it, or be given a right to it.
     #[must_use]
     pub fn kafka_groups() -> Self {
@@ -305,24 +308,24 @@ mod tests {
 
     #[test]
     fn what_is_a_name_and_what_is_not() {
-        let long = "a".repeat(128);
+        let long = "a".repeat(249);
         for good in [
             "a",
             "0",
             "orders",
             "Orders-2.eu_west",
             "a..b",
+            "_schemas",
             "a-",
             long.as_str(),
         ] {
             assert_eq!(StreamName::new(good).unwrap().as_str(), good);
         }
-        let too_long = "a".repeat(129);
+        let too_long = "a".repeat(250);
         for (bad, why) in [
             ("", BadName::Empty),
             (".", BadName::Start { byte: b'.' }),
             ("..", BadName::Start { byte: b'.' }),
-            ("_groups", BadName::Start { byte: b'_' }),
             ("-rf", BadName::Start { byte: b'-' }),
             ("a/b", BadName::Byte { byte: b'/', at: 1 }),
             ("../etc", BadName::Byte { byte: b'/', at: 2 }),
@@ -334,13 +337,14 @@ mod tests {
             (
                 too_long.as_str(),
                 BadName::TooLong {
-                    bytes: 129,
-                    limit: 128,
+                    bytes: 250,
+                    limit: 249,
                 },
             ),
         ] {
             assert_eq!(StreamName::new(bad), Err(why), "{bad:?}");
         }
+        assert!(StreamId::new("_felix", "_system", "_groups").is_err());
     }
 
     #[test]

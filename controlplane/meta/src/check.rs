@@ -1,6 +1,6 @@
 //! The rules that bodies must follow before the state is even looked at.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use felix_model::limits::{RECORD_BYTES_MAX, RECORD_BYTES_MIN};
 
@@ -103,6 +103,7 @@ pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
     range("shards", spec.shards.into(), 1, SHARDS_MAX.into())?;
     replication(spec.replication_factor)?;
     retention(&spec.retention)?;
+    kafka_configs(&spec.kafka_configs)?;
     spec.region
         .as_deref()
         .map_or(Ok(()), |region| text("region", region, TEXT_BYTES_MAX))?;
@@ -113,6 +114,20 @@ pub(crate) fn patch(patch: &StreamPatch) -> Result<(), Invalid> {
     patch.replication_factor.map_or(Ok(()), replication)?;
     patch.retention.as_ref().map_or(Ok(()), retention)?;
     patch.max_record_bytes.map_or(Ok(()), record_bytes)
+}
+
+/// Several times the size of all of Kafka's topic settings together.
+const KAFKA_CONFIGS_BYTES_MAX: u64 = 8 * 1024;
+
+pub(crate) fn kafka_configs(configs: &BTreeMap<String, String>) -> Result<(), Invalid> {
+    let texts = || configs.keys().chain(configs.values());
+    if texts().any(|text| text.contains(char::is_control)) {
+        return Err(Invalid::ControlCharacter {
+            field: "kafka_configs",
+        });
+    }
+    let bytes = texts().map(|text| text.len() as u64).sum();
+    range("bytes of kafka_configs", bytes, 0, KAFKA_CONFIGS_BYTES_MAX)
 }
 
 /// Below it a cache in memory would evict what was just put.

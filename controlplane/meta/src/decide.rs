@@ -8,10 +8,10 @@ use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
 use crate::command::Command;
 use crate::event::Event;
-use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX};
+use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX, SHARDS_MAX};
 use crate::lookup::{Kind, Missing};
 use crate::record::{
-    CachePatch, CacheRecord, CacheSpec, Grouping, NamespaceRecord, NamespaceSpec, Policy,
+    CachePatch, CacheRecord, CacheSpec, Cleanup, Grouping, NamespaceRecord, NamespaceSpec, Policy,
     StreamPatch, StreamRecord, StreamSpec, TenantRecord, VerifyingKey,
 };
 
@@ -365,6 +365,27 @@ impl Catalogue {
         set(&mut now.cleanup, patch.cleanup);
         set(&mut now.timestamps, patch.timestamps);
         set(&mut now.max_record_bytes, patch.max_record_bytes);
+        for (name, value) in &patch.kafka_configs {
+            match value {
+                Some(value) => now.kafka_configs.insert(name.clone(), value.clone()),
+                None => now.kafka_configs.remove(name),
+            };
+        }
+        check::kafka_configs(&now.kafka_configs)?;
+        if let Some(shards) = patch.grow_shards_to {
+            check::range(
+                "grow_shards_to",
+                shards.into(),
+                held.shards.into(),
+                SHARDS_MAX.into(),
+            )?;
+            if [held.cleanup, now.cleanup] != [Cleanup::Delete; 2] {
+                let why =
+                    "a compacted stream cannot gain shards, because a key would have values in two";
+                return Err(Invalid::Contradiction(why).into());
+            }
+            now.shards = shards;
+        }
         if now == **held {
             return Ok(Decision::Unchanged);
         }

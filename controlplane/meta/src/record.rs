@@ -4,6 +4,8 @@
 //! a `Record` what exists. Specs and patches refuse fields they do not know, so that a misspelt setting is an error
 //! and not a default.
 
+use std::collections::BTreeMap;
+
 use felix_model::limits::RECORD_BYTES_DEFAULT;
 use felix_model::{CacheName, Incarnation, Namespace, Routing, StreamName, TenantId};
 use serde::{Deserialize, Serialize};
@@ -111,6 +113,8 @@ pub enum Cleanup {
     Delete,
     /// The latest record of every key stays.
     Compact,
+    /// The latest record of every key stays until retention deletes it.
+    CompactDelete,
 }
 
 /// Whose clock says when a record of Kafka's protocol came to be. Native records have the broker's always.
@@ -156,7 +160,7 @@ pub struct StreamRecord {
     pub stream: StreamName,
     /// Always `Stream` for a stream that means something.
     pub kind: StreamKind,
-    /// Logs it is spread over. Fixed at creation.
+    /// Logs it is spread over.
     pub shards: u32,
     /// Copies of each shard, the leader included.
     pub replication_factor: u32,
@@ -189,6 +193,9 @@ pub struct StreamRecord {
     pub timestamps: Timestamps,
     /// Largest record in bytes, key and headers included.
     pub max_record_bytes: u32,
+    /// Topic settings as Kafka clients wrote them. They are only read back; the other fields take effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_configs: BTreeMap<String, String>,
     /// Tells this stream from earlier ones of the same name. It is the revision that created it.
     #[schema(value_type = u64)]
     pub incarnation: Incarnation,
@@ -238,6 +245,9 @@ pub struct StreamSpec {
     /// Default 1 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u32>,
+    /// Topic settings for Kafka clients to read back.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_configs: BTreeMap<String, String>,
 }
 
 impl StreamSpec {
@@ -260,6 +270,7 @@ impl StreamSpec {
             cleanup: None,
             timestamps: None,
             max_record_bytes: None,
+            kafka_configs: BTreeMap::new(),
         }
     }
 }
@@ -298,6 +309,13 @@ pub struct StreamPatch {
     /// Largest record in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u32>,
+    /// Topic settings for Kafka clients to read back. Null removes one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_configs: BTreeMap<String, Option<String>>,
+    /// Raises the number of shards, which moves keys to other shards. Never do this to a stream with commits: their
+    /// state stays behind, and only brokers know which streams have some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grow_shards_to: Option<u32>,
 }
 
 /// A cache.

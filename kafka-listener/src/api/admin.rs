@@ -1,10 +1,12 @@
 //! Changes to topics, made at the control plane in the name of who asks.
 
+use std::collections::BTreeMap;
+
 use felix_controlplane_client::{Api as ControlPlane, CallFailed};
 use felix_meta::{
     Cleanup, Consistency, Retention, StreamPatch, StreamRecord, StreamSpec, Timestamps,
 };
-use felix_model::Routing;
+use felix_model::{Namespace, Routing};
 
 use super::Ctx;
 use crate::limits::PARTITIONS_DEFAULT;
@@ -39,7 +41,7 @@ pub(super) struct NewTopic {
     pub(super) settings: Settings,
 }
 
-/// Settings of a topic that have an effect; `None` leaves one as it is.
+/// Changes to the settings of a topic; `None` leaves one as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) cleanup: Option<Cleanup>,
@@ -49,15 +51,30 @@ pub(super) struct Settings {
     /// Bytes, or without bound.
     pub(super) max_size: Option<Option<u64>>,
     pub(super) max_record_bytes: Option<u32>,
+    /// Every setting as the client wrote it; `None` resets one.
+    pub(super) written: BTreeMap<String, Option<String>>,
 }
 
 impl Settings {
     /// The retention that a stream has with these settings.
-    fn retention(&self, before: Retention) -> Retention {
+    fn retention(&self, before: Retention, default: Retention) -> Retention {
+        let max_age = match self.written.get("retention.ms") {
+            Some(None) => Some(default.max_age_seconds),
+            _ => self.max_age,
+        };
         Retention {
-            max_age_seconds: self.max_age.unwrap_or(before.max_age_seconds),
+            max_age_seconds: max_age.unwrap_or(before.max_age_seconds),
             max_size_bytes: self.max_size.unwrap_or(before.max_size_bytes),
         }
+    }
+}
+
+pub(super) fn retention_default(ctx: &Ctx, namespace: &Namespace) -> Retention {
+    let catalogue = ctx.shared.names.catalogue();
+    let quota = catalogue.effective(ctx.who.tenant().as_str(), Some(namespace.as_str()), None);
+    Retention {
+        max_age_seconds: quota.topic_retention_seconds,
+        max_size_bytes: None,
     }
 }
 
@@ -78,7 +95,12 @@ pub(super) async fn create(
         spec.consistency = Consistency::Quorum;
     }
     spec.routing = Some(Routing::Murmur2);
-    spec.retention = topic.settings.retention(Retention::default());
+    let default = retention_default(ctx, &place.namespace);
+    spec.retention = topic.settings.retention(default, default);
+    let written = topic.settings.written.clone().into_iter();
+    spec.kafka_configs = written
+        .filter_map(|(name, value)| Some((name, value?)))
+        .collect();
     spec.cleanup = topic.settings.cleanup;
     spec.timestamps = topic.settings.timestamps;
     spec.max_record_bytes = topic.settings.max_record_bytes;
@@ -127,14 +149,25 @@ pub(super) async fn change(
     settings: &Settings,
 ) -> Result<(), Refused> {
     let patch = StreamPatch {
-        retention: Some(settings.retention(stream.retention)),
+        retention: Some(
+            settings.retention(stream.retention, retention_default(ctx, &stream.namespace)),
+        ),
+        kafka_configs: settings.written.clone(),
         cleanup: settings.cleanup,
         timestamps: settings.timestamps,
         max_record_bytes: settings.max_record_bytes,
         ..StreamPatch::default()
     };
+    update(ctx, stream, &patch).await
+}
+
+pub(super) async fn update(
+    ctx: &Ctx,
+    stream: &StreamRecord,
+    patch: &StreamPatch,
+) -> Result<(), Refused> {
     control(ctx)?
-        .update_stream(ctx.who.tenant(), &stream.namespace, &stream.stream, &patch)
+        .update_stream(ctx.who.tenant(), &stream.namespace, &stream.stream, patch)
         .await
         .map_err(|failed| refusal(&failed))?;
     ctx.shared.names.refresh().await;

@@ -42,10 +42,8 @@ pub(super) async fn answer(
     let asked = once(request.resources, |one| {
         (one.resource_type, one.resource_name.clone())
     });
-    let names = asked.iter();
-    let names = names.filter(|one| one.resource_type == TOPIC);
-    ctx.topics_with(names.map(|one| one.resource_name.as_str()))
-        .await;
+    // A change may just have been made through another listener.
+    ctx.shared.names.refresh().await;
     let results = asked.iter().map(|asked| {
         let result = DescribeConfigsResult::default()
             .with_error_message(None)
@@ -74,7 +72,10 @@ fn list(ctx: &Ctx, asked: &DescribeConfigsResource) -> Result<Vec<Setting>, Refu
         TOPIC => {
             let topic = metadata::named(ctx, &ctx.topics(), wanted)
                 .map_err(|code| Refused::new(code, name(code)))?;
-            Ok(settings::of_topic(&topic.stream))
+            Ok(settings::of_topic(
+                &topic.stream,
+                admin::retention_default(ctx, &topic.stream.namespace),
+            ))
         }
         BROKER if wanted.is_empty() || wanted == ctx.shared.node.id.to_string() => {
             Ok(of_listener(ctx))
@@ -136,6 +137,9 @@ fn shown(head: &Head, setting: &Setting) -> DescribeConfigsResourceResult {
         .with_config_source(if setting.own { SET } else { DEFAULT });
     if head.version >= 3 {
         shown.config_type = setting.kind as i8;
+        let is_inert = setting.own && !settings::has_effect(setting.name);
+        shown.documentation =
+            is_inert.then(|| text("Felix stores this setting, but it has no effect."));
     }
     shown
 }

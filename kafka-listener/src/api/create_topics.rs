@@ -151,15 +151,18 @@ fn described(
                 named => named,
             });
     };
-    let configs = settings::of_topic(&topic.stream)
-        .into_iter()
-        .map(|setting| {
-            CreatableTopicConfigs::default()
-                .with_name(text(setting.name))
-                .with_value(Some(text(&setting.value)))
-                .with_read_only(setting.read_only)
-                .with_config_source(if setting.own { 1 } else { 5 })
-        });
+    let configs = settings::of_topic(
+        &topic.stream,
+        admin::retention_default(ctx, &topic.stream.namespace),
+    )
+    .into_iter()
+    .map(|setting| {
+        CreatableTopicConfigs::default()
+            .with_name(text(setting.name))
+            .with_value(Some(text(&setting.value)))
+            .with_read_only(setting.read_only)
+            .with_config_source(if setting.own { 1 } else { 5 })
+    });
     result
         .with_topic_id(Uuid::from_bytes(topic.id))
         .with_num_partitions(i32::try_from(topic.stream.shards).unwrap_or(i32::MAX))

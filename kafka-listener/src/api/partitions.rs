@@ -1,34 +1,81 @@
-//! CreatePartitions: refused, because the shards of a stream are fixed when it is made.
+//! CreatePartitions: adds shards to streams that have neither compaction nor commits.
 
 use std::sync::Arc;
 
+use felix_auth::Action;
+use felix_meta::limits::SHARDS_MAX;
+use felix_meta::{Cleanup, StreamPatch};
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
-use super::{Ctx, Head, metadata, text};
-use crate::wire::codes::{INVALID_PARTITIONS, name};
+use super::admin::{self, Refused};
+use super::once::once;
+use super::{Ctx, Head, metadata, shards, text};
+use crate::wire::codes::{
+    INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, TOPIC_AUTHORIZATION_FAILED, name,
+};
 
 pub(super) async fn answer(
     ctx: Arc<Ctx>,
     _head: Head,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let topics = ctx.topics();
-    let results = request.topics.iter().map(|asked| {
-        let (code, message) = match metadata::named(&ctx, &topics, asked.name.as_str()) {
-            Err(code) => (code, name(code).to_owned()),
-            Ok(topic) => (
-                INVALID_PARTITIONS,
-                format!(
-                    "the topic has {} partitions, fixed when it was made; make another topic and copy",
-                    topic.stream.shards
-                ),
-            ),
-        };
-        CreatePartitionsTopicResult::default()
-            .with_name(asked.name.clone())
-            .with_error_code(code)
-            .with_error_message(Some(text(&message)))
-    });
-    CreatePartitionsResponse::default().with_results(results.collect())
+    ctx.shared.names.refresh().await;
+    let mut results = Vec::new();
+    for asked in once(request.topics, |topic| topic.name.clone()) {
+        let refused = grow(&ctx, &asked, request.validate_only).await.err();
+        results.push(
+            CreatePartitionsTopicResult::default()
+                .with_name(asked.name)
+                .with_error_code(refused.as_ref().map_or(0, |refused| refused.code))
+                .with_error_message(refused.map(|refused| text(&refused.message))),
+        );
+    }
+    CreatePartitionsResponse::default().with_results(results)
+}
+
+async fn grow(
+    ctx: &Ctx,
+    asked: &CreatePartitionsTopic,
+    validate_only: bool,
+) -> Result<(), Refused> {
+    let by_code = |code| Refused::new(code, name(code));
+    let topic = metadata::named(ctx, &ctx.topics(), asked.name.as_str()).map_err(by_code)?;
+    if !ctx.who.may(Action::StreamManage, &topic.stream) {
+        return Err(by_code(TOPIC_AUTHORIZATION_FAILED));
+    }
+    if asked
+        .assignments
+        .as_ref()
+        .is_some_and(|list| !list.is_empty())
+    {
+        return Err(Refused::new(
+            INVALID_REPLICA_ASSIGNMENT,
+            "Felix places replicas itself; leave the assignment out",
+        ));
+    }
+    let invalid = |message: &str| Err(Refused::new(INVALID_PARTITIONS, message));
+    let (current, count) = (topic.stream.shards, u32::try_from(asked.count).unwrap_or(0));
+    if count <= current || count > SHARDS_MAX {
+        return invalid(&format!(
+            "the topic has {current} partitions; ask for more than that, up to {SHARDS_MAX}"
+        ));
+    }
+    if topic.stream.cleanup != Cleanup::Delete {
+        return invalid("a compacted topic cannot gain partitions; copy it to a new topic");
+    }
+    if !shards::can_grow(ctx, &topic).await.map_err(by_code)? {
+        return invalid(
+            "the stream holds commits, or its broker is too old to add partitions; copy it to a new topic",
+        );
+    }
+    if validate_only {
+        return Ok(());
+    }
+    let patch = StreamPatch {
+        grow_shards_to: Some(count),
+        ..StreamPatch::default()
+    };
+    admin::update(ctx, &topic.stream, &patch).await
 }

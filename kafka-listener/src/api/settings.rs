@@ -1,6 +1,6 @@
 //! Settings of topics under the names that Kafka has for them.
 
-use felix_meta::{Cleanup, Consistency, StreamRecord, Timestamps};
+use felix_meta::{Cleanup, Consistency, Retention, StreamRecord, Timestamps};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Refused, Settings};
@@ -18,6 +18,18 @@ pub(super) enum Type {
     List = 7,
 }
 
+impl Type {
+    fn accepts(self, value: &str) -> bool {
+        match self {
+            Self::Boolean => value.to_ascii_lowercase().parse::<bool>().is_ok(),
+            Self::Int => value.parse::<i32>().is_ok(),
+            Self::Long => value.parse::<i64>().is_ok(),
+            Self::Double => value.parse::<f64>().is_ok(),
+            Self::Text | Self::List => true,
+        }
+    }
+}
+
 /// A setting as it is listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Setting {
@@ -29,9 +41,10 @@ pub(super) struct Setting {
     pub(super) read_only: bool,
 }
 
-/// Settings of Kafka's topics that have no effect here, with the value that says how things are. Setting one to
-/// something else is taken and means nothing, because tools set many of them by habit.
-const WITHOUT_EFFECT: [(&str, &str, Type); 26] = [
+/// Settings that are stored and read back but have no effect, with the value that describes our behaviour.
+const WITHOUT_EFFECT: [(&str, &str, Type); 28] = [
+    ("compression.type", "producer", Type::Text),
+    ("unclean.leader.election.enable", "false", Type::Boolean),
     ("compression.gzip.level", "-1", Type::Int),
     ("compression.lz4.level", "9", Type::Int),
     ("compression.zstd.level", "3", Type::Int),
@@ -68,90 +81,105 @@ const WITHOUT_EFFECT: [(&str, &str, Type); 26] = [
     ("segment.ms", "604800000", Type::Long),
 ];
 
-/// Settings that Kafka 4 dropped. They are accepted and ignored, because tools copy them from older clusters.
+/// Settings that Kafka 4 dropped. They are accepted because tools copy them from older clusters.
 const RETIRED: [&str; 3] = [
     "message.downconversion.enable",
     "message.format.version",
     "message.timestamp.difference.max.ms",
 ];
 
-/// Settings that can only be what they are, because batches stay as producers made them.
-const FIXED: [(&str, &str, Type); 2] = [
-    ("compression.type", "producer", Type::Text),
-    ("unclean.leader.election.enable", "false", Type::Boolean),
+const WITH_EFFECT: [(&str, Type); 5] = [
+    ("cleanup.policy", Type::List),
+    ("max.message.bytes", Type::Int),
+    ("message.timestamp.type", Type::Text),
+    ("retention.bytes", Type::Long),
+    ("retention.ms", Type::Long),
 ];
 
-/// Every setting of a topic, by name.
-pub(super) fn of_topic(stream: &StreamRecord) -> Vec<Setting> {
-    let retention = &stream.retention;
-    let age = retention.max_age_seconds;
-    let cleanup = match stream.cleanup {
-        Cleanup::Delete => "delete",
-        Cleanup::Compact => "compact",
-    };
-    let own = |name, value: String, kind, own| Setting {
+const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
+
+/// Whether a topic setting changes what brokers do.
+pub(super) fn has_effect(name: &str) -> bool {
+    WITH_EFFECT.iter().any(|(known, _)| *known == name)
+}
+
+/// Every setting of a topic, by name. `default` is the retention of its namespace.
+pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting> {
+    let setting = |name, kind, own: Option<String>, otherwise| Setting {
         name,
-        value,
         kind,
-        own,
+        own: own.is_some(),
+        value: own.unwrap_or(otherwise),
         read_only: false,
     };
-    let unbounded = |bound: Option<u64>| {
-        bound.map_or_else(
-            || "-1".to_owned(),
-            |bound| i64::try_from(bound).unwrap_or(i64::MAX).to_string(),
-        )
+    let written = |name: &str| stream.kafka_configs.get(name).cloned();
+    let actual = Settings {
+        cleanup: Some(stream.cleanup),
+        timestamps: Some(stream.timestamps),
+        max_age: Some(stream.retention.max_age_seconds),
+        max_size: Some(stream.retention.max_size_bytes),
+        max_record_bytes: Some(stream.max_record_bytes),
+        ..Settings::default()
     };
-    let mut all = vec![
-        own(
-            "cleanup.policy",
-            cleanup.to_owned(),
-            Type::List,
-            stream.cleanup != Cleanup::Delete,
-        ),
-        own(
-            "max.message.bytes",
-            batch_bytes_max(stream).to_string(),
-            Type::Int,
-            batch_bytes_max(stream) != BATCH_BYTES_MAX,
-        ),
-        own(
-            "message.timestamp.type",
-            match stream.timestamps {
-                Timestamps::Create => "CreateTime".to_owned(),
-                Timestamps::Append => "LogAppendTime".to_owned(),
-            },
-            Type::Text,
-            stream.timestamps != Timestamps::default(),
-        ),
-        own(
-            "retention.bytes",
-            unbounded(retention.max_size_bytes),
-            Type::Long,
-            retention.max_size_bytes.is_some(),
-        ),
-        own(
-            "retention.ms",
-            unbounded(age.map(|age| age.saturating_mul(1000))),
-            Type::Long,
-            age.is_some(),
-        ),
-    ];
-    for (name, value, kind) in WITHOUT_EFFECT.iter().chain(&FIXED) {
-        all.push(Setting {
-            name,
-            value: if *name == "min.insync.replicas" {
-                acknowledging_replicas(stream).to_string()
-            } else {
-                (*value).to_owned()
-            },
-            kind: *kind,
-            own: false,
-            read_only: true,
+    let unset = Settings {
+        max_age: Some(default.max_age_seconds),
+        ..Settings::default()
+    };
+    let mut all = Vec::new();
+    for ((name, kind), (value, default)) in WITH_EFFECT
+        .into_iter()
+        .zip(texts(&actual).into_iter().zip(texts(&unset)))
+    {
+        // The stream may have been changed through the HTTP API since a Kafka client wrote this.
+        let current = written(name).filter(|text| {
+            let mut parsed = actual.clone();
+            parse(&mut parsed, name, Some(text)).is_ok() && parsed == actual
         });
+        let changed = Some(value).filter(|value| *value != default);
+        all.push(setting(name, kind, current.or(changed), default));
     }
+    for (name, value, kind) in WITHOUT_EFFECT {
+        let value = match name {
+            "min.insync.replicas" => acknowledging_replicas(stream).to_string(),
+            _ => value.to_owned(),
+        };
+        all.push(setting(name, kind, written(name), value));
+    }
+    let retired = RETIRED.map(|name| setting(name, Type::Text, written(name), String::new()));
+    all.extend(retired.into_iter().filter(|setting| setting.own));
     all.sort_by_key(|setting| setting.name);
     all
+}
+
+/// The values of [`WITH_EFFECT`], in its order.
+fn texts(settings: &Settings) -> [String; 5] {
+    let bound =
+        |bound: Option<u64>| bound.map_or(-1, |bound| i64::try_from(bound).unwrap_or(i64::MAX));
+    let cleanup = match settings.cleanup.unwrap_or_default() {
+        Cleanup::Delete => "delete",
+        Cleanup::Compact => "compact",
+        Cleanup::CompactDelete => "compact,delete",
+    };
+    let timestamps = match settings.timestamps.unwrap_or_default() {
+        Timestamps::Create => "CreateTime",
+        Timestamps::Append => "LogAppendTime",
+    };
+    [
+        cleanup.to_owned(),
+        settings
+            .max_record_bytes
+            .map_or(BATCH_BYTES_MAX, batch_limit)
+            .to_string(),
+        timestamps.to_owned(),
+        bound(settings.max_size.flatten()).to_string(),
+        bound(
+            settings
+                .max_age
+                .flatten()
+                .map(|age| age.saturating_mul(1000)),
+        )
+        .to_string(),
+    ]
 }
 
 fn acknowledging_replicas(stream: &StreamRecord) -> u32 {
@@ -164,15 +192,25 @@ fn acknowledging_replicas(stream: &StreamRecord) -> u32 {
 
 /// A topic's `max.message.bytes`: the stream's record limit, or Kafka's default where the stream has ours.
 pub(crate) fn batch_bytes_max(stream: &StreamRecord) -> usize {
-    match stream.max_record_bytes as usize {
+    batch_limit(stream.max_record_bytes)
+}
+
+fn batch_limit(max_record_bytes: u32) -> usize {
+    match max_record_bytes as usize {
         felix_model::limits::RECORD_BYTES_DEFAULT => BATCH_BYTES_MAX,
         limit => limit.min(BATCH_BYTES_CEILING),
     }
 }
 
-/// Every setting that has an effect, put back to its default.
-pub(super) const fn defaults() -> Settings {
+/// Resets every setting.
+pub(super) fn defaults() -> Settings {
+    let names = WITH_EFFECT
+        .map(|(name, _)| name)
+        .into_iter()
+        .chain(WITHOUT_EFFECT.map(|(name, ..)| name))
+        .chain(RETIRED);
     Settings {
+        written: names.map(|name| (name.to_owned(), None)).collect(),
         cleanup: Some(Cleanup::Delete),
         timestamps: Some(Timestamps::Create),
         max_age: Some(None),
@@ -200,6 +238,15 @@ pub(super) fn read<'a>(
 /// # Errors
 /// [`Refused`] names the setting and what it can be.
 pub(super) fn set(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(), Refused> {
+    let value = value.map(str::trim);
+    parse(settings, name, value)?;
+    settings
+        .written
+        .insert(name.to_owned(), value.map(str::to_owned));
+    Ok(())
+}
+
+fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(), Refused> {
     let bad = |can_be: &str| {
         let value = value.unwrap_or("null");
         Refused::new(
@@ -209,10 +256,18 @@ pub(super) fn set(settings: &mut Settings, name: &str, value: Option<&str>) -> R
     };
     match name {
         "cleanup.policy" => {
-            settings.cleanup = Some(match value {
-                None | Some("delete") => Cleanup::Delete,
-                Some("compact") => Cleanup::Compact,
-                Some(_) => return Err(bad("delete or compact")),
+            let mut policies: Vec<_> = value
+                .unwrap_or("delete")
+                .split(',')
+                .map(str::trim)
+                .collect();
+            policies.sort_unstable();
+            policies.dedup();
+            settings.cleanup = Some(match policies[..] {
+                ["delete"] => Cleanup::Delete,
+                ["compact"] => Cleanup::Compact,
+                ["compact", "delete"] => Cleanup::CompactDelete,
+                _ => return Err(bad("delete, compact or both")),
             });
         }
         "message.timestamp.type" => {
@@ -242,15 +297,20 @@ pub(super) fn set(settings: &mut Settings, name: &str, value: Option<&str>) -> R
             };
             settings.max_record_bytes = Some(bytes);
         }
+        "compression.type" if value.is_some_and(|value| !COMPRESSION_TYPES.contains(&value)) => {
+            return Err(bad(&COMPRESSION_TYPES.join(", ")));
+        }
+        _ if RETIRED.contains(&name) => {}
         _ => {
-            if let Some((_, only, _)) = FIXED.iter().find(|(fixed, ..)| *fixed == name) {
-                let same = value.is_none_or(|value| value.eq_ignore_ascii_case(only));
-                return if same { Ok(()) } else { Err(bad(only)) };
-            }
-            if !RETIRED.contains(&name) && !WITHOUT_EFFECT.iter().any(|(known, ..)| *known == name)
-            {
-                let message = format!("there is no setting {name:?} of topics");
-                return Err(Refused::new(INVALID_CONFIG, message));
+            let Some((_, example, kind)) = WITHOUT_EFFECT.iter().find(|(known, ..)| *known == name)
+            else {
+                return Err(Refused::new(
+                    INVALID_CONFIG,
+                    format!("there is no topic setting {name:?}"),
+                ));
+            };
+            if value.is_some_and(|value| !kind.accepts(value)) {
+                return Err(bad(&format!("a value such as {example}")));
             }
         }
     }
@@ -261,7 +321,7 @@ pub(super) fn set(settings: &mut Settings, name: &str, value: Option<&str>) -> R
 fn bound(value: Option<&str>) -> Option<Option<u64>> {
     match value {
         None | Some("-1") => Some(None),
-        Some(text) => text.parse().ok().map(Some),
+        Some(text) => text.parse::<i64>().ok()?.try_into().ok().map(Some),
     }
 }
 
@@ -301,9 +361,10 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused_by_name() {
         for (name, value) in [
-            ("cleanup.policy", "compact,delete"),
+            ("cleanup.policy", "compact,shred"),
             ("retention.ms", "soon"),
-            ("compression.type", "gzip"),
+            ("compression.type", "rar"),
+            ("segment.ms", "1.5"),
             ("message.timestamp.type", "Whenever"),
             ("no.such.setting", "1"),
         ] {
@@ -316,27 +377,9 @@ mod tests {
     #[test]
     fn defaults_are_what_null_puts_a_setting_back_to() {
         let mut settings = Settings::default();
-        for setting in of_effect() {
+        for setting in defaults().written.keys() {
             set(&mut settings, setting, None).unwrap();
         }
         assert_eq!(settings, defaults());
-    }
-
-    fn of_effect() -> [&'static str; 5] {
-        [
-            "cleanup.policy",
-            "max.message.bytes",
-            "message.timestamp.type",
-            "retention.bytes",
-            "retention.ms",
-        ]
-    }
-
-    #[test]
-    fn what_has_no_effect_is_taken() {
-        for (name, ..) in WITHOUT_EFFECT {
-            assert_eq!(one(name, "7").unwrap(), Settings::default());
-        }
-        assert!(one("compression.type", "producer").is_ok());
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use felix_client::CallFailed;
-use felix_client::raw::{DescribedShard, List, RawDescribe, StreamName};
+use felix_client::raw::{DescribedShard, DescribedStream, List, RawDescribe, StreamName};
 
 use super::{Ctx, too_long};
 use crate::limits::{DESCRIBE_TIMEOUT, DESCRIBED_AT_ONCE};
@@ -43,6 +43,47 @@ pub(super) async fn describe(
     by_topic.collect()
 }
 
+/// Whether the leader of every partition agrees that the topic may gain partitions.
+pub(super) async fn can_grow(ctx: &Ctx, topic: &Topic) -> Result<bool, i16> {
+    let shards = (0..topic.stream.shards)
+        .map(|shard| (ctx.routes().leader(topic, shard), shard))
+        .collect();
+    let verdicts = ctx.scatter(shards, |broker, led: Vec<u32>| async move {
+        let streams = Some(List::build([stream_name(topic)]).map_err(too_long)?);
+        let ask = RawDescribe {
+            streams,
+            want_shards: true,
+        };
+        let stream = ctx
+            .raw(broker)
+            .await?
+            .describe(ask)
+            .await?
+            .streams
+            .iter()
+            .next();
+        let verdict = |index: &u32| {
+            let stream = stream.as_ref()?;
+            // A broker sees commits only in the shards that it serves.
+            let is_served = stream.shards.iter().nth(*index as usize)?.error == NONE;
+            is_served.then(|| stream.is(DescribedStream::CAN_GROW))
+        };
+        Ok(led.iter().map(verdict).collect())
+    });
+    let verdicts: Vec<Result<Option<bool>, i16>> = verdicts.await;
+    verdicts.into_iter().try_fold(
+        true,
+        |all, one| Ok(one?.ok_or(LEADER_NOT_AVAILABLE)? && all),
+    )
+}
+
+fn stream_name(topic: &Topic) -> StreamName {
+    StreamName {
+        namespace: topic.stream.namespace.as_str().into(),
+        stream: topic.stream.stream.as_str().into(),
+    }
+}
+
 async fn ask(
     ctx: &Ctx,
     broker: Target,
@@ -56,10 +97,7 @@ async fn ask(
             topics
                 .iter()
                 .filter_map(|partitions| partitions.first())
-                .map(|(topic, _)| StreamName {
-                    namespace: topic.stream.namespace.as_str().into(),
-                    stream: topic.stream.stream.as_str().into(),
-                }),
+                .map(|(topic, _)| stream_name(topic)),
         );
         let ask = RawDescribe {
             streams: Some(streams.map_err(too_long)?),

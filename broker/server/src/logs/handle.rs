@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure};
@@ -14,7 +14,42 @@ use super::spec::Spec;
 pub(crate) struct Handle<S: Spec> {
     spec: RwLock<Arc<S>>,
     gone: AtomicBool,
-    slots: Box<[Slot<S>]>,
+    slots: Slots<S>,
+}
+
+/// A list that can grow while its items are borrowed.
+#[derive(Debug)]
+struct Slots<S: Spec> {
+    first: Box<[Slot<S>]>,
+    added: OnceLock<Box<Self>>,
+}
+
+impl<S: Spec> Slots<S> {
+    fn new(count: usize) -> Self {
+        let slot = |_| Slot {
+            actor: RwLock::default(),
+            opening: tokio::sync::Mutex::default(),
+            state: S::PerShard::default(),
+        };
+        Self {
+            first: (0..count).map(slot).collect(),
+            added: OnceLock::new(),
+        }
+    }
+
+    fn grow_to(&self, count: usize) {
+        if let more @ 1.. = count.saturating_sub(self.first.len()) {
+            self.added
+                .get_or_init(|| Box::new(Self::new(more)))
+                .grow_to(more);
+        }
+    }
+
+    fn get(&self, index: usize) -> Option<&Slot<S>> {
+        self.first
+            .get(index)
+            .or_else(|| self.added.get()?.get(index - self.first.len()))
+    }
 }
 
 #[derive(Debug)]
@@ -26,14 +61,9 @@ struct Slot<S: Spec> {
 
 impl<S: Spec> Handle<S> {
     pub(super) fn new(spec: S) -> Arc<Self> {
-        let slot = |_| Slot {
-            actor: RwLock::default(),
-            opening: tokio::sync::Mutex::default(),
-            state: S::PerShard::default(),
-        };
         Arc::new(Self {
             gone: AtomicBool::new(false),
-            slots: (0..spec.shards()).map(slot).collect(),
+            slots: Slots::new(spec.shards() as usize),
             spec: RwLock::new(Arc::new(spec)),
         })
     }
@@ -48,6 +78,7 @@ impl<S: Spec> Handle<S> {
     }
 
     pub(super) fn set_spec(&self, spec: S) {
+        self.slots.grow_to(spec.shards() as usize);
         *self.spec.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(spec);
     }
 
@@ -57,10 +88,10 @@ impl<S: Spec> Handle<S> {
 
     /// Checks a shard number that a client sent.
     pub(crate) fn index(&self, shard: u32) -> Result<ShardIndex, Failure> {
-        let (noun, shards) = (S::NOUN, self.slots.len());
-        if (shard as usize) < shards {
+        if self.slots.get(shard as usize).is_some() {
             return Ok(ShardIndex(shard));
         }
+        let (noun, shards) = (S::NOUN, self.spec().shards());
         let message = format!("shard {shard} is out of range: the {noun} has {shards} shards");
         Err(Failure::new(Code::InvalidRequest, message))
     }

@@ -58,10 +58,12 @@ impl<S: Spec> Registry<S> {
         if let Some(handle) = handles.get(spec.id()) {
             let known = handle.spec();
             // A request may have read the catalogue just before it changed.
-            if *known == spec || known.incarnation() > spec.incarnation() {
+            if *known == spec
+                || (known.incarnation(), known.shards()) > (spec.incarnation(), spec.shards())
+            {
                 return Arc::clone(handle);
             }
-            if known.incarnation() == spec.incarnation() && known.shards() == spec.shards() {
+            if known.incarnation() == spec.incarnation() {
                 // In-memory data would not survive a reopening, so its settings wait for the next start.
                 let reopen = known.sync() != spec.sync();
                 handle.set_spec(spec);

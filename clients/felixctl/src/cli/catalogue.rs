@@ -84,7 +84,7 @@ pub struct StreamCreate {
     pub retention_size: Option<u64>,
     /// Delete old records by retention, or keep the latest record of each key
     /// [default: delete]
-    #[arg(long, value_parser = ["delete", "compact"], value_name = "HOW")]
+    #[arg(long, value_parser = ["delete", "compact", "compact_delete"], value_name = "HOW")]
     pub cleanup: Option<String>,
     /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append) [default: create]
     #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]
@@ -128,7 +128,7 @@ pub struct StreamSet {
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
     /// Delete old records by retention, or keep the latest record of each key
-    #[arg(long, value_parser = ["delete", "compact"], value_name = "HOW")]
+    #[arg(long, value_parser = ["delete", "compact", "compact_delete"], value_name = "HOW")]
     pub cleanup: Option<String>,
     /// Timestamp of records from Kafka clients: the producer's (create) or the broker's (append)
     #[arg(long, value_parser = ["create", "append"], value_name = "SOURCE")]

@@ -445,6 +445,9 @@ pub struct QuotaSet {
     /// Bytes that one stream keeps at most, as in 100GiB
     #[arg(long, value_name = "SIZE|none")]
     pub stream_retention_bytes: Option<String>,
+    /// Retention of new Kafka topics that set no retention.ms, as in 7d
+    #[arg(long, value_name = "DURATION|none")]
+    pub topic_retention: Option<String>,
 }
 
 /// Commands on quotas.

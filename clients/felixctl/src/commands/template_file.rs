@@ -19,7 +19,7 @@ const CHOICES: [(&str, &[&str]); 7] = [
     ("delivery", &["AtLeastOnce", "AtMostOnce"]),
     ("sync", &["on_commit", "periodic", "none"]),
     ("overflow", &["drop_new", "drop_old", "block"]),
-    ("cleanup", &["delete", "compact"]),
+    ("cleanup", &["delete", "compact", "compact_delete"]),
     ("timestamps", &["create", "append"]),
     ("routing", &["modulo", "jump_hash", "murmur2"]),
 ];

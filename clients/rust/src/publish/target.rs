@@ -17,7 +17,7 @@ impl Target {
     pub(crate) fn new(tenant: TenantId, namespace: Namespace, stream: StreamName) -> Self {
         let mut names = BytesMut::new();
         for name in [tenant.as_str(), namespace.as_str(), stream.as_str()] {
-            // A name has at most 128 bytes.
+            // A name has at most 249 bytes.
             names.put_u16(u16::try_from(name.len()).unwrap_or(u16::MAX));
             names.put_slice(name.as_bytes());
         }

@@ -126,7 +126,11 @@ pub(crate) fn quota(scope: &QuotaScope, limits: &QuotaLimits) -> Result<(), Inva
     let meaningless: &[&str] = match scope {
         QuotaScope::Tenant => &[],
         QuotaScope::Namespace(_) => &["connections"],
-        QuotaScope::Principal(_) => &["cache_bytes", "stream_retention_bytes"],
+        QuotaScope::Principal(_) => &[
+            "cache_bytes",
+            "stream_retention_bytes",
+            "topic_retention_seconds",
+        ],
     };
     for (field, bound) in limits.named() {
         if bound == Some(0) {
@@ -134,7 +138,7 @@ pub(crate) fn quota(scope: &QuotaScope, limits: &QuotaLimits) -> Result<(), Inva
         }
         if bound.is_some() && meaningless.contains(&field) {
             return Err(Invalid::Contradiction(
-                "a namespace bounds no connections, and a principal no cache or stream bytes",
+                "a namespace bounds no connections, and a principal no cache bytes or retention",
             ));
         }
     }

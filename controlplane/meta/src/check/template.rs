@@ -1,6 +1,6 @@
 //! The rules for templates.
 
-use felix_model::StreamName;
+use felix_model::CacheName;
 use felix_model::limits::NAME_BYTES_MAX;
 
 use super::{Invalid, cache, range, stream, text};
@@ -8,8 +8,8 @@ use crate::limits::{ROOM_ITEMS_MAX, ROOM_SCOPE_BYTES_MAX, ROOMS_PER_TEMPLATE_MAX
 use crate::template::TemplateRecord;
 
 pub(crate) fn template(template: &TemplateRecord) -> Result<(), Invalid> {
-    StreamName::check(&template.template).map_err(Invalid::Name)?;
-    StreamName::check(&template.prefix).map_err(Invalid::Name)?;
+    CacheName::check(&template.template).map_err(Invalid::Name)?;
+    CacheName::check(&template.prefix).map_err(Invalid::Name)?;
     let items = template.streams.len() + template.caches.len();
     range("items", items as u64, 1, ROOM_ITEMS_MAX as u64)?;
     range(

@@ -74,6 +74,7 @@ impl Place<'_> {
             overflow: spec.overflow.unwrap_or_default(),
             cleanup: spec.cleanup.unwrap_or_default(),
             timestamps: spec.timestamps.unwrap_or_default(),
+            kafka_configs: spec.kafka_configs.clone(),
             max_record_bytes: spec.max_record_bytes.unwrap_or(RECORD_BYTES_DEFAULT as u32),
             incarnation: self.incarnation,
         }
@@ -140,6 +141,9 @@ fn is_as_asked(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) ->
     }
     if spec.max_record_bytes.is_none() {
         wanted.max_record_bytes = held.max_record_bytes;
+    }
+    if spec.kafka_configs.is_empty() {
+        wanted.kafka_configs.clone_from(&held.kafka_configs);
     }
     wanted == *held
 }

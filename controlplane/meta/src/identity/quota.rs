@@ -51,6 +51,9 @@ pub struct QuotaLimits {
     /// nothing for a principal.
     #[serde(default)]
     pub stream_retention_bytes: Option<u64>,
+    /// The age limit that a Kafka topic gets when its creator sets no `retention.ms`. It means nothing for a principal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic_retention_seconds: Option<u64>,
 }
 
 impl QuotaLimits {
@@ -68,6 +71,10 @@ impl QuotaLimits {
             ),
             subscriptions: smaller(self.subscriptions, other.subscriptions),
             connections: smaller(self.connections, other.connections),
+            topic_retention_seconds: smaller(
+                self.topic_retention_seconds,
+                other.topic_retention_seconds,
+            ),
             cache_bytes: smaller(self.cache_bytes, other.cache_bytes),
             stream_retention_bytes: smaller(
                 self.stream_retention_bytes,
@@ -84,7 +91,7 @@ impl QuotaLimits {
 
     /// Each bound with its name.
     #[must_use]
-    pub const fn named(&self) -> [(&'static str, Option<u64>); 6] {
+    pub const fn named(&self) -> [(&'static str, Option<u64>); 7] {
         [
             ("publish_bytes_per_second", self.publish_bytes_per_second),
             (
@@ -95,6 +102,7 @@ impl QuotaLimits {
             ("connections", self.connections),
             ("cache_bytes", self.cache_bytes),
             ("stream_retention_bytes", self.stream_retention_bytes),
+            ("topic_retention_seconds", self.topic_retention_seconds),
         ]
     }
 }

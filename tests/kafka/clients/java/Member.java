@@ -31,8 +31,8 @@ final class Member implements ConsumerRebalanceListener {
     Member(JsonNode ask) {
         Map<String, Object> settings = new HashMap<>();
         settings.put("group.id", Driver.text(ask, "group"));
-        // By default the client forgets its metadata while no broker answers. If it reaches its coordinator before new
-        // metadata arrives, it takes that for a change of partitions and starts a rebalance, which the tests count.
+        // By default the client empties its metadata while no broker answers. A group leader can mistake that for a
+        // change of partitions and start a rebalance, and the tests count rebalances.
         settings.put("metadata.recovery.strategy", "none");
         if (ask.hasNonNull("instance")) {
             settings.put("group.instance.id", Driver.text(ask, "instance"));

@@ -36,7 +36,7 @@ impl Streams {
         for (handle, shard, actor) in self.open_shards() {
             let (spec, shard) = (handle.spec(), shard.0);
             let Kind::Durable {
-                cleanup: Cleanup::Compact,
+                cleanup: Cleanup::Compact | Cleanup::CompactDelete,
                 ..
             } = spec.kind
             else {

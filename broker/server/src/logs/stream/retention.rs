@@ -15,7 +15,7 @@ impl Streams {
             let (spec, shard) = (handle.spec(), shard.0);
             let Kind::Durable {
                 retention,
-                cleanup: Cleanup::Delete,
+                cleanup: Cleanup::Delete | Cleanup::CompactDelete,
                 ..
             } = spec.kind
             else {
@@ -60,7 +60,7 @@ pub(crate) fn has_bounds(spec: &StreamSpec) -> bool {
     match spec.kind {
         Kind::Durable {
             retention,
-            cleanup: Cleanup::Delete,
+            cleanup: Cleanup::Delete | Cleanup::CompactDelete,
             ..
         } => retention != RetentionPolicy::default(),
         Kind::Durable { .. } | Kind::Memory { .. } => false,

@@ -212,6 +212,8 @@ impl DescribedStream {
     pub const MAY_SUBSCRIBE: u32 = 0x0020;
     /// The caller may manage.
     pub const MAY_MANAGE: u32 = 0x0040;
+    /// This broker can add shards to the stream, and leads none with commits. Set only when the shards were asked for.
+    pub const CAN_GROW: u32 = 0x0080;
 
     /// Whether every bit is set.
     pub const fn is(&self, bits: u32) -> bool {

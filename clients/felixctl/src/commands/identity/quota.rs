@@ -20,6 +20,7 @@ const FIELDS: &[Field] = &[
     Field::plain("connections"),
     Field::shown("cache_bytes", size),
     Field::shown("stream_retention_bytes", size),
+    Field::plain("topic_retention_seconds"),
 ];
 /// The word that lifts a limit.
 const NONE: &str = "none";
@@ -108,6 +109,17 @@ fn given(set: &QuotaSet) -> Result<Map<String, Value>, Failure> {
             limits.insert(name.into(), limit(name, text, count)?);
         }
     }
+    if let Some(text) = &set.topic_retention {
+        let seconds = |text: &str| {
+            parse::duration(text)
+                .map(|age| age.as_secs())
+                .map_err(|error| error.to_string())
+        };
+        limits.insert(
+            "topic_retention_seconds".into(),
+            limit("topic_retention", text, seconds)?,
+        );
+    }
     if limits.is_empty() {
         return Err(Failure::usage("no limit was given"));
     }
@@ -176,6 +188,7 @@ mod tests {
             connections: None,
             cache_bytes: None,
             stream_retention_bytes: None,
+            topic_retention: None,
         }
     }
 

@@ -43,7 +43,6 @@ func main() {
 
 	admin, err := sarama.NewClusterAdmin(brokers, config)
 	check(err)
-	check(admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1}, false))
 	producer, err := sarama.NewSyncProducer(brokers, config)
 	check(err)
 	for number := range records {

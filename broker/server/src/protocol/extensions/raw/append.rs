@@ -209,7 +209,7 @@ fn is_compacted(spec: &StreamSpec) -> bool {
     matches!(
         spec.kind,
         Kind::Durable {
-            cleanup: Cleanup::Compact,
+            cleanup: Cleanup::Compact | Cleanup::CompactDelete,
             ..
         }
     )

@@ -60,6 +60,8 @@ pub(super) async fn describe(
                 described.shards = shards_of(&shared, spec).await;
                 if handle.has_commits() {
                     described.flags |= DescribedStream::HAS_COMMITS;
+                } else {
+                    described.flags |= DescribedStream::CAN_GROW;
                 }
             }
             streams.push(DescribedStream {
@@ -161,7 +163,7 @@ fn of_spec(principal: &felix_auth::Principal, spec: &StreamSpec) -> DescribedStr
     } = spec.kind
     {
         flags |= DescribedStream::DURABLE;
-        if cleanup == Cleanup::Compact {
+        if cleanup != Cleanup::Delete {
             flags |= DescribedStream::COMPACTED;
         }
         retention_ms = bound(retention.max_age_ms);
