@@ -1,4 +1,4 @@
-# Felix as separate programs, with PostgreSQL, Prometheus and Grafana, for trying it out on one machine:
+# A Felix cluster of three brokers, with PostgreSQL, Prometheus and Grafana, for trying it out on one machine:
 #
 #   docker compose up
 #   docker compose run --rm felixctl sub orders
@@ -32,6 +32,21 @@ x-health: &health
   timeout: 5s
   retries: 40
 
+x-broker: &broker
+  <<: *felix
+  command: ["felix-broker"]
+  depends_on:
+    install: { condition: service_completed_successfully }
+
+x-broker-environment: &broker-environment
+  FELIX_DURABLE_STORAGE_DIR: /var/lib/felix/broker/data
+  FELIX_CONTROLPLANE_URL: http://127.0.0.1:8443
+  FELIX_TLS_CERT: /etc/felix/broker/server.pem
+  FELIX_TLS_KEY: /etc/felix/broker/server.key
+
+# Brokers redirect clients to each other, so each has the same port inside the pod and on the host.
+x-brokers: &brokers 127.0.0.1:${FELIX_BROKER_PORT:-5000},127.0.0.1:${FELIX_BROKER_2_PORT:-5001},127.0.0.1:${FELIX_BROKER_3_PORT:-5002}
+
 services:
   # Makes the secrets of bootstrap and database once, then holds the network.
   pod:
@@ -53,7 +68,9 @@ services:
       - secrets:/etc/felix/secrets
       - database-password:/etc/felix/database
     ports:
-      - "127.0.0.1:${FELIX_BROKER_PORT:-5000}:5000/udp"
+      - "127.0.0.1:${FELIX_BROKER_PORT:-5000}:${FELIX_BROKER_PORT:-5000}/udp"
+      - "127.0.0.1:${FELIX_BROKER_2_PORT:-5001}:${FELIX_BROKER_2_PORT:-5001}/udp"
+      - "127.0.0.1:${FELIX_BROKER_3_PORT:-5002}:${FELIX_BROKER_3_PORT:-5002}/udp"
       - "127.0.0.1:${FELIX_CONTROLPLANE_PORT:-8443}:8443"
       - "127.0.0.1:${FELIX_KAFKA_PORT:-9092}:9092"
       - "127.0.0.1:${FELIX_GATEWAY_PORT:-8787}:8787"
@@ -111,13 +128,13 @@ services:
       - secrets:/etc/felix/secrets:ro
       - controlplane:/var/lib/felix/controlplane
 
-  # Runs once and may run again: the first content, and each program's own credentials.
+  # Runs once and may run again: the tenant, and each program's own credentials.
   install:
     <<: *felix
     command: ["felix-install"]
     depends_on:
       controlplane: { condition: service_healthy }
-    environment:
+    environment: &install-environment
       FELIX_CONTROLPLANE_URL: http://127.0.0.1:8443
       FELIX_BOOTSTRAP_TOKEN_FILE: /etc/felix/secrets/bootstrap
     volumes:
@@ -125,31 +142,77 @@ services:
       - install:/etc/felix/install
       - trust:/etc/felix/trust
       - broker-credentials:/etc/felix/broker
+      - broker-2-credentials:/etc/felix/broker-2
+      - broker-3-credentials:/etc/felix/broker-3
       - kafka-credentials:/etc/felix/kafka
       - client-credentials:/etc/felix/client
 
   broker:
-    <<: *felix
-    command: ["felix-broker"]
-    depends_on:
-      install: { condition: service_completed_successfully }
+    <<: *broker
     environment:
-      FELIX_QUIC_BIND: 0.0.0.0:5000
-      FELIX_CLIENT_ADVERTISE_ADDR: 127.0.0.1:${FELIX_BROKER_PORT:-5000}
-      FELIX_BROKER_METRICS_BIND: 127.0.0.1:8080
-      FELIX_DURABLE_STORAGE_DIR: /var/lib/felix/broker/data
+      <<: *broker-environment
       FELIX_NODE_ID: broker
-      FELIX_CONTROLPLANE_URL: http://127.0.0.1:8443
+      FELIX_QUIC_BIND: 0.0.0.0:${FELIX_BROKER_PORT:-5000}
+      FELIX_CLIENT_ADVERTISE_ADDR: 127.0.0.1:${FELIX_BROKER_PORT:-5000}
+      FELIX_INTERNAL_BIND: 127.0.0.1:7000
+      FELIX_BROKER_METRICS_BIND: 127.0.0.1:8080
       FELIX_NODE_TOKEN_FILE: /etc/felix/broker/broker.token
       FELIX_NODE_REFRESH_TOKEN_FILE: /etc/felix/broker/broker.refresh
-      FELIX_TLS_CERT: /etc/felix/broker/server.pem
-      FELIX_TLS_KEY: /etc/felix/broker/server.key
     healthcheck:
       <<: *health
       test: ["CMD", "felix-ready", "8080"]
     volumes:
       - broker-credentials:/etc/felix/broker
       - broker:/var/lib/felix/broker
+
+  broker-2:
+    <<: *broker
+    environment:
+      <<: *broker-environment
+      FELIX_NODE_ID: broker-2
+      FELIX_QUIC_BIND: 0.0.0.0:${FELIX_BROKER_2_PORT:-5001}
+      FELIX_CLIENT_ADVERTISE_ADDR: 127.0.0.1:${FELIX_BROKER_2_PORT:-5001}
+      FELIX_INTERNAL_BIND: 127.0.0.1:7001
+      FELIX_BROKER_METRICS_BIND: 127.0.0.1:8083
+      FELIX_NODE_TOKEN_FILE: /etc/felix/broker/broker-2.token
+      FELIX_NODE_REFRESH_TOKEN_FILE: /etc/felix/broker/broker-2.refresh
+    healthcheck:
+      <<: *health
+      test: ["CMD", "felix-ready", "8083"]
+    volumes:
+      - broker-2-credentials:/etc/felix/broker
+      - broker-2:/var/lib/felix/broker
+
+  broker-3:
+    <<: *broker
+    environment:
+      <<: *broker-environment
+      FELIX_NODE_ID: broker-3
+      FELIX_QUIC_BIND: 0.0.0.0:${FELIX_BROKER_3_PORT:-5002}
+      FELIX_CLIENT_ADVERTISE_ADDR: 127.0.0.1:${FELIX_BROKER_3_PORT:-5002}
+      FELIX_INTERNAL_BIND: 127.0.0.1:7002
+      FELIX_BROKER_METRICS_BIND: 127.0.0.1:8084
+      FELIX_NODE_TOKEN_FILE: /etc/felix/broker/broker-3.token
+      FELIX_NODE_REFRESH_TOKEN_FILE: /etc/felix/broker/broker-3.refresh
+    healthcheck:
+      <<: *health
+      test: ["CMD", "felix-ready", "8084"]
+    volumes:
+      - broker-3-credentials:/etc/felix/broker
+      - broker-3:/var/lib/felix/broker
+
+  # Creates the sample stream and caches, with a copy on each broker.
+  content:
+    <<: *felix
+    command: ["felixctl", "install", "/etc/felix/install", "--brokers", "3"]
+    depends_on:
+      broker: { condition: service_healthy }
+      broker-2: { condition: service_healthy }
+      broker-3: { condition: service_healthy }
+    environment: *install-environment
+    volumes:
+      - secrets:/etc/felix/secrets:ro
+      - install:/etc/felix/install
 
   kafka:
     <<: *felix
@@ -161,6 +224,7 @@ services:
       FELIX_KAFKA_ADVERTISE_ADDR: 127.0.0.1:${FELIX_KAFKA_PORT:-9092}
       FELIX_KAFKA_PLAINTEXT: "true"
       FELIX_KAFKA_METRICS_BIND: 127.0.0.1:8082
+      FELIX_KAFKA_BROKERS: *brokers
       FELIX_KAFKA_BROKER_CA: /etc/felix/trust/ca.pem
       FELIX_KAFKA_BROKER_NAME: localhost
       FELIX_KAFKA_CONTROLPLANE_URL: http://127.0.0.1:8443
@@ -187,7 +251,7 @@ services:
       # Your provider: people sign in there, and the tenant must trust it (docs/guides/compose.md).
       GATEWAY_OIDC_ISSUER: ${FELIX_OIDC_ISSUER:-http://127.0.0.1:9400}
       GATEWAY_OIDC_CLIENT_ID: ${FELIX_OIDC_CLIENT_ID:-felix-dev}
-      GATEWAY_FELIX_BROKERS: 127.0.0.1:5000
+      GATEWAY_FELIX_BROKERS: *brokers
       GATEWAY_FELIX_SERVER_NAME: localhost
       GATEWAY_FELIX_CA_FILE: /etc/felix/trust/ca.pem
       GATEWAY_FELIX_CONTROL_PLANE: http://127.0.0.1:8443
@@ -259,10 +323,11 @@ services:
     <<: *felix
     command: ["felix-settings"]
     depends_on:
+      content: { condition: service_completed_successfully }
       kafka: { condition: service_healthy }
       gateway: { condition: service_healthy }
     environment:
-      FELIX_BROKER_PORT: ${FELIX_BROKER_PORT:-5000}
+      FELIX_BROKERS: *brokers
       FELIX_CONTROLPLANE_PORT: ${FELIX_CONTROLPLANE_PORT:-8443}
       FELIX_KAFKA_PORT: ${FELIX_KAFKA_PORT:-9092}
       FELIX_GATEWAY_PORT: ${FELIX_GATEWAY_PORT:-8787}
@@ -278,10 +343,11 @@ services:
     entrypoint: ["felixctl"]
     command: ["stream", "ls"]
     profiles: ["tools"]
+    # No broker is named, because `run` would start one that you stopped.
     depends_on:
-      broker: { condition: service_healthy }
+      controlplane: { condition: service_healthy }
     environment:
-      FELIX_BROKERS: 127.0.0.1:5000
+      FELIX_BROKERS: *brokers
       FELIX_SERVER_NAME: localhost
       FELIX_CA_FILE: /etc/felix/trust/ca.pem
       FELIX_AUTH_TENANT: dev
@@ -299,10 +365,14 @@ volumes:
   install:
   trust:
   broker-credentials:
+  broker-2-credentials:
+  broker-3-credentials:
   kafka-credentials:
   client-credentials:
   controlplane:
   broker:
+  broker-2:
+  broker-3:
   postgres:
   prometheus:
   grafana:

@@ -7,7 +7,7 @@ scrape_configs:
   - job_name: controlplane
     static_configs: [{ targets: ["127.0.0.1:8081"] }]
   - job_name: broker
-    static_configs: [{ targets: ["127.0.0.1:8080"] }]
+    static_configs: [{ targets: ["127.0.0.1:8080", "127.0.0.1:8083", "127.0.0.1:8084"] }]
   - job_name: kafka
     static_configs: [{ targets: ["127.0.0.1:8082"] }]
   - job_name: gateway

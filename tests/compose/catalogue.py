@@ -97,10 +97,10 @@ def test_grafana_is_given_its_dashboard_and_where_prometheus_is():
 
 
 def test_prometheus_scrapes_what_the_programs_are_told_to_listen_on():
-    told = dict(re.findall(r"FELIX_(\w+)_METRICS_BIND: (127\.0\.0\.1:\d+)", COMPOSE.read_text()))
-    told["GATEWAY"] = "127.0.0.1:" + re.search(r"GATEWAY_LISTEN: 0\.0\.0\.0:(\d+)", COMPOSE.read_text())[1]
-    scraped = re.findall(r"job_name: (\w+)\n(?:.*\n)*?.*targets: \[\"([\d.:]+)\"\]", PROMETHEUS.read_text())
-    assert {job.upper(): address for job, address in scraped} == told
+    told = set(re.findall(r"FELIX_(\w+)_METRICS_BIND: (127\.0\.0\.1:\d+)", COMPOSE.read_text()))
+    told.add(("GATEWAY", "127.0.0.1:" + re.search(r"GATEWAY_LISTEN: 0\.0\.0\.0:(\d+)", COMPOSE.read_text())[1]))
+    scraped = re.findall(r"job_name: (\w+)\n(?:.*\n)*?.*targets: (\[.*?\])", PROMETHEUS.read_text())
+    assert {(job.upper(), address) for job, targets in scraped for address in json.loads(targets)} == told
 
 
 def test_prometheus_accepts_its_files():

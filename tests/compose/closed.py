@@ -11,10 +11,12 @@ NOBODY = 65532
 FOREIGN = "grafana"
 # Volumes with secrets, and who may see them. The rest belongs to one service each.
 SECRETS = {
-    "secrets": {"pod", "controlplane", "install"},
+    "secrets": {"pod", "controlplane", "install", "content"},
     "database-password": {"pod", "postgres"},
-    "install": {"install"},
+    "install": {"install", "content"},
     "broker-credentials": {"install", "broker"},
+    "broker-2-credentials": {"install", "broker-2"},
+    "broker-3-credentials": {"install", "broker-3"},
     "kafka-credentials": {"install", "kafka"},
     "client-credentials": {"install"},
 }

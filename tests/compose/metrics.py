@@ -6,6 +6,7 @@ import time
 from stack import ROOT, SEEN_WAIT, until
 
 JOBS = {"controlplane", "broker", "kafka", "gateway"}
+PROGRAMS = 6
 DASHBOARD = ROOT / "deploy/grafana/dashboards/felix.json"
 
 
@@ -58,15 +59,14 @@ def test_every_query_of_the_dashboard_is_answered_with_points(stack):
         }
 
     # What was just done is counted at the next scrape.
-    until(lambda: all(highest().values()), SEEN_WAIT, lambda: f"nothing counted: {highest()}")
-    assert highest()["Programs up"] == len(JOBS), highest()
+    until(lambda: all(highest().values()) and highest()["Programs up"] == PROGRAMS, SEEN_WAIT, lambda: f"nothing counted: {highest()}")
 
 
 def test_grafana_shows_the_dashboard(stack):
     shown = json.loads(stack.get("GRAFANA", "/api/dashboards/uid/felix"))
     assert shown["meta"]["provisioned"] and shown["dashboard"]["panels"] == json.loads(DASHBOARD.read_text())["panels"]
     proxied = stack.get("GRAFANA", "/api/datasources/proxy/uid/felix/api/v1/query", query="sum(up)")
-    assert json.loads(proxied)["data"]["result"][0]["value"][1] == "4", proxied
+    assert json.loads(proxied)["data"]["result"][0]["value"][1] == str(PROGRAMS), proxied
 
 
 TESTS = [

@@ -9,6 +9,7 @@ it is left out unless FELIX_GRAFANA_ARCHIVE names an archive made by `docker sav
 
 import contextlib
 import faulthandler
+import json
 import os
 import subprocess
 import sys
@@ -179,12 +180,15 @@ def drawn(stack):
         ann.expect("ack", id=1)
 
 
-def test_a_broker_that_is_killed_comes_back_with_everything(stack):
+def test_everything_works_while_the_leader_is_dead(stack):
     before = everything(stack)
-    pid = stack.containers()["broker"]["State"]["Pid"]
-    subprocess.run(["kill", "-KILL", str(pid)], check=True)
-    stack.wait_for("broker", pid)
-    assert everything(stack) == before
+    (shard,) = json.loads(stack.installed("shard", "ls", "orders", "--json"))["items"]
+    stack.run("kill", shard["leader"])
+    works(stack, "without a broker")
+    assert stack.felixctl("read", "orders").splitlines() == [*before, "without a broker"]
+    assert not stack.containers()[shard["leader"]]["State"]["Running"]
+    stack.run("start", shard["leader"])
+    stack.wait_for(shard["leader"])
 
 
 def test_stop_and_up_restart_everything(stack):
@@ -229,7 +233,7 @@ TESTS = [
     *metrics.TESTS,
     *closed.TESTS,
     test_nothing_is_lost_when_each_service_restarts,
-    test_a_broker_that_is_killed_comes_back_with_everything,
+    test_everything_works_while_the_leader_is_dead,
     test_stop_and_up_restart_everything,
     test_down_and_up_keep_the_data_and_ports_can_be_moved,
     test_down_with_v_throws_everything_away,

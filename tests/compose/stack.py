@@ -18,6 +18,7 @@ GRAFANA = "docker.io/grafana/grafana:12.2.0"
 UP_WAIT, SEEN_WAIT, COMMAND_WAIT = 400, 120, 120
 # What the listeners are published on unless somebody says otherwise.
 PORTS = {"BROKER": 5000, "CONTROLPLANE": 8443, "KAFKA": 9092, "GATEWAY": 8787, "PROMETHEUS": 9090, "GRAFANA": 3000}
+PORTS |= {"BROKER_2": 5001, "BROKER_3": 5002}
 # Services that run on, in the order in which they need each other.
 SERVICES = ["pod", "postgres", "controlplane", "broker", "kafka", "gateway", "prometheus"]
 
@@ -55,7 +56,7 @@ class Stack:
 
     def up(self):
         # Grafana would have to be fetched from its maker.
-        wanted = [*SERVICES, "settings"] + (["grafana"] if self.with_grafana else [])
+        wanted = [*SERVICES, "broker-2", "broker-3", "settings"] + (["grafana"] if self.with_grafana else [])
         self.run("up", "--detach", *wanted, timeout=UP_WAIT)
         for service in wanted:
             self.wait_for(service)
@@ -67,7 +68,7 @@ class Stack:
     def installed(self, *arguments):
         """An installed felixctl on the same machine, with what docs/guides/compose.md tells it."""
         settings = {
-            "FELIX_BROKERS": f"127.0.0.1:{self.ports['BROKER']}",
+            "FELIX_BROKERS": ",".join(f"127.0.0.1:{port}" for name, port in self.ports.items() if "BROKER" in name),
             "FELIX_SERVER_NAME": "localhost",
             "FELIX_CA_FILE": str(self.directory / "felix-ca.pem"),
             "FELIX_AUTH_TENANT": "dev",

@@ -42,6 +42,12 @@ on its own machine only. What is there already is kept, so it may be run again."
 pub struct Install {
     /// Where the credentials and certificates are written
     pub directory: PathBuf,
+    /// Brokers to create credentials for: broker, broker-2, ...
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    pub brokers: u8,
+    /// Create no streams or caches yet, because the brokers of a cluster must start first
+    #[arg(long)]
+    pub credentials_only: bool,
     /// The bootstrap listener
     #[arg(
         long,

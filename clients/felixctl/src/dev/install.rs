@@ -39,9 +39,11 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
     let token = first_token(&args.bootstrap_url, secret.trim()).await?;
     let typed = Api::new(&url, TokenSource::fixed(&token))
         .map_err(|error| Failure::usage(error.to_string()))?;
-    seed::content(&typed, 1)
-        .await
-        .map_err(|error| Failure::failed(error.to_string()))?;
+    if !args.credentials_only {
+        seed::content(&typed, if args.brokers >= 3 { 3 } else { 1 })
+            .await
+            .map_err(|error| Failure::failed(error.to_string()))?;
+    }
     fs::create_dir_all(&args.directory).map_err(|error| failed(&args.directory, &error))?;
     certificates(&args.directory.join("tls"))
         .map_err(|error| Failure::failed(error.to_string()))?;
@@ -52,8 +54,9 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
         app.timeout(),
         "the control plane",
     )?;
-    for node in NODES {
-        credential(&plain, &args.directory, node).await?;
+    let more = (2..=args.brokers).map(|number| format!("broker-{number}"));
+    for node in NODES.map(str::to_owned).into_iter().chain(more) {
+        credential(&plain, &args.directory, &node).await?;
     }
     account(&plain, &args.directory).await?;
     Ok(app.output.say(&format!(
