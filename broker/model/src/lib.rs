@@ -13,10 +13,12 @@
 
 pub mod batch;
 pub mod forms;
+mod group_settings;
 mod ids;
 pub mod limits;
 mod names;
 pub mod native;
+mod recurrence;
 mod retry;
 mod revoked;
 pub mod routing;
@@ -26,6 +28,7 @@ pub use batch::{
     HEADER_BYTES, Headers, ProducerStamp, Record, Records, TimestampType, patch, set_append_time,
     set_max_timestamp, verify, verify_checksum, verify_from_client,
 };
+pub use group_settings::{BadGroupSettings, GroupSettings, Rate};
 pub use ids::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeMs};
 pub use names::{
     BadName, CacheId, CacheName, ClusterId, Namespace, NodeId, StreamId, StreamName, TenantId,
@@ -34,6 +37,7 @@ pub use native::{
     InternalHeaders, NativeProducer, Payloads, PayloadsRefused, internal_headers,
     payloads_from_records, records_from_payloads,
 };
+pub use recurrence::{MissedRuns, Recurrence, UnknownMissedRuns};
 pub use retry::{BadRetryPolicy, RetryPolicy};
 pub use revoked::{RevokedKind, UnknownRevokedKind};
 pub use routing::{Routing, UnknownRouting, key_hash, murmur2};

@@ -42,7 +42,10 @@ mod tls;
 mod token;
 mod transport;
 
-pub use felix_model::{BadRetryPolicy, Headers, RetryPolicy, Routing};
+pub use felix_model::{
+    BadGroupSettings, BadRetryPolicy, GroupSettings, Headers, MissedRuns, Rate, Recurrence,
+    RetryPolicy, Routing, UnknownMissedRuns,
+};
 pub use felix_wire::message::{
     BadPosition, BrokerAddress, LogId, LogPosition, ResetCause, ShardOwner, ShardView,
     StreamRecord, SubscriptionCursor, SubscriptionFilter, SubscriptionView,
@@ -56,9 +59,9 @@ pub use self::error::{
     PublishFailed, ReadFailed, Refused, Retry, SettleFailed,
 };
 pub use self::groups::{
-    AfterFailure, Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupRecord,
-    GroupStanding, Job, LettersMoved, PollOptions, Position, Settled, Unsettled, Worker,
-    WorkerOptions,
+    AfterFailure, Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupMember,
+    GroupRecord, GroupStanding, Job, KeyOrder, LettersMoved, PollOptions, Position, Settled,
+    Unsettled, Worker, WorkerOptions,
 };
 pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{

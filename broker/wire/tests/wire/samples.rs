@@ -1,19 +1,21 @@
 //! One of every call and of every reply, made from a handful of parts.
 
 use bytes::Bytes;
-use felix_model::RetryPolicy;
+use felix_model::{GroupSettings, MissedRuns, Rate, Recurrence, RetryPolicy};
 use felix_wire::extension::requests::{
     Ask, CacheDelete, CacheDeleted, CacheGet, CacheGetMany, CacheGot, CacheGotMany, CacheList,
     CacheListed, CachePut, CacheStored, Change, Claim, Claimed, Commit, Committed, Condition,
-    CounterAdd, CounterGet, CounterValue, DeadLetter, DeadLetters, Entry, GroupAck,
-    GroupDeadLetters, GroupDelete, GroupDeleted, GroupDescribe, GroupDescribed, GroupDiscard,
-    GroupExtend, GroupExtended, GroupFail, GroupFailed, GroupList, GroupListed, GroupListing,
-    GroupNack, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupPoll, GroupPolled, GroupRedrive,
-    GroupRelease, GroupSeek, GroupSetAside, GroupSought, GroupStanding, GroupWait, GroupWaited,
-    Header, LettersMoved, List, Listed, MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave,
-    MemberLeft, Precondition, Reply, ScheduleAdd, ScheduleCancel, ScheduleCancelled, ScheduleList,
-    ScheduleListed, Scheduled, Settled, Slot, StateEntry, StateGet, StateGot, StateList,
-    StateListed, Text, Unsettled, Versioned, Waiting,
+    CounterAdd, CounterGet, CounterValue, DeadLetter, DeadLetters, Entry, GroupAck, GroupClaim,
+    GroupConfigured, GroupDeadLetters, GroupDelete, GroupDeleted, GroupDescribe, GroupDescribed,
+    GroupDiscard, GroupExtend, GroupExtended, GroupFail, GroupFailed, GroupList, GroupListed,
+    GroupListing, GroupNack, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupPoll, GroupPolled,
+    GroupRedrive, GroupRelease, GroupSeek, GroupSetAside, GroupSettingsGet, GroupSettingsSet,
+    GroupSought, GroupStanding, GroupWait, GroupWaited, Header, LettersMoved, List, Listed,
+    MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft, MemberList, MemberListed,
+    MemberListing, Precondition, RecurringAdd, RecurringList, RecurringListed, RecurringListing,
+    Reply, ScheduleAdd, ScheduleCancel, ScheduleCancelled, ScheduleList, ScheduleListed, Scheduled,
+    Settled, Slot, StateEntry, StateGet, StateGot, StateList, StateListed, Text, Unsettled,
+    Versioned, Waiting,
 };
 use felix_wire::message::Start;
 
@@ -584,11 +586,55 @@ fn worker_asks(p: &Parts) -> Vec<Ask> {
             policy: p.maybe(RetryPolicy::default()),
         }
         .into(),
+        GroupClaim {
+            shard,
+            group: p.text(),
+            consumer: p.text(),
+            max_records: p.narrow,
+            visibility_ms: p.narrow,
+            reclaim: p.set,
+            sequential: p.there,
+        }
+        .into(),
+        GroupSettingsGet {
+            shard,
+            group: p.text(),
+        }
+        .into(),
+        GroupSettingsSet {
+            shard,
+            group: p.text(),
+            settings: settings(p),
+        }
+        .into(),
+        MemberList { group: p.text() }.into(),
+        RecurringAdd {
+            id: p.text(),
+            recurrence: recurrence(p),
+            key: p.maybe(p.key()),
+            headers: List::default(),
+            value: p.key(),
+        }
+        .into(),
+        RecurringList { shard }.into(),
     ]
 }
 
 fn worker_replies(p: &Parts) -> Vec<Reply> {
     let (policy, unsettled) = (p.maybe(RetryPolicy::default()), p.unsettled());
+    let configured = GroupConfigured {
+        shards: p.narrow,
+        settings: p.maybe(settings(p)),
+    };
+    let member = MemberListing {
+        member: p.text(),
+        silent_ms: p.wide,
+        assigned: List::build([p.narrow]).unwrap(),
+    };
+    let schedule = RecurringListing {
+        id: p.text(),
+        recurrence: recurrence(p),
+    };
     vec![
         Reply::GroupWait(GroupWaited {}),
         Reply::GroupRelease(Settled { unsettled }),
@@ -597,5 +643,39 @@ fn worker_replies(p: &Parts) -> Vec<Reply> {
         }),
         Reply::GroupPolicyGet(GroupPolicy { policy }),
         Reply::GroupPolicySet(GroupPolicy { policy }),
+        Reply::GroupClaim(GroupPolled {
+            records: List::default(),
+        }),
+        Reply::GroupSettingsGet(configured.clone()),
+        Reply::GroupSettingsSet(configured),
+        Reply::MemberList(MemberListed {
+            members: List::build(p.maybe(member)).unwrap(),
+        }),
+        Reply::RecurringAdd(Scheduled {
+            id: p.text(),
+            shard: p.narrow,
+            due_ms: p.wide,
+            repeated: p.set,
+        }),
+        Reply::RecurringList(RecurringListed {
+            schedules: List::build(p.maybe(schedule)).unwrap(),
+        }),
     ]
+}
+
+fn settings(p: &Parts) -> GroupSettings {
+    let mut settings = GroupSettings::default();
+    settings.shared = p.set;
+    settings.max_running = p.maybe(p.narrow);
+    settings.rate = p.maybe(Rate {
+        jobs: p.narrow,
+        per: std::time::Duration::from_millis(p.wide),
+    });
+    settings
+}
+
+fn recurrence(p: &Parts) -> Recurrence {
+    let mut recurrence = Recurrence::new(&p.text);
+    recurrence.missed = p.maybe(MissedRuns::All).unwrap_or_default();
+    recurrence
 }

@@ -3,6 +3,8 @@
 //! A revoked shard goes to the next worker when its job has ended, which keeps jobs in order. A job that outlasts one
 //! claim is *slow* and no longer holds its shard. A worker that is stuck in a slow job leaves the group until it asks
 //! for work again, so that a job that hangs holds up no others.
+//!
+//! In a shared group, a worker claims from every shard, and the broker keeps the order of each key.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,9 +13,13 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
+use super::Group;
 use super::membership::Membership;
 use super::worker::PAUSE;
 use crate::error::{CallFailed, Retry};
+
+/// How often a worker checks whether its group is shared.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Shared by a worker, its jobs and its heartbeat task.
 #[derive(Debug, Default)]
@@ -26,6 +32,10 @@ pub(super) struct Assignment {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The stream's shard count, if the group is shared.
+    shared: Option<u32>,
+    /// The coordinator refused the last heartbeat for good.
+    expelled: bool,
     assigned: BTreeSet<u32>,
     /// Without another heartbeat, the shards may be another worker's from then on.
     expires: Option<Instant>,
@@ -51,16 +61,37 @@ impl Assignment {
     /// The shards to claim from, or the error that took them away.
     pub(super) fn shards(&self) -> Result<BTreeSet<u32>, CallFailed> {
         let mut state = self.lock();
-        state
-            .error
-            .take()
-            .map_or_else(|| Ok(state.assigned.clone()), Err)
+        state.error.take().map_or(Ok(()), Err)?;
+        Ok(match state.shared {
+            Some(shards) if !state.expelled => (0..shards).collect(),
+            Some(_) | None => state.assigned.clone(),
+        })
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.lock().shared.is_some()
+    }
+
+    pub(super) fn set_shared(&self, shards: Option<u32>) {
+        self.lock().shared = shards;
+        self.changed.notify_one();
+    }
+
+    async fn follow_settings(&self, group: &Group) {
+        loop {
+            sleep(SETTINGS_INTERVAL).await;
+            if let Ok(stored) = group.shard_settings(0).await
+                && let Some(settings) = stored.settings
+            {
+                self.set_shared(settings.shared.then_some(stored.shards));
+            }
+        }
     }
 
     /// `None` when the shard is no longer assigned.
     pub(super) fn hold(self: &Arc<Self>, shard: u32, claim: Duration) -> Option<ShardGuard> {
         let mut state = self.lock();
-        state.assigned.contains(&shard).then(|| {
+        state.may_claim(shard).then(|| {
             let (assignment, job) = (Arc::clone(self), (shard, Instant::now() + claim));
             state.jobs.push(job);
             ShardGuard { assignment, job }
@@ -75,6 +106,7 @@ impl Assignment {
     /// Sends heartbeats, the first after `pause`. Leaves the group when the sender of `closed` is dropped.
     pub(super) async fn run(
         self: Arc<Self>,
+        group: Group,
         mut member: Membership,
         mut pause: Duration,
         closed: oneshot::Receiver<()>,
@@ -90,6 +122,7 @@ impl Assignment {
                     if failed.retry() == Retry::Fatal {
                         let mut state = self.lock();
                         state.assigned.clear();
+                        state.expelled = true;
                         state.error = Some(failed);
                     }
                     PAUSE
@@ -99,6 +132,7 @@ impl Assignment {
         };
         tokio::select! {
             () = heartbeats => {}
+            () = self.follow_settings(&group) => {}
             _ = closed => {}
         }
         member.leave().await;
@@ -114,6 +148,7 @@ impl Assignment {
         let held = self.lock().held(now);
         let answer = member.renew(&held).await?;
         let mut state = self.lock();
+        state.expelled = false;
         state.assigned = answer.shards;
         state.expires = answer.holds.map(|holds| now + holds);
         // Another worker waits to hear that a revoked shard is free.
@@ -132,8 +167,15 @@ impl Assignment {
 }
 
 impl State {
+    fn may_claim(&self, shard: u32) -> bool {
+        (self.shared.is_some() && !self.expelled) || self.assigned.contains(&shard)
+    }
+
     fn held(&self, now: Instant) -> BTreeSet<u32> {
-        let busy = self.jobs.iter().filter(|(_, slow_at)| *slow_at > now);
+        let busy = self
+            .jobs
+            .iter()
+            .filter(|(_, slow_at)| self.shared.is_none() && *slow_at > now);
         busy.map(|(shard, _)| shard)
             .chain(&self.assigned)
             .copied()
@@ -142,7 +184,8 @@ impl State {
 
     fn give_up_if_stuck(&mut self, now: Instant) -> bool {
         let last = self.jobs.iter().map(|(_, slow_at)| *slow_at).max();
-        let stuck = !self.wants_job && last.is_some_and(|slow_at| slow_at <= now);
+        let stuck =
+            self.shared.is_none() && !self.wants_job && last.is_some_and(|slow_at| slow_at <= now);
         if stuck {
             self.assigned.clear();
         }
@@ -156,7 +199,7 @@ impl Drop for ShardGuard {
         if let Some(index) = state.jobs.iter().position(|job| *job == self.job) {
             state.jobs.swap_remove(index);
         }
-        if !state.assigned.contains(&self.job.0) {
+        if !state.may_claim(self.job.0) {
             self.assignment.heartbeat_now.notify_one();
         }
     }

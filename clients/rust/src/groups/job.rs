@@ -7,11 +7,15 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::acks::Acks;
 use super::assignment::ShardGuard;
 use super::retry::{AfterFailure, settled};
 use super::worker::{PAUSE, WorkerOptions};
 use super::{Claim, GroupRecord};
 use crate::error::{Retry, SettleFailed};
+
+/// The longest time between renewals. After a failover, a shared group keeps unrenewed claims for only 15 s.
+const RENEWAL_MAX: Duration = Duration::from_secs(5);
 
 /// One attempt at one record. A job that is dropped unsettled comes again when its claim lapses.
 ///
@@ -23,11 +27,17 @@ pub struct Job {
     claim: Claim,
     worker: Arc<WorkerOptions>,
     renewal: JoinHandle<()>,
-    _shard: ShardGuard,
+    acks: Acks,
+    _shard: Arc<ShardGuard>,
 }
 
 impl Job {
-    pub(super) fn new(record: GroupRecord, worker: Arc<WorkerOptions>, shard: ShardGuard) -> Self {
+    pub(super) fn new(
+        record: GroupRecord,
+        worker: Arc<WorkerOptions>,
+        shard: Arc<ShardGuard>,
+        acks: Acks,
+    ) -> Self {
         let (offset, attempts) = (record.offset, record.attempts);
         let claim = Claim { offset, attempts };
         let renewal = tokio::spawn(renew(Arc::clone(&worker), record.shard, claim));
@@ -36,15 +46,14 @@ impl Job {
             claim,
             worker,
             renewal,
+            acks,
             _shard: shard,
         }
     }
 
-    /// Finishes the record.
+    /// Finishes the record. Concurrent acknowledgements share a request.
     pub async fn ack(self) -> Result<(), SettleFailed> {
-        let WorkerOptions { group, name, .. } = &*self.worker;
-        self.settle(|| async { settled(group.ack(self.shard, &[self.claim], Some(name)).await?) })
-            .await
+        self.settle(|| self.acks.ack(self.claim)).await
     }
 
     /// Reports that the attempt failed. The group's retry policy decides what follows.
@@ -103,7 +112,7 @@ impl Job {
     }
 }
 
-/// Renews a claim three times within its length, so that one lost renewal does no harm.
+/// Renews a claim at least three times within its length, so that one lost renewal does no harm.
 async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
     let WorkerOptions {
         group,
@@ -113,8 +122,9 @@ async fn renew(worker: Arc<WorkerOptions>, shard: u32, claim: Claim) {
     } = &*worker;
     let mut pause = *visibility / 3;
     loop {
-        sleep(pause).await;
-        pause = match group.extend(shard, &[claim], *visibility, Some(name)).await {
+        sleep(pause.min(RENEWAL_MAX)).await;
+        // Boxed, because most jobs end before their first renewal.
+        pause = match Box::pin(group.extend(shard, &[claim], *visibility, Some(name))).await {
             Ok((granted, stale)) if stale.is_empty() => granted / 3,
             Ok(_) => return tracing::warn!(shard, claim.offset, "a running job lost its claim"),
             Err(failed) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use felix_wire::extension::requests::{
-    List, MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, Text,
+    List, MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberList, Text,
 };
 
 use super::{Group, millis_u32};
@@ -14,6 +14,44 @@ use crate::rpc::{How, Repeat};
 
 /// Shortest time between two heartbeats, whatever the broker says.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
+
+/// A worker or consumer that has joined its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupMember {
+    /// Its name.
+    pub name: String,
+    /// The shards it takes jobs from. In a shared group, these are all shards.
+    pub shards: Vec<u32>,
+    /// The time since its last heartbeat.
+    pub last_seen: Duration,
+}
+
+impl Group {
+    /// The group's members, ordered by name.
+    ///
+    /// # Errors
+    /// [`CallFailed`].
+    pub async fn members(&self) -> Result<Vec<GroupMember>, CallFailed> {
+        let listed = self
+            .ask(MemberList {
+                group: self.name.clone(),
+            })
+            .await?;
+        let stored = self.shard_settings(0).await?;
+        let shared = stored.settings.is_some_and(|settings| settings.shared);
+        let members = listed.members.iter().map(|member| GroupMember {
+            name: member.member.to_string(),
+            shards: if shared {
+                (0..stored.shards).collect()
+            } else {
+                member.assigned.iter().collect()
+            },
+            last_seen: Duration::from_millis(member.silent_ms),
+        });
+        Ok(members.collect())
+    }
+}
 
 /// How a consumer comes by its shards.
 #[derive(Debug)]

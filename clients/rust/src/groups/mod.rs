@@ -1,8 +1,9 @@
 //! Consumer groups: records are handed out, worked on, and settled one by one.
 //!
-//! [`Group`] is the plain calls, shard by shard. [`Worker`] runs jobs: it claims one record when asked, and renews the
-//! claim. [`Consumer`] is for quick work in bulk: it fetches ahead and settles in batches.
+//! [`Group`] is the plain calls, shard by shard. [`Worker`] runs jobs: it claims records when asked, and renews the
+//! claims. [`Consumer`] is for quick work in bulk: it fetches ahead and settles in batches.
 
+mod acks;
 mod assignment;
 mod consumer;
 mod delivery;
@@ -10,6 +11,8 @@ mod job;
 mod membership;
 mod poller;
 mod retry;
+mod run;
+mod settings;
 mod settle;
 mod types;
 mod worker;
@@ -27,11 +30,13 @@ use felix_wire::publish::Names;
 pub use self::consumer::{Consumer, ConsumerOptions};
 pub use self::delivery::{Delivery, Settled};
 pub use self::job::Job;
+pub use self::membership::GroupMember;
 pub use self::retry::AfterFailure;
+pub(crate) use self::retry::is_unsupported;
 pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, PollOptions, Position, Unsettled,
 };
-pub use self::worker::{Worker, WorkerOptions};
+pub use self::worker::{KeyOrder, Worker, WorkerOptions};
 use crate::client::Client;
 use crate::error::CallFailed;
 use crate::keyed::{headers, unsendable};
@@ -134,20 +139,7 @@ impl Group {
             ..How::new(Repeat::Always)
         };
         let polled = self.client.inner.ask(&self.names, ask, how).await?;
-        Ok(polled
-            .records
-            .iter()
-            .map(|record| GroupRecord {
-                shard,
-                offset: record.offset,
-                attempts: record.attempts,
-                skipped_before: record.skipped_before,
-                timestamp_ms: record.timestamp_ms,
-                key: record.key,
-                headers: headers(&record.headers),
-                value: record.value,
-            })
-            .collect())
+        Ok(records(shard, &polled))
     }
 
     /// Finishes records, durably. Answers those whose claims no longer stand.
@@ -410,6 +402,23 @@ fn repeat_move(offsets: Option<&[u64]>) -> Repeat {
         Some(_) => Repeat::Always,
         None => Repeat::Unapplied,
     }
+}
+
+fn records(shard: u32, polled: &wire::GroupPolled) -> Vec<GroupRecord> {
+    polled
+        .records
+        .iter()
+        .map(|record| GroupRecord {
+            shard,
+            offset: record.offset,
+            attempts: record.attempts,
+            skipped_before: record.skipped_before,
+            timestamp_ms: record.timestamp_ms,
+            key: record.key,
+            headers: headers(&record.headers),
+            value: record.value,
+        })
+        .collect()
 }
 
 fn claim_list(claims: &[Claim]) -> Result<List<wire::Claim>, CallFailed> {

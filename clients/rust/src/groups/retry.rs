@@ -129,7 +129,7 @@ impl Group {
 }
 
 /// Whether the broker does not know the call.
-fn is_unsupported(failed: &CallFailed) -> bool {
+pub(crate) fn is_unsupported(failed: &CallFailed) -> bool {
     matches!(failed.code(), "unsupported" | "feature_not_enabled")
 }
 

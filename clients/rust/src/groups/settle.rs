@@ -12,7 +12,7 @@ use super::{Claim, Group, Unsettled};
 use crate::error::{CallFailed, SettleFailed};
 
 /// Claims settled in one request.
-const CLAIMS_PER_REQUEST: usize = 1_000;
+pub(super) const CLAIMS_PER_REQUEST: usize = 1_000;
 
 /// What to do with a delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -1,19 +1,20 @@
 //! Runs the jobs of a work queue. It claims a record only when the application asks for one, so an attempt counts
 //! when work begins, and a worker that dies costs no other record an attempt.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use felix_wire::extension::requests::GroupWait;
+use felix_wire::extension::requests::{GroupClaim, GroupWait};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
+use super::acks::Acks;
 use super::assignment::Assignment;
 use super::membership::Membership;
-use super::{Group, Job, PollOptions, millis_u32};
+use super::{Group, GroupRecord, Job, PollOptions, millis_u32, records};
 use crate::error::{CallFailed, Retry};
 use crate::rpc::{How, Repeat};
 
@@ -25,6 +26,19 @@ const WAIT: Duration = Duration::from_secs(5);
 
 const VISIBILITY: Duration = Duration::from_secs(30);
 
+/// How a worker of a shared group keeps the order of each key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyOrder {
+    /// A job is claimed once all earlier jobs of its key are finished.
+    #[default]
+    OneAtATime,
+    /// A batch may hold several jobs of a key, and the application processes it in order.
+    WithinBatch,
+    /// Jobs do not wait for each other. Such a worker does not make a new group shared.
+    Ignore,
+}
+
 /// A worker that is about to join its group; await it. Made by [`Group::worker`].
 #[derive(Clone, Debug)]
 #[must_use = "a worker joins when this is awaited"]
@@ -33,16 +47,23 @@ pub struct WorkerOptions {
     pub(super) name: String,
     pub(super) visibility: Duration,
     session: Duration,
+    pub(super) key_order: KeyOrder,
+    pub(super) concurrency: usize,
+    pub(super) grace: Duration,
 }
 
 impl Group {
     /// Describes a worker that runs jobs. One that restarts under the same name takes its jobs back at once.
+    /// A group that a worker creates is [shared](crate::GroupSettings::shared).
     pub fn worker(&self, name: &str) -> WorkerOptions {
         WorkerOptions {
             group: self.clone(),
             name: name.to_owned(),
             visibility: VISIBILITY,
             session: Duration::from_secs(10),
+            key_order: KeyOrder::default(),
+            concurrency: 1,
+            grace: Duration::from_secs(25),
         }
     }
 }
@@ -67,20 +88,55 @@ impl WorkerOptions {
         self
     }
 
+    /// How the order of each key is kept in a shared group.
+    pub fn key_order(mut self, order: KeyOrder) -> Self {
+        self.key_order = order;
+        self
+    }
+
+    async fn claim(
+        &self,
+        shard: u32,
+        poll: &PollOptions,
+        order: KeyOrder,
+    ) -> Result<Vec<GroupRecord>, CallFailed> {
+        if order == KeyOrder::Ignore {
+            return self.group.poll(shard, poll).await;
+        }
+        let claim = GroupClaim {
+            shard,
+            group: self.group.name.clone(),
+            consumer: self.name.as_str().into(),
+            max_records: poll.max_records,
+            visibility_ms: millis_u32(poll.visibility),
+            reclaim: poll.reclaim,
+            sequential: order == KeyOrder::WithinBatch,
+        };
+        Ok(records(shard, &self.group.ask(claim).await?))
+    }
+
     async fn join(self) -> Result<Worker, CallFailed> {
         let mut member = Membership::new(self.group.clone(), &self.name, self.session);
         let assignment = Arc::new(Assignment::default());
+        assignment.set_shared(self.group.shared_shards().await?);
         let pause = assignment.heartbeat(&mut member).await?;
         let (close, closed) = oneshot::channel();
         Ok(Worker {
+            heartbeats: tokio::spawn(Arc::clone(&assignment).run(
+                self.group.clone(),
+                member,
+                pause,
+                closed,
+            )),
             options: Arc::new(self),
-            heartbeats: tokio::spawn(Arc::clone(&assignment).run(member, pause, closed)),
             assignment,
             close,
             tracked: BTreeSet::new(),
             ready: VecDeque::new(),
             waiting: JoinSet::new(),
             claiming: JoinSet::new(),
+            claimed: VecDeque::new(),
+            acks: BTreeMap::new(),
             reclaimed: BTreeSet::new(),
         })
     }
@@ -109,7 +165,10 @@ pub struct Worker {
     ready: VecDeque<u32>,
     waiting: JoinSet<u32>,
     /// At most one poll. It is a task so that cancelling [`Self::next`] loses no claim.
-    claiming: JoinSet<(u32, Result<Option<Job>, CallFailed>)>,
+    claiming: JoinSet<(u32, Result<Vec<Job>, CallFailed>)>,
+    /// Jobs that the application has not taken yet.
+    claimed: VecDeque<Job>,
+    acks: BTreeMap<u32, Acks>,
     /// Shards on which the claims of an earlier process of this name were taken over.
     reclaimed: BTreeSet<u32>,
 }
@@ -120,12 +179,40 @@ impl Worker {
     /// # Errors
     /// [`CallFailed`] when waiting will not help, for example without the permission. It may be called again.
     pub async fn next(&mut self) -> Result<Job, CallFailed> {
+        self.first_of(1).await
+    }
+
+    /// Like [`next`](Self::next), but claims up to `max` jobs of one shard in one request. Returns at least one.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    pub async fn next_batch(&mut self, max: usize) -> Result<Vec<Job>, CallFailed> {
+        let max = max.max(1);
+        let mut jobs = vec![
+            self.first_of(u32::try_from(max).unwrap_or(u32::MAX))
+                .await?,
+        ];
+        jobs.extend(self.claimed.drain(..self.claimed.len().min(max - 1)));
+        Ok(jobs)
+    }
+
+    /// Whether the group's workers share its shards.
+    pub fn is_shared(&self) -> bool {
+        self.assignment.is_shared()
+    }
+
+    /// Claims up to `max` jobs, unless some are left over, and returns the first.
+    async fn first_of(&mut self, max: u32) -> Result<Job, CallFailed> {
+        if let Some(job) = self.claimed.pop_front() {
+            return Ok(job);
+        }
         let _wanted = self.assignment.want_job();
         loop {
             match self.claiming.join_next().await.and_then(Result::ok) {
-                Some((shard, Ok(job))) => {
+                Some((shard, Ok(jobs))) => {
                     self.reclaimed.insert(shard);
-                    if let Some(job) = job {
+                    self.claimed.extend(jobs);
+                    if let Some(job) = self.claimed.pop_front() {
                         self.ready.push_back(shard);
                         return Ok(job);
                     }
@@ -146,7 +233,7 @@ impl Worker {
                 self.ready.push_back(shard);
             }
             match self.ready.pop_front() {
-                Some(shard) => self.claim(shard),
+                Some(shard) => self.claim(shard, max),
                 None => tokio::select! {
                     Some(Ok(shard)) = self.waiting.join_next() => self.ready.push_back(shard),
                     () = self.assignment.changed.notified() => {}
@@ -155,35 +242,55 @@ impl Worker {
         }
     }
 
-    /// Releases a record that a cancelled [`next`](Self::next) claimed, and leaves the group. Running jobs keep their
+    /// Releases the records that a cancelled [`next`](Self::next) claimed, and leaves the group. Running jobs keep their
     /// claims.
     pub async fn close(mut self) {
-        if let Some(Ok((_, Ok(Some(job))))) = self.claiming.join_next().await
-            && let Err(failed) = job.release().await
-        {
+        if let Some(Ok((_, Ok(jobs)))) = self.claiming.join_next().await {
+            self.claimed.extend(jobs);
+        }
+        let releases: JoinSet<_> = self.claimed.into_iter().map(Job::release).collect();
+        if let Some(failed) = releases.join_all().await.into_iter().find_map(Result::err) {
             tracing::warn!(%failed, "a record was not released; it returns when its claim lapses");
         }
         drop(self.close);
         let _ = self.heartbeats.await;
     }
 
-    fn claim(&mut self, shard: u32) {
+    fn claim(&mut self, shard: u32, max_records: u32) {
         let options = Arc::clone(&self.options);
         let Some(guard) = self.assignment.hold(shard, options.visibility) else {
             self.tracked.remove(&shard);
             return;
         };
         let poll = PollOptions {
-            max_records: 1,
+            max_records,
             wait: Duration::ZERO,
             visibility: options.visibility,
             consumer: Some(options.name.clone()),
             reclaim: !self.reclaimed.contains(&shard),
         };
+        let order = if self.is_shared() {
+            options.key_order
+        } else {
+            KeyOrder::Ignore
+        };
+        let start = || Acks::start(options.group.clone(), shard, options.name.clone());
+        let acks = self.acks.entry(shard).or_insert_with(start).clone();
+        let guard = Arc::new(guard);
         self.claiming.spawn(async move {
-            let polled = options.group.poll(shard, &poll).await;
-            let job = polled.map(|mut records| Some(Job::new(records.pop()?, options, guard)));
-            (shard, job)
+            let claimed = options.claim(shard, &poll, order).await;
+            let job = |record| {
+                Job::new(
+                    record,
+                    Arc::clone(&options),
+                    Arc::clone(&guard),
+                    acks.clone(),
+                )
+            };
+            (
+                shard,
+                claimed.map(|records| records.into_iter().map(job).collect()),
+            )
         });
     }
 
@@ -200,7 +307,10 @@ impl Worker {
             ..How::new(Repeat::Always)
         };
         self.waiting.spawn(async move {
-            sleep(pause).await;
+            // Even a sleep of zero waits for the next tick of the timer.
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
             while let Err(failed) = group
                 .client
                 .inner

@@ -1,16 +1,20 @@
 //! Records that are appended at a given time.
 
+use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use felix_model::Recurrence;
 use felix_wire::extension::requests::{
-    Header, List, ScheduleAdd, ScheduleCancel, ScheduleList, Text,
+    Header, List, RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleList,
+    Scheduled, Text,
 };
 use felix_wire::publish::Names;
 
 use super::unsendable;
 use crate::client::Client;
 use crate::error::CallFailed;
+use crate::groups::is_unsupported;
 use crate::record::Record;
 use crate::rpc::{How, Repeat};
 
@@ -52,6 +56,8 @@ pub struct Waiting {
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// Its value.
     pub value: Option<Bytes>,
+    /// When it runs, if it recurs. `due_ms` is then its next run.
+    pub recurrence: Option<Recurrence>,
 }
 
 impl Client {
@@ -94,30 +100,53 @@ impl Schedule {
         record: impl Into<Record>,
     ) -> Result<ScheduledRecord, CallFailed> {
         let record = record.into();
-        if record.is_tombstone {
-            return Err(CallFailed::Unsupported {
-                feature: "scheduled tombstones",
-            });
-        }
-        let headers = record
-            .headers
-            .into_iter()
-            .map(|(key, value)| Header { key, value });
         let ask = ScheduleAdd {
             due_ms: unix_ms(due),
+            headers: checked_headers(&record)?,
             key: record.key,
-            headers: List::build(headers).map_err(unsendable)?,
             value: record.payload,
             id: Some(id.into()),
             shard: None,
         };
-        let scheduled = self.ask(ask, Repeat::Always).await?;
-        Ok(ScheduledRecord {
-            id: scheduled.id.to_string(),
-            shard: scheduled.shard,
-            due_ms: scheduled.due_ms,
-            repeated: scheduled.repeated,
-        })
+        Ok(self.ask(ask, Repeat::Always).await?.into())
+    }
+
+    /// Appends a record at every run of `recurrence`, until it is [cancelled](Self::cancel). The header
+    /// `felix-scheduled-at` holds the time of the run in Unix milliseconds.
+    ///
+    /// It replaces the schedule of this name, so a program may call it at every start. The next run stays as it is,
+    /// unless the expression, the zone or the key's shard changes.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the reason is `bad_recurrence` for a bad expression or zone.
+    pub async fn add_recurring(
+        &self,
+        id: &str,
+        recurrence: &Recurrence,
+        record: impl Into<Record>,
+    ) -> Result<ScheduledRecord, CallFailed> {
+        let record = record.into();
+        let shards = self.client.stream_shards(self.names.stream()).await?.shards;
+        let add = RecurringAdd {
+            id: id.into(),
+            recurrence: recurrence.clone(),
+            headers: checked_headers(&record)?,
+            key: record.key,
+            value: record.payload,
+        };
+        let scheduled = self.ask(add, Repeat::Always).await?;
+        // Under an earlier key, the schedule may be on another shard.
+        for shard in (0..shards).filter(|shard| *shard != scheduled.shard) {
+            self.ask(
+                ScheduleCancel {
+                    id: id.into(),
+                    shard: Some(shard),
+                },
+                Repeat::Always,
+            )
+            .await?;
+        }
+        Ok(scheduled.into())
     }
 
     /// Takes a scheduled record back. `false` when no such record waits: it was appended, taken back, or never
@@ -154,13 +183,34 @@ impl Schedule {
                 key: record.key,
                 headers: headers(&record.headers),
                 value: record.value,
+                recurrence: None,
             }));
             cursor = listed.cursor;
             if cursor.is_none() {
                 break;
             }
         }
+        for records in records.chunk_by_mut(|one, next| one.shard == next.shard) {
+            self.add_recurrences(records).await?;
+        }
         Ok(records)
+    }
+
+    /// Fills in the recurrences of records of one shard.
+    async fn add_recurrences(&self, records: &mut [Waiting]) -> Result<(), CallFailed> {
+        let shard = records.first().map_or(0, |record| record.shard);
+        let listed = match self.ask(RecurringList { shard }, Repeat::Always).await {
+            Err(failed) if is_unsupported(&failed) => return Ok(()),
+            listed => listed?.schedules,
+        };
+        let mut by_id: HashMap<_, _> = listed
+            .iter()
+            .map(|it| (it.id.to_string(), it.recurrence))
+            .collect();
+        for record in records {
+            record.recurrence = by_id.remove(&record.id);
+        }
+        Ok(())
     }
 
     async fn ask<A: felix_wire::extension::requests::Asks>(
@@ -171,6 +221,28 @@ impl Schedule {
         let inner = &self.client.inner;
         inner.ask(&self.names, ask, How::new(repeat)).await
     }
+}
+
+impl From<Scheduled> for ScheduledRecord {
+    fn from(scheduled: Scheduled) -> Self {
+        Self {
+            id: scheduled.id.to_string(),
+            shard: scheduled.shard,
+            due_ms: scheduled.due_ms,
+            repeated: scheduled.repeated,
+        }
+    }
+}
+
+/// The headers of a record, if it can be scheduled.
+fn checked_headers(record: &Record) -> Result<List<Header>, CallFailed> {
+    if record.is_tombstone {
+        return Err(CallFailed::Unsupported {
+            feature: "scheduled tombstones",
+        });
+    }
+    let headers = record.headers.iter().cloned();
+    List::build(headers.map(|(key, value)| Header { key, value })).map_err(unsendable)
 }
 
 pub(crate) fn headers(list: &List<Header>) -> Vec<(Bytes, Option<Bytes>)> {

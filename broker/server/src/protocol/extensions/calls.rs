@@ -168,10 +168,18 @@ impl Family {
             | Ask::GroupFail(_)
             | Ask::GroupPolicyGet(_)
             | Ask::GroupPolicySet(_)
+            | Ask::GroupClaim(_)
+            | Ask::GroupSettingsGet(_)
+            | Ask::GroupSettingsSet(_)
+            | Ask::RecurringAdd(_)
+            | Ask::RecurringList(_)
             | Ask::ScheduleAdd(_)
             | Ask::ScheduleCancel(_)
             | Ask::ScheduleList(_) => Self::Groups,
-            Ask::MemberJoin(_) | Ask::MemberHeartbeat(_) | Ask::MemberLeave(_) => Self::Members,
+            Ask::MemberJoin(_)
+            | Ask::MemberHeartbeat(_)
+            | Ask::MemberLeave(_)
+            | Ask::MemberList(_) => Self::Members,
             Ask::RawAppend(_)
             | Ask::RawFetch(_)
             | Ask::RawOffsets(_)

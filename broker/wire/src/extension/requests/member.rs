@@ -3,7 +3,7 @@
 //! A shard changes hands in two steps: it is first missing from what its member is assigned, and is
 //! assigned to another only when a heartbeat no longer lists it as held.
 
-use super::field::{List, Text, layout};
+use super::field::{List, Text, item, layout};
 
 layout! {
     /// Joins a group, or joins again after the broker forgot the member.
@@ -62,5 +62,33 @@ layout! {
     MemberLeft {
         /// Whether the group knew it.
         existed: bool = 0x0001,
+    }
+}
+
+layout! {
+    /// Lists a group's members.
+    MemberList {
+        /// The group.
+        group: Text,
+    }
+}
+
+item! {
+    /// One member of a group.
+    MemberListing {
+        /// Its name.
+        member: Text,
+        /// Milliseconds since its last heartbeat.
+        silent_ms: u64,
+        /// Its shards, ascending.
+        assigned: List<u32>,
+    }
+}
+
+layout! {
+    /// A group's members.
+    MemberListed {
+        /// Ordered by name.
+        members: List<MemberListing>,
     }
 }

@@ -39,15 +39,18 @@ pub use self::group::{
     GroupListed, GroupListing, GroupNack, GroupPoll, GroupPolled, GroupRedrive, GroupSeek,
     GroupSetAside, GroupSought, GroupStanding, Header, LettersMoved, Settled, Unsettled,
 };
-pub use self::member::{MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft};
+pub use self::member::{
+    MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft, MemberList, MemberListed,
+    MemberListing,
+};
 pub use self::schedule::{
-    ScheduleAdd, ScheduleCancel, ScheduleCancelled, ScheduleList, ScheduleListed, Scheduled,
-    Waiting,
+    RecurringAdd, RecurringList, RecurringListed, RecurringListing, ScheduleAdd, ScheduleCancel,
+    ScheduleCancelled, ScheduleList, ScheduleListed, Scheduled, Waiting,
 };
 pub use self::state::{StateEntry, StateGet, StateGot, StateList, StateListed, Versioned};
 pub use self::worker::{
-    GroupFail, GroupFailed, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupRelease, GroupWait,
-    GroupWaited,
+    GroupClaim, GroupConfigured, GroupFail, GroupFailed, GroupPolicy, GroupPolicyGet,
+    GroupPolicySet, GroupRelease, GroupSettingsGet, GroupSettingsSet, GroupWait, GroupWaited,
 };
 use super::raw::{
     ConsumerDescribe, ConsumerDescribed, ConsumerHeartbeat, ConsumerHeld, KafkaCommit,
@@ -249,6 +252,18 @@ calls! {
     0x0274 GroupPolicyGet => GroupPolicy,
     /// Sets a retry policy.
     0x0275 GroupPolicySet => GroupPolicy,
+    /// Claims records in order for each key.
+    0x0276 GroupClaim => GroupPolled,
+    /// Reads a group's settings.
+    0x0277 GroupSettingsGet => GroupConfigured,
+    /// Changes a group's settings.
+    0x0278 GroupSettingsSet => GroupConfigured,
+    /// Lists a group's members.
+    0x0279 MemberList => MemberListed,
+    /// Creates or replaces a recurring schedule.
+    0x027a RecurringAdd => Scheduled,
+    /// Lists recurring schedules.
+    0x027b RecurringList => RecurringListed,
     /// Appends a record batch as it is.
     0x0301 RawAppend => RawAppended,
     /// Fetches record batches as they are.

@@ -1,9 +1,12 @@
 //! Records that become visible at a given time.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use felix_model::{MissedRuns, Recurrence};
 
-use super::field::{List, Text, item, layout};
+use super::field::{Field, List, Text, item, layout};
 use super::group::Header;
+use crate::cursor::{Cursor, Malformed};
+use crate::publish::PublishTooLong;
 
 layout! {
     /// Schedules one record.
@@ -94,5 +97,64 @@ layout! {
         records: List<Waiting>,
         /// Where the page ends; absent when nothing follows.
         cursor: Option<Bytes> = 0x0001,
+    }
+}
+
+layout! {
+    /// Creates a recurring schedule, or replaces the one of this name on the same shard.
+    RecurringAdd {
+        /// The schedule's name.
+        id: Text,
+        /// When it runs.
+        recurrence: Recurrence,
+        /// The key of its records, which chooses the shard.
+        key: Option<Bytes>,
+        /// Their headers.
+        headers: List<Header>,
+        /// Their value.
+        value: Bytes,
+    }
+}
+
+layout! {
+    /// Lists the recurring schedules of a shard.
+    RecurringList {
+        /// The shard.
+        shard: u32,
+    }
+}
+
+item! {
+    /// One recurring schedule.
+    RecurringListing {
+        /// The schedule's name.
+        id: Text,
+        /// When it runs.
+        recurrence: Recurrence,
+    }
+}
+
+layout! {
+    /// The recurring schedules of a shard.
+    RecurringListed {
+        /// Ordered by name.
+        schedules: List<RecurringListing>,
+    }
+}
+
+impl Field for Recurrence {
+    fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
+        Text::from(self.cron.as_str()).put(into, field)?;
+        Text::from(self.time_zone.as_str()).put(into, field)?;
+        (self.missed as u16).put(into, field)
+    }
+
+    fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
+        let mut recurrence = Self::new(Text::read(cursor, field)?.as_str());
+        recurrence.time_zone = Text::read(cursor, field)?.to_string();
+        let value = cursor.u16(field)?.into();
+        recurrence.missed =
+            MissedRuns::from_number(value).ok_or(Malformed::Value { field, value })?;
+        Ok(recurrence)
     }
 }

@@ -1,9 +1,9 @@
-//! Calls for work queues: waiting for jobs, failing and releasing them, and the retry policy.
+//! Calls for work queues: waiting for jobs, failing and releasing them, retry policies and settings.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
-use felix_model::RetryPolicy;
+use felix_model::{GroupSettings, Rate, RetryPolicy};
 
 use super::field::{Field, List, Text, layout};
 use super::group::Claim;
@@ -94,6 +94,96 @@ layout! {
     GroupPolicy {
         /// Absent when the defaults apply.
         policy: Option<RetryPolicy> = 0x0001,
+    }
+}
+
+layout! {
+    /// Claims records whose keys have no earlier unfinished record. Never waits. A new group becomes shared.
+    GroupClaim {
+        /// The shard.
+        shard: u32,
+        /// The group.
+        group: Text,
+        /// The worker's name.
+        consumer: Text,
+        /// At most this many.
+        max_records: u32,
+        /// How long the claims last; 0 for the default.
+        visibility_ms: u32,
+        /// First takes over this worker's claims from older connections.
+        reclaim: bool = 0x0001,
+        /// The worker processes the reply in order, so it may hold several records of a key.
+        sequential: bool = 0x0002,
+    }
+}
+
+layout! {
+    /// Reads a group's settings.
+    GroupSettingsGet {
+        /// The shard.
+        shard: u32,
+        /// The group.
+        group: Text,
+    }
+}
+
+layout! {
+    /// Changes a group's settings on one shard, and creates the group if it is new.
+    GroupSettingsSet {
+        /// The shard.
+        shard: u32,
+        /// The group.
+        group: Text,
+        /// The limits are those of the whole group.
+        settings: GroupSettings,
+    }
+}
+
+layout! {
+    /// A group's settings.
+    GroupConfigured {
+        /// The stream's shard count.
+        shards: u32,
+        /// Absent while the group is unused on this shard.
+        settings: Option<GroupSettings> = 0x0001,
+    }
+}
+
+const SHARED: u16 = 1;
+const MAX_RUNNING: u16 = 2;
+const RATE: u16 = 4;
+
+impl Field for GroupSettings {
+    fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
+        let shared = if self.shared { SHARED } else { 0 };
+        let flags =
+            shared | self.max_running.map_or(0, |_| MAX_RUNNING) | self.rate.map_or(0, |_| RATE);
+        flags.put(into, field)?;
+        if let Some(jobs) = self.max_running {
+            jobs.put(into, field)?;
+        }
+        if let Some(rate) = self.rate {
+            rate.jobs.put(into, field)?;
+            rate.per_ms().put(into, field)?;
+        }
+        Ok(())
+    }
+
+    fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
+        let flags = cursor.u16(field)?;
+        crate::extension::known_flags(flags, SHARED | MAX_RUNNING | RATE)?;
+        let mut settings = Self::default();
+        settings.shared = flags & SHARED != 0;
+        if flags & MAX_RUNNING != 0 {
+            settings.max_running = Some(cursor.u32(field)?);
+        }
+        if flags & RATE != 0 {
+            settings.rate = Some(Rate {
+                jobs: cursor.u32(field)?,
+                per: Duration::from_millis(cursor.u64(field)?),
+            });
+        }
+        Ok(settings)
     }
 }
 

@@ -1,0 +1,87 @@
+//! Defines how a consumer group spreads its jobs over workers, and how many it may start.
+
+use std::time::Duration;
+
+/// The settings of a consumer group. Its limits are divided evenly among the stream's shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupSettings {
+    /// Every worker takes jobs from every shard, in order for each key. Otherwise a shard has one worker.
+    pub shared: bool,
+    /// The most jobs that run at once.
+    pub max_running: Option<u32>,
+    /// How fast jobs may start. Retries count too.
+    pub rate: Option<Rate>,
+}
+
+/// At most `jobs` start in any period of length `per`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate {
+    /// The number of jobs.
+    pub jobs: u32,
+    /// From a millisecond to a day.
+    pub per: Duration,
+}
+
+/// A field of [`GroupSettings`] is out of range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BadGroupSettings {
+    /// A limit would leave a shard without any job.
+    #[error(
+        "{limit} is {jobs}, but must be at least {shards}: one job for each shard of the stream"
+    )]
+    TooLow {
+        /// Which limit.
+        limit: &'static str,
+        /// Its value.
+        jobs: u32,
+        /// The stream's shard count.
+        shards: u32,
+    },
+    /// The period of the rate is too short or too long.
+    #[error("the period of the rate is {0:?}, but must be from a millisecond to a day")]
+    Period(Duration),
+}
+
+impl GroupSettings {
+    /// Shared and without limits: the settings of a group that a worker creates.
+    pub const SHARED: Self = Self {
+        shared: true,
+        max_running: None,
+        rate: None,
+    };
+
+    /// Checks the settings for a stream with this many shards.
+    ///
+    /// # Errors
+    /// [`BadGroupSettings`] names the first bad value.
+    pub fn check(&self, shards: u32) -> Result<(), BadGroupSettings> {
+        let limits = [
+            ("the limit on running jobs", self.max_running),
+            ("the rate", self.rate.map(|rate| rate.jobs)),
+        ];
+        for (limit, jobs) in limits {
+            if let Some(jobs) = jobs.filter(|jobs| *jobs < shards) {
+                return Err(BadGroupSettings::TooLow {
+                    limit,
+                    jobs,
+                    shards,
+                });
+            }
+        }
+        match self.rate {
+            Some(rate) if !(1..=86_400_000).contains(&rate.per_ms()) => {
+                Err(BadGroupSettings::Period(rate.per))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Rate {
+    /// `per` as it is sent and stored.
+    pub fn per_ms(&self) -> u64 {
+        crate::retry::millis(self.per)
+    }
+}

@@ -1,0 +1,76 @@
+//! Defines when a recurring schedule runs.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// When a recurring schedule runs. The broker checks the expression and the zone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recurrence {
+    /// Five cron fields, six with seconds first, or a name such as `@daily`.
+    pub cron: String,
+    /// An IANA time zone, such as `Europe/Berlin`.
+    pub time_zone: String,
+    /// What happens to runs that fell due while the shard was down.
+    pub missed: MissedRuns,
+}
+
+impl Recurrence {
+    /// Runs by this expression in UTC, and once for all missed runs.
+    pub fn new(cron: impl Into<String>) -> Self {
+        Self {
+            cron: cron.into(),
+            time_zone: "UTC".to_owned(),
+            missed: MissedRuns::Once,
+        }
+    }
+}
+
+/// What happens to runs that fell due while the shard was down. The numbers are sent and stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MissedRuns {
+    /// Only the latest is made up.
+    #[default]
+    Once = 0,
+    /// Only the latest is made up, and only if it is at most a minute late.
+    Skip = 1,
+    /// All of the last 30 days are made up, oldest first.
+    All = 2,
+}
+
+/// The text names no [`MissedRuns`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is no choice for missed runs; use once, skip or all")]
+pub struct UnknownMissedRuns(String);
+
+impl MissedRuns {
+    const CHOICES: [Self; 3] = [Self::Once, Self::Skip, Self::All];
+
+    /// The choice with this number.
+    pub fn from_number(number: u64) -> Option<Self> {
+        Self::CHOICES
+            .into_iter()
+            .find(|choice| *choice as u64 == number)
+    }
+}
+
+impl fmt::Display for MissedRuns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Once => "once",
+            Self::Skip => "skip",
+            Self::All => "all",
+        })
+    }
+}
+
+impl FromStr for MissedRuns {
+    type Err = UnknownMissedRuns;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = Self::CHOICES
+            .into_iter()
+            .find(|choice| choice.to_string() == text);
+        found.ok_or_else(|| UnknownMissedRuns(text.to_owned()))
+    }
+}

@@ -1,0 +1,175 @@
+//! Runs a handler for each job of a group, several at once, until it is told to stop.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::{Id, JoinError, JoinSet, yield_now};
+use tokio::time::timeout;
+
+use super::{GroupRecord, Job, KeyOrder, WorkerOptions};
+use crate::error::CallFailed;
+
+/// How long a stopping worker waits for the broker. Claims that it cannot settle lapse by themselves.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl WorkerOptions {
+    /// How many handlers [`run`](Self::run) runs at once; 1 by default.
+    pub fn concurrency(mut self, jobs: usize) -> Self {
+        self.concurrency = jobs.max(1);
+        self
+    }
+
+    /// How long running handlers may take after the signal to stop; 25 s by default.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.grace = grace;
+        self
+    }
+
+    /// Like [`run_until`](Self::run_until), stopping at SIGTERM or Ctrl-C. These signals no longer end the process.
+    ///
+    /// ```no_run
+    /// # async fn example(client: felix_client::Client) -> Result<(), felix_client::CallFailed> {
+    /// let worker = client.group("payments", "billing")?.worker("worker-1").concurrency(8);
+    /// worker.run(async |job| job.value.map(|value| println!("{value:?}")).ok_or("no value")).await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`run_until`](Self::run_until).
+    pub async fn run<F, E>(
+        self,
+        handler: impl Fn(GroupRecord) -> F + Send + Sync + 'static,
+    ) -> Result<(), CallFailed>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        self.run_until(terminated(), handler).await
+    }
+
+    /// Calls `handler` for each job and renews the claim meanwhile. `Ok` finishes the job. An error or a panic fails
+    /// the attempt, with its text as the reason.
+    ///
+    /// After `stop`, handlers that outlast the [grace period](Self::grace) are cancelled, and their attempts do not count.
+    ///
+    /// # Errors
+    /// [`CallFailed`] when the worker cannot join, or waiting will not help. It stops cleanly first.
+    pub async fn run_until<F, E>(
+        self,
+        stop: impl Future<Output = ()>,
+        handler: impl Fn(GroupRecord) -> F + Send + Sync + 'static,
+    ) -> Result<(), CallFailed>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        let (concurrency, grace, handler) = (self.concurrency, self.grace, Arc::new(handler));
+        let mut stop = pin!(stop);
+        let mut worker = tokio::select! {
+            worker = self.for_concurrent_jobs().into_future() => worker?,
+            () = &mut stop => return Ok(()),
+        };
+        let mut running = Running::default();
+        let outcome = loop {
+            let free = concurrency - running.jobs.len();
+            let claimed = tokio::select! {
+                biased;
+                () = &mut stop => break Ok(()),
+                Some(ended) = running.handlers.join_next_with_id() => {
+                    running.settle(ended);
+                    continue;
+                }
+                claimed = worker.next_batch(free), if free > 0 => claimed,
+            };
+            let jobs = match claimed {
+                Ok(jobs) => jobs,
+                Err(failed) => break Err(failed),
+            };
+            for job in jobs {
+                let (handler, record) = (Arc::clone(&handler), GroupRecord::clone(&job));
+                let task = running.handlers.spawn(async move {
+                    handler(record).await.map_err(|error| format!("{error:#}"))
+                });
+                running.jobs.insert(task.id(), job);
+            }
+            // Lets quick handlers end, so that the next claim is a large one.
+            yield_now().await;
+        };
+        // A shard that is not shared stays with this worker until its jobs have ended.
+        let _ = timeout(grace, running.drain()).await;
+        running.handlers.abort_all();
+        let closing = async {
+            running.drain().await;
+            running.settling.join_all().await;
+            worker.close().await;
+        };
+        let _ = timeout(SETTLE_TIMEOUT, closing).await;
+        outcome
+    }
+
+    /// Handlers of one batch run side by side, so a batch must not repeat a key.
+    fn for_concurrent_jobs(self) -> Self {
+        if self.key_order == KeyOrder::WithinBatch {
+            self.key_order(KeyOrder::OneAtATime)
+        } else {
+            self
+        }
+    }
+}
+
+/// The jobs that have begun and are not settled yet.
+#[derive(Default)]
+struct Running {
+    handlers: JoinSet<Result<(), String>>,
+    jobs: HashMap<Id, Job>,
+    settling: JoinSet<()>,
+}
+
+impl Running {
+    /// Settles a job in the background, so that its slot is free at once.
+    fn settle(&mut self, ended: Result<(Id, Result<(), String>), JoinError>) {
+        let (id, outcome) = match ended {
+            Ok((id, outcome)) => (id, Some(outcome)),
+            Err(error) => (error.id(), error.is_panic().then(|| Err(error.to_string()))),
+        };
+        let Some(job) = self.jobs.remove(&id) else {
+            return;
+        };
+        while self.settling.try_join_next().is_some() {}
+        self.settling.spawn(async move {
+            // The rare calls are boxed to keep this task small.
+            let settled = match outcome {
+                Some(Ok(())) => job.ack().await,
+                Some(Err(reason)) => Box::pin(job.fail(&reason)).await.map(drop),
+                None => Box::pin(job.release()).await,
+            };
+            if let Err(failed) = settled {
+                tracing::warn!(%failed, "a job was not settled and may run again");
+            }
+        });
+    }
+
+    async fn drain(&mut self) {
+        while let Some(ended) = self.handlers.join_next_with_id().await {
+            self.settle(ended);
+        }
+    }
+}
+
+/// Waits for SIGTERM or Ctrl-C.
+async fn terminated() {
+    #[cfg(unix)]
+    if let Ok(mut term) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
+    {
+        return tokio::select! {
+            _ = term.recv() => {}
+            Ok(()) = tokio::signal::ctrl_c() => {}
+        };
+    }
+    if tokio::signal::ctrl_c().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

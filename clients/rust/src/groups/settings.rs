@@ -1,0 +1,65 @@
+//! Reads and changes a group's settings.
+
+use felix_model::GroupSettings;
+use felix_wire::extension::requests::{GroupConfigured, GroupSettingsGet, GroupSettingsSet};
+
+use super::{Group, is_unsupported};
+use crate::error::CallFailed;
+
+impl Group {
+    /// The group's settings. An unused group has [`GroupSettings::SHARED`], which its first worker would give it.
+    ///
+    /// # Errors
+    /// [`CallFailed`].
+    pub async fn settings(&self) -> Result<GroupSettings, CallFailed> {
+        Ok(self.find_settings().await?.0)
+    }
+
+    /// Changes the settings on every shard. Running workers follow within seconds. A new group begins at the oldest record.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the reason is `bad_group_settings` when [`GroupSettings::check`] fails. After another error,
+    /// some shards may have the new settings: call it again.
+    pub async fn set_settings(&self, settings: GroupSettings) -> Result<(), CallFailed> {
+        let set = |shard| {
+            self.ask(GroupSettingsSet {
+                shard,
+                group: self.name.clone(),
+                settings,
+            })
+        };
+        for shard in 1..set(0).await?.shards {
+            set(shard).await?;
+        }
+        Ok(())
+    }
+
+    /// The stream's shard count, if the group's workers share the shards.
+    pub(super) async fn shared_shards(&self) -> Result<Option<u32>, CallFailed> {
+        match self.find_settings().await {
+            Ok((settings, shards)) => Ok(settings.shared.then_some(shards)),
+            Err(failed) if is_unsupported(&failed) => Ok(None),
+            Err(failed) => Err(failed),
+        }
+    }
+
+    /// The settings on the first shard that knows the group, and the shard count.
+    async fn find_settings(&self) -> Result<(GroupSettings, u32), CallFailed> {
+        let mut shard = 0;
+        loop {
+            let GroupConfigured { shards, settings } = self.shard_settings(shard).await?;
+            shard += 1;
+            if settings.is_some() || shard >= shards {
+                return Ok((settings.unwrap_or(GroupSettings::SHARED), shards));
+            }
+        }
+    }
+
+    pub(super) async fn shard_settings(&self, shard: u32) -> Result<GroupConfigured, CallFailed> {
+        self.ask(GroupSettingsGet {
+            shard,
+            group: self.name.clone(),
+        })
+        .await
+    }
+}
