@@ -37,6 +37,26 @@ pub(super) enum Timer {
     Lapse(LeaseId),
     Wait(GroupId, Ticket),
     Rest(GroupId, u64),
+    Rate(GroupId),
+}
+
+/// Which records a poll takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The next ones, whatever their keys.
+    Poll,
+    /// The first unfinished record of each key.
+    Claim,
+    /// Those, and the records that follow them in their keys.
+    ClaimSequence,
+    /// None. It waits until one is available.
+    Wait,
+}
+
+impl Mode {
+    pub(super) fn keeps_order(self) -> bool {
+        matches!(self, Self::Claim | Self::ClaimSequence)
+    }
 }
 
 /// A poll that was not answered yet.
@@ -44,8 +64,7 @@ pub(super) enum Timer {
 pub(super) struct Waiting {
     pub(super) ticket: Ticket,
     pub(super) poll: Poll,
-    /// It only waits for a record to be available, and claims none.
-    pub(super) only_waits: bool,
+    pub(super) mode: Mode,
     pub(super) deadline: TimeMs,
 }
 

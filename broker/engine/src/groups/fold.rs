@@ -18,8 +18,10 @@ use felix_model::{RetryPolicy, TimeMs};
 
 use super::core::LeaseId;
 use super::io::ReadId;
+use super::key_order::KeyOrder;
 use super::log::{Change, Fields, NewDeadLetter, Writer, kind};
 use super::ranges::{Ranges, Run};
+use super::settings::ShardSettings;
 
 /// The durable part of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +39,12 @@ pub(super) struct Fold {
     /// Bytes kept of those.
     pub(super) dead_letter_bytes: u64,
     pub(super) policy: Option<RetryPolicy>,
+    /// `None` until the group is used. A retry policy alone does not use it.
+    pub(super) settings: Option<ShardSettings>,
+    /// The open records that claims took, by key.
+    pub(super) order: KeyOrder,
+    /// How many jobs started at each recent time, while the group has a rate.
+    pub(super) starts: BTreeMap<u64, u64>,
 }
 
 /// One record that was handed out and is not finished.
@@ -95,12 +103,36 @@ impl Fold {
     /// Takes note of a change that the group log has, or is about to have, at `group_log`.
     pub(super) fn apply(&mut self, change: &Change, group_log: u64) {
         self.persisted = true;
+        self.order.unblocked.clear();
+        if !matches!(
+            change,
+            Change::Policy(_) | Change::Skipped { .. } | Change::Cut { .. }
+        ) {
+            self.settings.get_or_insert_default();
+        }
         match change {
             Change::Delivered { next, runs } => {
                 for offset in runs.iter().copied().flat_map(Run::offsets) {
                     self.open.insert(offset, Open::owed(1));
                 }
                 self.pass(*next);
+            }
+            Change::Queued { next, runs, keys } => {
+                let offsets = runs.iter().copied().flat_map(Run::offsets);
+                self.open
+                    .extend(offsets.map(|offset| (offset, Open::owed(0))));
+                for &(offset, key) in keys {
+                    self.order.insert(offset, key);
+                }
+                self.pass(*next);
+            }
+            Change::Settings(settings) => self.settings = Some(*settings),
+            Change::Started { at, count } => {
+                let rate = self.settings.and_then(|settings| settings.group.rate);
+                // Two periods, because `at` is rounded up.
+                let kept_ms = rate.map_or(0, |rate| rate.per_ms().saturating_mul(2));
+                self.starts.retain(|step, _| step.abs_diff(*at) <= kept_ms);
+                *self.starts.entry(*at).or_default() += count;
             }
             Change::Redelivered(list) => {
                 for &(offset, attempts) in list {
@@ -138,6 +170,7 @@ impl Fold {
             }
             Change::Moved { to } => {
                 self.open.clear();
+                self.order = KeyOrder::default();
                 self.ahead.clear();
                 self.next = *to;
             }
@@ -145,7 +178,9 @@ impl Fold {
             Change::Deleted => *self = Self::default(),
             Change::Skipped { below } => self.skip(*below),
             Change::Cut { end } => {
-                drop(self.open.split_off(end));
+                for offset in self.open.split_off(end).into_keys() {
+                    self.order.remove(offset);
+                }
                 self.ahead.remove_from(*end);
                 self.next = self.next.min(*end);
             }
@@ -161,6 +196,7 @@ impl Fold {
     fn finish(&mut self, run: Run) {
         for offset in run.offsets() {
             self.open.remove(&offset);
+            self.order.remove(offset);
         }
         let end = run.start.saturating_add(run.count);
         let start = run.start.max(self.next);
@@ -212,6 +248,7 @@ impl Fold {
         let lost: Vec<u64> = self.lost_below(below).collect();
         for offset in lost {
             self.open.remove(&offset);
+            self.order.remove(offset);
         }
         self.pass(below);
     }
@@ -259,6 +296,12 @@ impl Fold {
             out.number(letter.group_log);
         }
         out.policy(self.policy);
+        out.number(self.settings.is_some().into());
+        if let Some(settings) = self.settings {
+            settings.encode(&mut out);
+        }
+        out.number_pairs(self.order.iter());
+        out.number_pairs(self.starts.iter().map(|(at, count)| (*at, *count)));
         out
     }
 
@@ -304,10 +347,21 @@ impl Fold {
             fold.dead_letter_bytes += letter.bytes;
             fold.letters.insert(offset, letter);
         }
-        // Older checkpoints end here.
+        // Older checkpoints end here, or after the policy.
         if !fields.is_empty() {
             fold.policy = fields.policy()?;
         }
+        if fields.is_empty() {
+            fold.settings = Some(ShardSettings::default());
+            return Some(fold);
+        }
+        if fields.number()? != 0 {
+            fold.settings = Some(ShardSettings::decode(&mut fields)?);
+        }
+        for (offset, key) in fields.number_pairs()? {
+            fold.order.insert(offset, key);
+        }
+        fold.starts.extend(fields.number_pairs()?);
         Some(fold)
     }
 

@@ -12,7 +12,7 @@ use super::io::Effect;
 use super::limits;
 use super::log::Change;
 use super::ranges::Run;
-use super::request::{Answer, Description, GroupName, SettleRefused};
+use super::request::{Answer, Description, GroupName, Holder, SettleRefused};
 
 /// One group of a shard.
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub(super) struct Group {
     pub(super) fold: Fold,
     /// Open records that can be handed out at once.
     pub(super) owed: BTreeSet<u64>,
+    /// Open records that wait for an earlier record of their key.
+    pub(super) blocked: BTreeSet<u64>,
     /// Open records on a claim.
     pub(super) claimed: usize,
     /// Acks below it are taken even of what this state did not hand out: an earlier one may have.
@@ -47,6 +49,7 @@ impl Group {
             name,
             fold,
             owed: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             claimed: 0,
             inherited: core.moment.tail.0,
             trimmed: 0,
@@ -59,10 +62,12 @@ impl Group {
         }
     }
 
-    /// After a restart: everything open is owed, or rests.
+    /// After a restart: everything open is owed, rests, or is kept for the worker that may be running it.
     pub(super) fn restore(&mut self, core: &mut Core) {
         core.open += self.fold.open.len();
-        let mut owed = Vec::new();
+        let settings = self.settings();
+        let keeps_claims = settings.shared || settings.max_running.is_some();
+        let (mut owed, mut running) = (Vec::new(), Vec::new());
         // By a clock that was ahead when it was written it would rest longer than anybody can ask for.
         let latest = core.now().plus(limits::DELAY_MS_MAX);
         for (&offset, open) in &mut self.fold.open {
@@ -71,12 +76,31 @@ impl Group {
                     *due = (*due).min(latest);
                     core.set_timer(*due, Timer::Rest(self.id, offset));
                 }
+                State::Owed if keeps_claims && open.attempts > 0 => running.push(offset),
                 State::Owed | State::Fetching(_) | State::Claimed(_) | State::Burying => {
                     owed.push(offset);
                 }
             }
         }
         self.owe(core, owed);
+        if !running.is_empty() {
+            let unknown = Holder {
+                connection: 0,
+                member: None,
+            };
+            self.claim(core, unknown, limits::RESTORED_CLAIM_MS, &running);
+        }
+    }
+
+    /// Puts open records on one claim that lasts `ms`.
+    pub(super) fn claim(&mut self, core: &mut Core, holder: Holder, ms: u64, offsets: &[u64]) {
+        self.claimed += offsets.len();
+        let lease = core.lease(self.id, holder, ms, offsets.to_vec());
+        for offset in offsets {
+            if let Some(open) = self.fold.open.get_mut(offset) {
+                open.state = State::Claimed(lease);
+            }
+        }
     }
 
     /// Decides a change: it goes into the group log and is what holds from here on. Whatever is in memory about the records
@@ -89,6 +113,11 @@ impl Group {
             .group_log
             .push_change(now, key, change, &mut core.effects);
         self.fold.apply(change, at);
+        for offset in &self.fold.order.unblocked {
+            if self.blocked.remove(offset) {
+                self.owed.insert(*offset);
+            }
+        }
         core.open = (core.open + self.fold.open.len()).saturating_sub(before);
     }
 
@@ -100,6 +129,7 @@ impl Group {
         match std::mem::replace(&mut open.state, State::Owed) {
             State::Owed => {
                 self.owed.remove(&offset);
+                self.blocked.remove(&offset);
             }
             State::Resting(due) => core.clear_timer(due, Timer::Rest(self.id, offset)),
             State::Claimed(lease) => self.unclaim(core, lease),
@@ -132,7 +162,10 @@ impl Group {
                 });
             } else {
                 open.state = State::Owed;
-                self.owed.insert(offset);
+                match self.fold.order.previous(offset) {
+                    Some(_) => self.blocked.insert(offset),
+                    None => self.owed.insert(offset),
+                };
             }
         }
         self.bury(core, burials);
@@ -287,7 +320,7 @@ impl Group {
             next: Offset(self.fold.next),
             tail,
             in_flight: self.claimed as u64,
-            owed: (open - self.claimed.min(open)) as u64,
+            owed: open.saturating_sub(self.claimed + self.blocked.len()) as u64,
             dead_letters: self.fold.letters.len() as u64,
             lag: open as u64 + never.saturating_sub(ahead),
             trimmed: self.trimmed,

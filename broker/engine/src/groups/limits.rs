@@ -109,3 +109,19 @@ pub const FIRING_MAX: usize = 64;
 
 /// How long the append of a scheduled record that was refused rests, in milliseconds.
 pub const FIRE_AGAIN_MS: u64 = 1_000;
+
+/// Records of one group that wait for an earlier record of their key. Beyond it, the group reads no further.
+pub const BLOCKED_MAX: usize = 10_000;
+
+/// How long the workers of a shared or limited group have to renew their claims after a restart, in milliseconds.
+/// It covers a client's idle timeout and one interval between renewals.
+pub const RESTORED_CLAIM_MS: u64 = 15_000;
+
+/// Longest cron expression, in bytes. A shard's recurrences must fit one frame and one checkpoint.
+pub const CRON_BYTES_MAX: usize = 256;
+
+/// A run is missed when it is later than this, in milliseconds. A failover takes less.
+pub const RUN_LATE_MS: u64 = 60_000;
+
+/// The pause between runs that are made up, in milliseconds. A schedule can only be changed between runs.
+pub const RUN_PAUSE_MS: u64 = 50;

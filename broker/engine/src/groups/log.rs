@@ -16,10 +16,15 @@
 //! 10 skipped      below                 retention took what lies below
 //! 11 cut          end                   the stream's log lost what lies at or above
 //! 12 policy       0, or 1, attempts, backoff ms, maximum ms, multiplier, jitter percent
+//! 13 settings     shared, running limit or 0, rate or 0, period ms, shard, shards
+//! 14 queued       next, runs, count, (offset, key hash)*    taken from the stream: attempts 0
+//! 15 started      at ms, count          counts against the rate
 //! 16 scheduled    due ms, record batch v2 of one record     (key: the schedule's id, as for the next three)
 //! 17 firing       data end              from here on the record may be in the stream, at or above this offset
 //! 18 fired        at ms
 //! 19 cancelled
+//! 20 recurring    due ms, record batch v2 of one record, cron expression, time zone, choice for missed runs
+//! 21 advanced     due ms                the next run of a recurring schedule
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
 //! 34 schedule     the state of a schedule
@@ -38,6 +43,7 @@ use felix_model::{
 
 use super::io::Effect;
 use super::ranges::Run;
+use super::{Cron, ShardSettings};
 
 const VERSION: u8 = 1;
 
@@ -47,18 +53,37 @@ const BATCH_BYTES: usize = 1 << 20;
 /// What happened to one group, as it is remembered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    Delivered { next: u64, runs: Vec<Run> },
+    Delivered {
+        next: u64,
+        runs: Vec<Run>,
+    },
     Redelivered(Vec<(u64, u32)>),
     Finished(Vec<Run>),
     Returned(Vec<(u64, u64)>),
     DeadLetter(Box<NewDeadLetter>),
     Redriven(Vec<Run>),
     Discarded(Vec<Run>),
-    Moved { to: u64 },
+    Moved {
+        to: u64,
+    },
     Deleted,
-    Skipped { below: u64 },
-    Cut { end: u64 },
+    Skipped {
+        below: u64,
+    },
+    Cut {
+        end: u64,
+    },
     Policy(Option<RetryPolicy>),
+    Settings(ShardSettings),
+    Queued {
+        next: u64,
+        runs: Vec<Run>,
+        keys: Vec<(u64, u64)>,
+    },
+    Started {
+        at: u64,
+        count: u64,
+    },
 }
 
 /// A record that is set aside.
@@ -75,9 +100,20 @@ pub(super) struct NewDeadLetter {
 /// What happened to one scheduled record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Planned {
-    Scheduled { due: TimeMs, batch: Bytes },
-    Firing { data_end: u64 },
-    Fired { at: TimeMs },
+    Scheduled {
+        due: TimeMs,
+        batch: Bytes,
+        cron: Option<Arc<Cron>>,
+    },
+    Advanced {
+        due: TimeMs,
+    },
+    Firing {
+        data_end: u64,
+    },
+    Fired {
+        at: TimeMs,
+    },
     Cancelled,
 }
 
@@ -306,10 +342,15 @@ pub(super) mod kind {
     pub(in super::super) const SKIPPED: u8 = 10;
     pub(in super::super) const CUT: u8 = 11;
     pub(in super::super) const POLICY: u8 = 12;
+    pub(in super::super) const SETTINGS: u8 = 13;
+    pub(in super::super) const QUEUED: u8 = 14;
+    pub(in super::super) const STARTED: u8 = 15;
     pub(in super::super) const SCHEDULED: u8 = 16;
     pub(in super::super) const FIRING: u8 = 17;
     pub(in super::super) const FIRED: u8 = 18;
     pub(in super::super) const CANCELLED: u8 = 19;
+    pub(in super::super) const RECURRING: u8 = 20;
+    pub(in super::super) const ADVANCED: u8 = 21;
     pub(in super::super) const CHECKPOINT: u8 = 32;
     pub(in super::super) const GROUP: u8 = 33;
     pub(in super::super) const SCHEDULE: u8 = 34;
@@ -358,6 +399,21 @@ impl Change {
                 out.kind(kind::POLICY);
                 out.policy(*policy);
             }
+            Self::Settings(settings) => {
+                out.kind(kind::SETTINGS);
+                settings.encode(out);
+            }
+            Self::Queued { next, runs, keys } => {
+                out.kind(kind::QUEUED);
+                out.number(*next);
+                out.runs(runs.iter().copied(), runs.len());
+                out.number_pairs(keys.iter().copied());
+            }
+            Self::Started { at, count } => {
+                out.kind(kind::STARTED);
+                out.number(*at);
+                out.number(*count);
+            }
             Self::Deleted => out.kind(kind::DELETED),
             Self::Skipped { below } => {
                 out.kind(kind::SKIPPED);
@@ -380,9 +436,7 @@ impl Change {
                 Self::Redelivered(fields.pairs(|fields| Some((fields.number()?, fields.small()?)))?)
             }
             kind::FINISHED => Self::Finished(fields.runs()?),
-            kind::RETURNED => {
-                Self::Returned(fields.pairs(|fields| Some((fields.number()?, fields.number()?)))?)
-            }
+            kind::RETURNED => Self::Returned(fields.number_pairs()?),
             kind::LETTER => Self::DeadLetter(Box::new(NewDeadLetter {
                 offset: fields.number()?,
                 attempts: fields.small()?,
@@ -396,6 +450,16 @@ impl Change {
                 to: fields.number()?,
             },
             kind::POLICY => Self::Policy(fields.policy()?),
+            kind::SETTINGS => Self::Settings(ShardSettings::decode(fields)?),
+            kind::QUEUED => Self::Queued {
+                next: fields.number()?,
+                runs: fields.runs()?,
+                keys: fields.number_pairs()?,
+            },
+            kind::STARTED => Self::Started {
+                at: fields.number()?,
+                count: fields.number()?,
+            },
             kind::DELETED => Self::Deleted,
             kind::SKIPPED => Self::Skipped {
                 below: fields.number()?,
@@ -411,10 +475,17 @@ impl Change {
 impl Planned {
     fn encode(&self, out: &mut Writer) {
         match self {
-            Self::Scheduled { due, batch } => {
-                out.kind(kind::SCHEDULED);
+            Self::Scheduled { due, batch, cron } => {
+                out.kind(cron.as_ref().map_or(kind::SCHEDULED, |_| kind::RECURRING));
                 out.number(due.0);
                 out.bytes(batch);
+                if let Some(cron) = cron {
+                    cron.encode(out);
+                }
+            }
+            Self::Advanced { due } => {
+                out.kind(kind::ADVANCED);
+                out.number(due.0);
             }
             Self::Firing { data_end } => {
                 out.kind(kind::FIRING);
@@ -430,9 +501,16 @@ impl Planned {
 
     fn decode(kind: u8, fields: &mut Fields) -> Option<Self> {
         Some(match kind {
-            kind::SCHEDULED => Self::Scheduled {
+            kind::SCHEDULED | kind::RECURRING => Self::Scheduled {
                 due: TimeMs(fields.number()?),
                 batch: fields.bytes()?,
+                cron: match kind {
+                    kind::RECURRING => Some(Arc::new(Cron::decode(fields)?)),
+                    _ => None,
+                },
+            },
+            kind::ADVANCED => Self::Advanced {
+                due: TimeMs(fields.number()?),
             },
             kind::FIRING => Self::Firing {
                 data_end: fields.number()?,
@@ -459,11 +537,11 @@ impl Entry {
         }
         let key = || record.key.clone().ok_or_else(malformed);
         match kind {
-            kind::DELIVERED..=kind::POLICY => {
+            kind::DELIVERED..=kind::STARTED => {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
-            kind::SCHEDULED..=kind::CANCELLED => {
+            kind::SCHEDULED..=kind::ADVANCED => {
                 let planned = Planned::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Schedule(key()?, planned))
             }
@@ -521,6 +599,14 @@ impl Writer {
             self.number(policy.backoff_max_ms());
             self.number(policy.multiplier.into());
             self.number(policy.jitter_percent.into());
+        }
+    }
+
+    pub(super) fn number_pairs(&mut self, pairs: impl ExactSizeIterator<Item = (u64, u64)>) {
+        self.number(pairs.len() as u64);
+        for (first, second) in pairs {
+            self.number(first);
+            self.number(second);
         }
     }
 
@@ -601,6 +687,10 @@ impl Fields {
         })
     }
 
+    pub(super) fn number_pairs(&mut self) -> Option<Vec<(u64, u64)>> {
+        self.pairs(|fields| Some((fields.number()?, fields.number()?)))
+    }
+
     pub(super) fn pairs<T>(
         &mut self,
         mut one: impl FnMut(&mut Self) -> Option<T>,
@@ -643,6 +733,13 @@ mod tests {
                 batch: Bytes::from_static(b"b"),
             })),
             Change::Redriven(runs.clone()),
+            Change::Queued {
+                next: 9,
+                runs: runs.clone(),
+                keys: vec![(3, u64::MAX)],
+            },
+            Change::Settings(ShardSettings::default()),
+            Change::Started { at: 7, count: 2 },
             Change::Discarded(runs),
             Change::Moved { to: 12 },
             Change::Deleted,
@@ -657,8 +754,10 @@ mod tests {
         vec![
             Planned::Scheduled {
                 due: TimeMs(5),
+                cron: None,
                 batch: Bytes::from_static(b"b"),
             },
+            Planned::Advanced { due: TimeMs(9) },
             Planned::Firing { data_end: 5 },
             Planned::Fired { at: TimeMs(6) },
             Planned::Cancelled,

@@ -4,23 +4,27 @@
 //! moves on as they are finished. What a restart must not forget is written to the *group log*, a log beside the stream's,
 //! before anybody is answered: what was handed out and how often, what was finished, what was set aside with its
 //! bytes. Claims live in memory: after a restart their records are owed at once, with the attempts they had.
+//! Shared groups and those with a limit on running jobs first give their workers time to renew.
 //!
 //! [`Groups::handle`] takes one [`Input`] and pushes the [`Effect`]s that follow; [`Groups::finish`] ends a turn and
 //! hands over what the turn has for the group log as one batch. Answers leave when everything decided before them is
 //! committed there. `fold.rs` is what is remembered and how changes change it, live and in replay alike; `serve.rs`
-//! hands out, `settle.rs` takes back, `retry.rs` retries,
+//! hands out, `settle.rs` takes back, `retry.rs` retries, `select.rs` chooses by key, `settings.rs` limits,
 //! `log.rs` draws what is written, `schedule.rs` appends records at their time.
 //!
 //! The promises: what was acknowledged is never handed out again; what was not always is, or is set aside; nobody
-//! gets a record more often than the attempts allow; first deliveries come in the order of offsets; a record that
+//! gets a record more often than the attempts allow; first deliveries come in the order of offsets (for claims, within each key);
+//! a record that
 //! nobody can process does not hold up those behind it; nothing is skipped but what retention took, with a count.
 
 mod core;
+mod cron;
 mod dead_letters;
 mod feed;
 mod fold;
 mod group;
 mod io;
+mod key_order;
 pub mod limits;
 mod log;
 mod ranges;
@@ -28,7 +32,9 @@ mod replay;
 mod request;
 mod retry;
 mod schedule;
+mod select;
 mod serve;
+mod settings;
 mod settle;
 
 use std::collections::BTreeMap;
@@ -36,6 +42,7 @@ use std::collections::BTreeMap;
 use felix_model::{Generation, Offset, TimeMs};
 
 pub use crate::deprecated::groups::*;
+pub use cron::{BadRecurrence, Cron};
 pub use io::{Effect, FeedEnd, FeedId, Found, Input, LogKind, Moment, ReadId, Want};
 pub use log::GroupLogRefused;
 pub use replay::{Keeping, Replay};
@@ -46,8 +53,9 @@ pub use request::{
 };
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
+pub use settings::ShardSettings;
 
-use self::core::{Core, GroupId, Reading, Timer, Waiting};
+use self::core::{Core, GroupId, Mode, Reading, Timer, Waiting};
 use self::fold::Fold;
 use self::group::Group;
 use self::log::Change;
@@ -325,8 +333,25 @@ impl Groups {
 
     fn ask(&mut self, ticket: Ticket, ask: GroupRequest) {
         match ask {
-            GroupRequest::Poll(poll) => self.poll(ticket, poll, false),
-            GroupRequest::Wait(poll) => self.poll(ticket, poll, true),
+            GroupRequest::Poll(poll) => self.poll(ticket, poll, Mode::Poll),
+            GroupRequest::Wait(poll) => self.poll(ticket, poll, Mode::Wait),
+            GroupRequest::Claim { poll, sequential } => {
+                let mode = if sequential {
+                    Mode::ClaimSequence
+                } else {
+                    Mode::Claim
+                };
+                self.poll(ticket, poll, mode);
+            }
+            GroupRequest::Settings { group } => {
+                let settings = self
+                    .find(&group)
+                    .and_then(|(group, _)| Some(group.fold.settings?.group));
+                self.core.answer(ticket, Answer::Settings(settings));
+            }
+            GroupRequest::SetSettings { group, settings } => {
+                self.set_settings(ticket, &group, settings)
+            }
             GroupRequest::Policy { group } => {
                 let policy = self.find(&group).and_then(|(group, _)| group.fold.policy);
                 self.core.answer(ticket, Answer::Policy(policy));
@@ -383,6 +408,14 @@ impl Groups {
             GroupRequest::Schedule { id, due, batch } => {
                 self.schedules.add(&mut self.core, ticket, id, due, batch);
             }
+            GroupRequest::Recur { id, cron, batch } => {
+                let answer = self
+                    .schedules
+                    .add_recurring(&mut self.core, id, cron, batch);
+                self.core
+                    .answer(ticket, answer.unwrap_or_else(Answer::Refused));
+            }
+            GroupRequest::Recurrences => self.core.answer(ticket, self.schedules.recurrences()),
             GroupRequest::Cancel { id } => self.schedules.cancel(&mut self.core, ticket, &id),
             GroupRequest::Schedules {
                 after,
@@ -453,7 +486,7 @@ impl Groups {
         Ok(id)
     }
 
-    fn poll(&mut self, ticket: Ticket, poll: Poll, only_waits: bool) {
+    fn poll(&mut self, ticket: Ticket, poll: Poll, mode: Mode) {
         let limit = limits::POLLS_MAX;
         if self.core.polls.len() >= limit {
             return self.refuse(ticket, GroupRefused::TooManyPolls { limit });
@@ -463,7 +496,7 @@ impl Groups {
         let waiting = Waiting {
             ticket,
             poll,
-            only_waits,
+            mode,
             deadline,
         };
         self.with_group(ticket, &name, |group, core| group.poll(core, waiting));
@@ -608,6 +641,11 @@ impl Groups {
                 Timer::Wait(group, ticket) => {
                     if let Some(group) = self.groups.get_mut(&group) {
                         group.stop_waiting(&mut self.core, ticket);
+                    }
+                }
+                Timer::Rate(group) => {
+                    if let Some(group) = self.groups.get_mut(&group) {
+                        group.serve(&mut self.core);
                     }
                 }
                 Timer::Rest(group, offset) => {

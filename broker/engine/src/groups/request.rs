@@ -4,9 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_model::{BadRetryPolicy, Offset, Record, RetryPolicy, TimeMs};
+use felix_model::{
+    BadGroupSettings, BadRetryPolicy, GroupSettings, Offset, Record, Recurrence, RetryPolicy,
+    TimeMs,
+};
 
-use super::limits;
+use super::{Cron, ShardSettings, limits};
 
 /// Name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning shares it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,6 +98,25 @@ pub enum GroupRequest {
     Poll(Poll),
     /// Waits until this poll would find a record, and claims nothing. Answered by empty [`Answer::Records`].
     Wait(Poll),
+    /// Like a poll, but only records whose keys have no earlier unfinished record. An unused group becomes shared.
+    Claim {
+        /// What to claim.
+        poll: Poll,
+        /// The worker processes the answer in order, so it may hold several records of a key.
+        sequential: bool,
+    },
+    /// Reads the settings. Answered by [`Answer::Settings`].
+    Settings {
+        /// The group.
+        group: GroupName,
+    },
+    /// Changes the settings. Answered by [`Answer::Settings`].
+    SetSettings {
+        /// The group, which is created if it is new.
+        group: GroupName,
+        /// The new settings.
+        settings: ShardSettings,
+    },
     /// Reads the retry policy. Answered by [`Answer::Policy`].
     Policy {
         /// The group.
@@ -169,6 +191,17 @@ pub enum GroupRequest {
         /// A record batch v2 with one record; the caller has verified it.
         batch: Bytes,
     },
+    /// Creates or replaces a recurring schedule. Answered by [`Answer::Scheduled`].
+    Recur {
+        /// Its name.
+        id: ScheduleId,
+        /// When it runs.
+        cron: Arc<Cron>,
+        /// A verified batch with the one record that each run appends.
+        batch: Bytes,
+    },
+    /// Lists the recurring schedules. Answered by [`Answer::Recurrences`].
+    Recurrences,
     /// Takes a scheduled record back. Answered by [`Answer::Cancelled`].
     Cancel {
         /// Which.
@@ -327,6 +360,10 @@ pub enum Answer {
     Description(Description),
     /// The retry policy; `None` when the defaults apply.
     Policy(Option<RetryPolicy>),
+    /// The settings; `None` while the group is unused.
+    Settings(Option<GroupSettings>),
+    /// The recurring schedules, by name.
+    Recurrences(Vec<(ScheduleId, Recurrence)>),
     /// To a deletion: whether there was something.
     Deleted {
         /// It existed.
@@ -479,6 +516,15 @@ pub enum GroupRefused {
     /// The caller's: a retry policy with an impossible value.
     #[error("the retry policy is refused: {0}")]
     BadPolicy(BadRetryPolicy),
+    /// The caller's: settings with an impossible value.
+    #[error("{0}")]
+    BadSettings(BadGroupSettings),
+    /// The caller's: a cron expression for a date that does not exist.
+    #[error("the cron expression matches no date; check its day and month")]
+    NeverRuns,
+    /// Try again in a moment.
+    #[error("a run of the schedule is being appended; try again")]
+    RunInProgress,
     /// As many groups as a shard may have.
     #[error("the shard has {limit} groups, which is the limit")]
     TooManyGroups {

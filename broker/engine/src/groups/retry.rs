@@ -25,12 +25,7 @@ impl Groups {
         }
         self.with_group(ticket, name, |group, core| {
             if group.fold.policy != policy {
-                if !group.fold.persisted {
-                    // A new group begins at the oldest record, and has lost nothing to retention.
-                    let to = core.moment.start.0;
-                    group.commit(core, &Change::Moved { to });
-                }
-                group.commit(core, &Change::Policy(policy));
+                group.configure(core, &Change::Policy(policy));
                 // A lower limit also holds for records that wait for redelivery.
                 let owed = std::mem::take(&mut group.owed);
                 group.owe(core, owed);

@@ -5,13 +5,18 @@
 //! the append is committed the group log says `fired`. After a crash in between, the record is looked for in the stream's
 //! log from that end on: found, it was appended; not found, it is appended now. So it is there exactly once.
 
+mod recurring;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
+use self::recurring::{RUN_HEADER, Recurring};
 use super::core::{Core, Reading};
+use super::cron::Cron;
 use super::io::{Effect, Found, LogKind, Want};
 use super::limits;
 use super::log::{Fields, Planned, Writer, kind};
@@ -49,6 +54,7 @@ struct Schedule {
     /// Where the stream's log ended when it began to be appended.
     data_end: Option<u64>,
     progress: Progress,
+    recurring: Option<Recurring>,
 }
 
 /// How far the append of a record is. Memory only.
@@ -120,26 +126,44 @@ impl Schedules {
                 },
             );
         }
-        if let Err(refused) = self.admit(now, due, batch.len() as u64) {
+        if let Err(refused) = self.admit(&id, now, due, batch.len() as u64) {
             return core.answer(ticket, Answer::Refused(refused));
         }
-        let planned = Planned::Scheduled { due, batch };
-        let at = core
-            .group_log
-            .push_planned(now, id.as_bytes(), &planned, &mut core.effects);
-        self.apply(id, &planned, at);
+        self.commit(
+            core,
+            id,
+            &Planned::Scheduled {
+                due,
+                batch,
+                cron: None,
+            },
+        );
         core.answer(ticket, Answer::Scheduled { due, created: true });
         self.fire(core);
     }
 
-    fn admit(&self, now: TimeMs, due: TimeMs, bytes: u64) -> Result<(), GroupRefused> {
+    fn admit(
+        &self,
+        id: &ScheduleId,
+        now: TimeMs,
+        due: TimeMs,
+        bytes: u64,
+    ) -> Result<(), GroupRefused> {
         let ahead_ms = due.since(now);
         let limit_ms = limits::SCHEDULE_MS_MAX;
         if ahead_ms > limit_ms {
             return Err(GroupRefused::TooFarAhead { ahead_ms, limit_ms });
         }
-        let count = self.by_id.len();
-        if count >= limits::SCHEDULES_MAX || self.bytes + bytes > limits::SCHEDULE_BYTES_MAX {
+        self.check_room(id, bytes)
+    }
+
+    /// Checks that a schedule fits, in place of any that has its id.
+    fn check_room(&self, id: &ScheduleId, bytes: u64) -> Result<(), GroupRefused> {
+        let replaced = self.by_id.get(id).map(|schedule| schedule.bytes);
+        let count = self.by_id.len() - usize::from(replaced.is_some());
+        if count >= limits::SCHEDULES_MAX
+            || self.bytes - replaced.unwrap_or(0) + bytes > limits::SCHEDULE_BYTES_MAX
+        {
             let bytes = self.bytes;
             return Err(GroupRefused::TooManySchedules { count, bytes });
         }
@@ -150,17 +174,13 @@ impl Schedules {
         let answer = match self.by_id.get(id) {
             None => Answer::Cancelled { existed: false },
             Some(schedule) if schedule.data_end.is_some() => {
-                Answer::Refused(GroupRefused::BeingAppended)
+                Answer::Refused(match schedule.recurring {
+                    Some(_) => GroupRefused::RunInProgress,
+                    None => GroupRefused::BeingAppended,
+                })
             }
             Some(_) => {
-                let planned = Planned::Cancelled;
-                let at = core.group_log.push_planned(
-                    core.moment.wall,
-                    id.as_bytes(),
-                    &planned,
-                    &mut core.effects,
-                );
-                self.apply(id.clone(), &planned, at);
+                self.commit(core, id.clone(), &Planned::Cancelled);
                 Answer::Cancelled { existed: true }
             }
         };
@@ -176,8 +196,15 @@ impl Schedules {
         records: bool,
     ) {
         let limit = limit.clamp(1, limits::PAGE_MAX) as usize;
-        let mut left = self
-            .due
+        // A recurring schedule stays listed during a run.
+        let mut listed: Vec<_> = self
+            .by_id
+            .iter()
+            .filter(|(_, it)| it.data_end.is_none() || it.recurring.is_some())
+            .map(|(id, it)| (it.due, it.order, id.clone()))
+            .collect();
+        listed.sort_unstable();
+        let mut left = listed
             .iter()
             .filter(|(due, order, _)| after.is_none_or(|after| (*due, *order) > after));
         let page: Vec<(ScheduleView, Want)> = left
@@ -220,15 +247,11 @@ impl Schedules {
             && *due <= core.wall()
             && let Some((_, _, id)) = self.due.pop_first()
         {
+            if !self.catch_up(core, &id) {
+                continue;
+            }
             let data_end = core.moment.tail.0;
-            let planned = Planned::Firing { data_end };
-            let at = core.group_log.push_planned(
-                core.moment.wall,
-                id.as_bytes(),
-                &planned,
-                &mut core.effects,
-            );
-            self.apply(id.clone(), &planned, at);
+            self.commit(core, id.clone(), &Planned::Firing { data_end });
             let needs = core.group_log.end();
             if let Some(schedule) = self.by_id.get_mut(&id) {
                 schedule.progress.needs = needs;
@@ -247,7 +270,9 @@ impl Schedules {
             return;
         };
         let batch = match found {
-            Some(Found::Record(record)) => dated(&record, id, core.wall()).ok(),
+            Some(Found::Record(record)) => {
+                dated(&record, id, core.wall(), schedule.recurring.as_ref()).ok()
+            }
             Some(Found::Nothing | Found::Unreadable) | None => None,
         };
         match batch {
@@ -299,14 +324,13 @@ impl Schedules {
     ) {
         match outcome {
             Ok(()) => {
-                let planned = Planned::Fired { at: core.now() };
-                let at = core.group_log.push_planned(
-                    core.moment.wall,
-                    id.as_bytes(),
-                    &planned,
-                    &mut core.effects,
-                );
-                self.apply(id, &planned, at);
+                if let Some(due) = self.next_run(&id) {
+                    self.commit(core, id.clone(), &Planned::Advanced { due });
+                    self.wait_until(&id, due.max(core.wall().plus(limits::RUN_PAUSE_MS)));
+                } else {
+                    let at = core.now();
+                    self.commit(core, id, &Planned::Fired { at });
+                }
                 self.fire(core);
             }
             // Whether it is in the log is found out when the groups are opened anew, as they are after this.
@@ -317,12 +341,27 @@ impl Schedules {
 
     /// Tries an append again a little later.
     fn again(&mut self, core: &Core, id: &ScheduleId) {
+        self.wait_until(id, core.wall().plus(limits::FIRE_AGAIN_MS));
+    }
+
+    fn commit(&mut self, core: &mut Core, id: ScheduleId, planned: &Planned) {
+        let at = core.group_log.push_planned(
+            core.moment.wall,
+            id.as_bytes(),
+            planned,
+            &mut core.effects,
+        );
+        self.apply(id, planned, at);
+    }
+
+    fn wait_until(&mut self, id: &ScheduleId, due: TimeMs) {
         let Some(schedule) = self.by_id.get_mut(id) else {
             return;
         };
         schedule.progress = Progress::default();
         schedule.data_end = None;
-        schedule.due = core.wall().plus(limits::FIRE_AGAIN_MS);
+        self.due.remove(&(schedule.due, schedule.order, id.clone()));
+        schedule.due = due;
         self.firing.remove(id);
         self.due.insert((schedule.due, schedule.order, id.clone()));
     }
@@ -330,7 +369,15 @@ impl Schedules {
     /// Takes note of what the group log has, or is about to have, at `group_log`.
     pub(super) fn apply(&mut self, id: ScheduleId, planned: &Planned, group_log: u64) {
         match planned {
-            Planned::Scheduled { due, batch } => {
+            Planned::Advanced { due } => {
+                if let Some(recurring) =
+                    self.by_id.get_mut(&id).and_then(|it| it.recurring.as_mut())
+                {
+                    recurring.run = *due;
+                }
+                self.wait_until(&id, *due);
+            }
+            Planned::Scheduled { due, batch, cron } => {
                 self.order += 1;
                 let schedule = Schedule {
                     due: *due,
@@ -338,6 +385,7 @@ impl Schedules {
                     bytes: batch.len() as u64,
                     group_log,
                     data_end: None,
+                    recurring: cron.clone().map(|cron| Recurring { cron, run: *due }),
                     progress: Progress::default(),
                 };
                 self.insert(id, schedule);
@@ -427,6 +475,10 @@ impl Schedules {
             out.number(schedule.bytes);
             out.number(schedule.group_log);
             out.number(schedule.data_end.map_or(0, |end| end + 1));
+            if let Some(recurring) = &schedule.recurring {
+                out.number(recurring.run.0);
+                recurring.cron.encode(&mut out);
+            }
             states.push((Bytes::copy_from_slice(id.as_bytes()), out));
         }
         for (id, at) in &self.fired {
@@ -451,6 +503,14 @@ impl Schedules {
             bytes: fields.number()?,
             group_log: fields.number()?,
             data_end: fields.number()?.checked_sub(1),
+            recurring: if fields.is_empty() {
+                None
+            } else {
+                Some(Recurring {
+                    run: TimeMs(fields.number()?),
+                    cron: Arc::new(Cron::decode(&mut fields)?),
+                })
+            },
             progress: Progress::default(),
         };
         self.insert(id, schedule);
@@ -496,13 +556,20 @@ pub(super) fn page(
 }
 
 /// The record as it is appended: with the time it has become visible at, and its schedule's id before its own headers.
-fn dated(record: &Record, id: &ScheduleId, now: TimeMs) -> Result<BytesMut, BuildRefused> {
+fn dated(
+    record: &Record,
+    id: &ScheduleId,
+    now: TimeMs,
+    recurring: Option<&Recurring>,
+) -> Result<BytesMut, BuildRefused> {
+    let run = recurring.map(|recurring| recurring.run.0.to_string());
     let own: Vec<(Bytes, Option<Bytes>)> = record.headers.iter().collect();
     let mut headers: Vec<(&[u8], Option<&[u8]>)> = vec![(SCHEDULE_HEADER, Some(id.as_bytes()))];
     headers.extend(
         own.iter()
             .map(|(key, value)| (key.as_ref(), value.as_deref())),
     );
+    headers.extend(run.as_ref().map(|run| (RUN_HEADER, Some(run.as_bytes()))));
     let mut builder = BatchBuilder::new(BatchOptions {
         internal: true,
         ..BatchOptions::default()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use felix_model::{Offset, Record};
 
-use super::core::{Core, Reading, Timer, Waiting};
+use super::core::{Core, Mode, Reading, Timer, Waiting};
 use super::feed::{Demand, Feed};
 use super::fold::{Open, State};
 use super::group::Group;
@@ -13,20 +13,15 @@ use super::limits;
 use super::log::Change;
 use super::ranges::Run;
 use super::request::{Answer, Delivery, GroupRefused, Ticket};
-
-/// New records taken out of a feed.
-#[derive(Debug, Default)]
-struct Taken {
-    deliveries: Vec<Delivery>,
-    runs: Vec<Run>,
-    next: u64,
-    bytes: usize,
-}
+use super::select::Taken;
 
 impl Group {
     /// Takes a poll in. It is served at once if there is something for it.
     pub(super) fn poll(&mut self, core: &mut Core, mut waiting: Waiting) {
         self.used = core.now();
+        if waiting.mode.keeps_order() {
+            self.share_if_unused(core);
+        }
         let (ticket, holder) = (waiting.ticket, waiting.poll.holder.clone());
         core.polls.insert(ticket, self.id);
         if waiting.poll.max_records == 0 {
@@ -81,22 +76,20 @@ impl Group {
             let most = self.most(core, first);
             if most == 0 {
                 core.crowded |= core.claims >= limits::CLAIMS_MAX;
+                if self.allowance(core) == 0 {
+                    self.wait_for_rate(core);
+                    self.dismiss(core);
+                }
                 return;
             }
-            if first.only_waits {
-                let has_new = self.room(core) > 0 && self.feed.as_mut().is_some_and(Feed::has_next);
-                if self.owed.is_empty() && !has_new {
-                    return self.ask_for_more(core);
-                }
-                if let Some(waiting) = self.waiting.pop_front() {
-                    self.answer_empty(core, &waiting);
-                }
-                continue;
-            }
-            let owed: Vec<u64> = self.owed.iter().take(most).copied().collect();
+            let owed = self.select_owed(first.mode, most);
             if !owed.is_empty() {
                 if let Some(waiting) = self.waiting.pop_front() {
-                    self.fetch(core, waiting, owed);
+                    if waiting.mode == Mode::Wait {
+                        self.answer_empty(core, &waiting);
+                    } else {
+                        self.fetch(core, waiting, owed);
+                    }
                 }
                 continue;
             }
@@ -106,13 +99,20 @@ impl Group {
             if self.room(core) > 0 && self.feed.as_ref().is_some_and(is_short) {
                 return self.ask_for_more(core);
             }
-            let record_bytes_max = first.poll.record_bytes_max;
-            let bytes_max = bytes_max(first);
-            let taken = self.take_new(core, most, bytes_max, record_bytes_max, false);
-            if taken.deliveries.is_empty() {
+            let Some(waiting) = self.waiting.pop_front() else {
+                return;
+            };
+            let taken = self.take_new(core, &waiting, most, 0);
+            if taken.available {
+                self.answer_empty(core, &waiting);
+            } else if taken.deliveries.is_empty() {
+                self.waiting.push_front(waiting);
+                if self.room(core) > 0 && self.feed.as_mut().is_some_and(Feed::has_next) {
+                    // Too many records wait for their keys. Reading on would only fill memory.
+                    return self.dismiss(core);
+                }
                 return self.ask_for_more(core);
-            }
-            if let Some(waiting) = self.waiting.pop_front() {
+            } else {
                 self.hand_out(core, waiting, Vec::new(), taken);
             }
         }
@@ -208,6 +208,7 @@ impl Group {
         let mut wants = Vec::with_capacity(offsets.len());
         for offset in &offsets {
             self.owed.remove(offset);
+            self.blocked.remove(offset);
             if let Some(open) = self.fold.open.get_mut(offset) {
                 open.state = State::Fetching(read);
                 wants.push(want(*offset, open));
@@ -236,6 +237,7 @@ impl Group {
     ) {
         let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
         let (mut old, mut bytes, mut back, mut gone) = (Vec::new(), 0, Vec::new(), Vec::new());
+        let allowance = self.allowance(core);
         for &offset in offsets {
             let Some(open) = self.fold.open.get(&offset) else {
                 continue;
@@ -244,6 +246,16 @@ impl Group {
                 continue;
             }
             let attempts = open.attempts;
+            // During the read, other polls may have used up the limits, or the record before this one may have dropped out.
+            let is_delivered = |offset| {
+                old.binary_search_by_key(&offset, |(record, _): &(Record, u32)| record.offset.0)
+                    .is_ok()
+            };
+            if old.len() >= allowance || !self.fold.order.previous(offset).is_none_or(is_delivered)
+            {
+                back.push(offset);
+                continue;
+            }
             match found.remove(&want(offset, open)) {
                 Some(Found::Record(record)) => {
                     let size = carried_bytes(&record);
@@ -267,11 +279,10 @@ impl Group {
         self.owe(core, back);
         self.lose(core, gone);
         let room = self.most(core, &waiting).saturating_sub(old.len());
-        let space = bytes_max(&waiting).saturating_sub(bytes);
+
         // Others may be owed by now; they come first, in the next poll.
         let taken = if room > 0 && self.owed.is_empty() {
-            let beside = !old.is_empty();
-            self.take_new(core, room, space, waiting.poll.record_bytes_max, beside)
+            self.take_new(core, &waiting, room, bytes)
         } else {
             Taken::default()
         };
@@ -312,6 +323,7 @@ impl Group {
         old: Vec<(Record, u32)>,
         taken: Taken,
     ) {
+        self.count_starts(core, old.len() + taken.deliveries.len());
         let mut deliveries = Vec::with_capacity(old.len() + taken.deliveries.len());
         let mut offsets = Vec::with_capacity(old.len() + taken.deliveries.len());
         if !old.is_empty() {
@@ -339,62 +351,11 @@ impl Group {
             0 => core.options.visibility_ms,
             ms => ms.min(limits::VISIBILITY_MS_MAX),
         };
-        self.claimed += offsets.len();
-        let lease = core.lease(self.id, waiting.poll.holder, visibility, offsets.clone());
-        for offset in offsets {
-            if let Some(open) = self.fold.open.get_mut(&offset) {
-                open.state = State::Claimed(lease);
-            }
-        }
+        self.claim(core, waiting.poll.holder, visibility, &offsets);
         core.last = self.id;
         core.polls.remove(&waiting.ticket);
         core.clear_timer(waiting.deadline, Timer::Wait(self.id, waiting.ticket));
         core.answer(waiting.ticket, Answer::Records(deliveries));
-    }
-
-    /// Takes new records out of the feed, in order; the first whatever its size, unless it goes beside others.
-    fn take_new(
-        &mut self,
-        core: &mut Core,
-        most: usize,
-        bytes_max: usize,
-        record_bytes_max: usize,
-        beside: bool,
-    ) -> Taken {
-        let most = most.min(self.room(core));
-        let mut taken = Taken {
-            next: self.fold.next,
-            ..Taken::default()
-        };
-        while taken.deliveries.len() < most {
-            let Some(feed) = &mut self.feed else { break };
-            let Some(record) = feed.next() else { break };
-            let size = carried_bytes(&record);
-            let is_first = !beside && taken.deliveries.is_empty();
-            if !is_first && taken.bytes + size > bytes_max {
-                feed.put_back(record);
-                break;
-            }
-            let offset = record.offset.0;
-            let hole = offset.saturating_sub(feed.position);
-            feed.position = offset.saturating_add(1);
-            taken.next = feed.position;
-            if self.fold.ahead.contains(offset) || self.fold.open.contains_key(&offset) {
-                continue;
-            }
-            if size > record_bytes_max {
-                self.set_aside(core, &record, 0, too_large());
-                continue;
-            }
-            taken.bytes += size;
-            Run::add(&mut taken.runs, offset);
-            taken.deliveries.push(Delivery {
-                record,
-                attempts: 1,
-                skipped_before: hole + std::mem::take(&mut self.skipped),
-            });
-        }
-        taken
     }
 
     /// How many records a poll may get now.
@@ -402,11 +363,15 @@ impl Group {
         let room = limits::CLAIMS_MAX.saturating_sub(core.claims);
         let share = limits::GROUP_CLAIMS_MAX.saturating_sub(self.claimed);
         let asked = usize::try_from(waiting.poll.max_records).unwrap_or(usize::MAX);
-        asked.min(limits::POLL_RECORDS_MAX).min(room).min(share)
+        asked
+            .min(limits::POLL_RECORDS_MAX)
+            .min(room)
+            .min(share)
+            .min(self.allowance(core))
     }
 
     /// How many new records may be handed out now.
-    fn room(&self, core: &Core) -> usize {
+    pub(super) fn room(&self, core: &Core) -> usize {
         let room = limits::OPEN_MAX.saturating_sub(core.open);
         let share = limits::GROUP_OPEN_MAX.saturating_sub(self.fold.open.len());
         room.min(share)
@@ -500,7 +465,7 @@ impl Group {
 }
 
 /// How many bytes of records a poll may get, but for the first.
-fn bytes_max(waiting: &Waiting) -> usize {
+pub(super) fn bytes_max(waiting: &Waiting) -> usize {
     match waiting.poll.bytes_max {
         0 => limits::POLL_BYTES_MAX,
         bytes => bytes.min(limits::POLL_BYTES_MAX),
@@ -532,6 +497,6 @@ pub fn carried_bytes(record: &Record) -> usize {
     limits::RECORD_BYTES + len(&record.key) + len(&record.value) + headers
 }
 
-fn too_large() -> std::sync::Arc<str> {
+pub(super) fn too_large() -> std::sync::Arc<str> {
     "larger than its consumer's protocol can carry".into()
 }

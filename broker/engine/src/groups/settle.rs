@@ -90,6 +90,9 @@ impl Group {
                     Ok(RecordState::Claimed(lease))
                 }
             }
+            State::Owed if open.attempts == 0 && self.blocked.contains(&offset) => {
+                Err(SettleRefused::NotHandedOut)
+            }
             // Nobody got it since, so this is still the latest delivery: the claim went with a restart, or lapsed.
             state @ (State::Owed | State::Resting(_) | State::Fetching(_))
                 if holder.is_some() && named && item.attempts == open.attempts =>
@@ -171,11 +174,7 @@ impl Group {
             };
             let offset = item.offset.0;
             self.leave(core, offset);
-            self.claimed += 1;
-            let lease = core.lease(self.id, owner, granted, vec![offset]);
-            if let Some(open) = self.fold.open.get_mut(&offset) {
-                open.state = State::Claimed(lease);
-            }
+            self.claim(core, owner, granted, &[offset]);
             results.push(Ok(Outcome::Extended(granted)));
         }
         at_once(core, results)

@@ -253,6 +253,8 @@ impl Run {
                 | Answer::Position { .. }
                 | Answer::Description(_)
                 | Answer::Policy(_)
+                | Answer::Settings(_)
+                | Answer::Recurrences(_)
                 | Answer::Deleted { .. }
                 | Answer::Listed { .. }
                 | Answer::Scheduled { .. }

@@ -390,6 +390,8 @@ fn show(answer: Answer) -> String {
         }
         Answer::Position { offset, moved } => format!("position {offset} moved={moved}"),
         Answer::Description(group) => description(&group),
+        Answer::Settings(settings) => format!("{settings:?}"),
+        Answer::Recurrences(all) => format!("{all:?}"),
         Answer::Policy(policy) => format!("{policy:?}"),
         Answer::Deleted { existed } => format!("deleted existed={existed}"),
         Answer::Listed { groups, .. } => join(groups.iter().map(description)),

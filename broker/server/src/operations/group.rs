@@ -54,7 +54,7 @@ pub(crate) async fn call(
     reply: impl FnOnce() -> Reply,
 ) -> Result<Option<PendingPoll>, Failure> {
     check_group(principal, &handle.spec().id, &ask)?;
-    if let GroupRequest::Schedule { batch, .. } = &ask {
+    if let GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. } = &ask {
         let id = &handle.spec().id;
         let by = User {
             namespace: id.namespace.as_str(),

@@ -58,20 +58,24 @@ pub(crate) fn check_group(
         stream,
     };
     let (action, group) = match ask {
-        GroupRequest::Poll(poll) | GroupRequest::Wait(poll) => {
+        GroupRequest::Poll(poll) | GroupRequest::Wait(poll) | GroupRequest::Claim { poll, .. } => {
             (Action::GroupConsume, Some(&poll.group))
         }
         GroupRequest::Settle(settle) => (Action::GroupConsume, Some(&settle.group)),
         GroupRequest::Letters { group, .. }
         | GroupRequest::Describe { group }
+        | GroupRequest::Settings { group }
         | GroupRequest::Policy { group } => (Action::GroupConsume, Some(group)),
         GroupRequest::Redrive { group, .. }
         | GroupRequest::Discard { group, .. }
         | GroupRequest::Seek { group, .. }
+        | GroupRequest::SetSettings { group, .. }
         | GroupRequest::SetPolicy { group, .. }
         | GroupRequest::Delete { group } => (Action::GroupManage, Some(group)),
         GroupRequest::List { .. } => (Action::GroupConsume, None),
         GroupRequest::Schedule { .. }
+        | GroupRequest::Recur { .. }
+        | GroupRequest::Recurrences
         | GroupRequest::Cancel { .. }
         | GroupRequest::Schedules { .. } => (Action::StreamPublish, None),
     };

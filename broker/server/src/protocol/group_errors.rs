@@ -11,6 +11,11 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
         GroupRefused::OutOfRange { .. } => invalid(message).with_reason("out_of_range"),
         GroupRefused::TooFarAhead { .. } => invalid(message).with_reason("too_far_ahead"),
         GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
+        GroupRefused::BadSettings(_) => invalid(message).with_reason("bad_group_settings"),
+        GroupRefused::NeverRuns => invalid(message).with_reason("bad_recurrence"),
+        GroupRefused::RunInProgress => Failure::new(Code::Overloaded, message)
+            .with_reason("being_appended")
+            .with_retry_after_ms(20),
         GroupRefused::TooMany { .. } => invalid(message).with_reason("too_many"),
         GroupRefused::BeingAppended => invalid(message).with_reason("being_appended"),
         GroupRefused::TooManyGroups { .. } => {

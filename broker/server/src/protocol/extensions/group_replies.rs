@@ -8,10 +8,10 @@ use felix_model::forms::users_headers;
 use felix_model::{Record, TimeMs};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
-    Claimed, DeadLetter, DeadLetters, GroupDeleted, GroupDescribed, GroupExtended, GroupFailed,
-    GroupListed, GroupListing, GroupPolicy, GroupPolled, GroupSought, GroupStanding, GroupWaited,
-    Header, LettersMoved, List, Reply, ScheduleCancelled, ScheduleListed, Scheduled, Settled, Text,
-    Unsettled, Waiting,
+    Claimed, DeadLetter, DeadLetters, GroupConfigured, GroupDeleted, GroupDescribed, GroupExtended,
+    GroupFailed, GroupListed, GroupListing, GroupPolicy, GroupPolled, GroupSought, GroupStanding,
+    GroupWaited, Header, LettersMoved, List, RecurringListed, RecurringListing, Reply,
+    ScheduleCancelled, ScheduleListed, Scheduled, Settled, Text, Unsettled, Waiting,
 };
 
 use crate::protocol::group_errors::{refused, unsettled};
@@ -19,6 +19,12 @@ use crate::protocol::group_errors::{refused, unsettled};
 /// In which form a call is answered, with what the answer repeats of it.
 pub(crate) enum Form {
     Polled,
+    Claimed,
+    Settings {
+        shards: u32,
+        reply: fn(GroupConfigured) -> Reply,
+    },
+    Recurrences,
     Waited,
     Failed,
     Policy,
@@ -33,6 +39,7 @@ pub(crate) enum Form {
     Scheduled {
         id: Text,
         shard: u32,
+        reply: fn(Scheduled) -> Reply,
     },
     Cancelled,
     /// The shard after this one, if the listing goes on there.
@@ -70,9 +77,24 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
         (Answer::Policy(policy), Form::PolicySet) => Reply::GroupPolicySet(GroupPolicy { policy }),
         (Answer::Policy(policy), _) => Reply::GroupPolicyGet(GroupPolicy { policy }),
         (Answer::Settled(results), Form::Failed) => failed(&results).map_err(unsettled)?,
-        (Answer::Records(deliveries), _) => {
+        (Answer::Settings(settings), Form::Settings { shards, reply }) => {
+            reply(GroupConfigured { shards, settings })
+        }
+        (Answer::Recurrences(all), _) => {
+            let schedules = all.into_iter().map(|(id, recurrence)| RecurringListing {
+                id: String::from_utf8_lossy(id.as_bytes()).into_owned().into(),
+                recurrence,
+            });
+            let schedules = List::build(schedules).map_err(too_long)?;
+            Reply::RecurringList(RecurringListed { schedules })
+        }
+        (Answer::Records(deliveries), form) => {
             let records = List::build(deliveries.into_iter().map(claimed)).map_err(too_long)?;
-            Reply::GroupPoll(GroupPolled { records })
+            if matches!(form, Form::Claimed) {
+                Reply::GroupClaim(GroupPolled { records })
+            } else {
+                Reply::GroupPoll(GroupPolled { records })
+            }
         }
         (Answer::Settled(results), Form::Settled(by, items)) => {
             return settled(&results, by, &items);
@@ -106,8 +128,8 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
             let groups = groups.map_err(too_long)?;
             Reply::GroupList(GroupListed { groups, more })
         }
-        (Answer::Scheduled { due, created }, Form::Scheduled { id, shard }) => {
-            Reply::ScheduleAdd(Scheduled {
+        (Answer::Scheduled { due, created }, Form::Scheduled { id, shard, reply }) => {
+            reply(Scheduled {
                 id,
                 shard,
                 due_ms: due.0,
@@ -128,6 +150,7 @@ pub(crate) fn reply(answer: Answer, form: Form) -> Result<Reply, Failure> {
         }
         (
             Answer::Settled(_)
+            | Answer::Settings(_)
             | Answer::Moved { .. }
             | Answer::Scheduled { .. }
             | Answer::Schedules { .. },

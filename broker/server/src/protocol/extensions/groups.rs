@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use felix_engine::groups::{
-    GroupName, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo, Settle, Verb, Which,
+    Cron, GroupName, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo, Settle, ShardSettings,
+    Verb, Which,
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
-    Ask as Wire, Call, Claim, Header, List, Reply, ScheduleAdd, ScheduleCancel, ScheduleCancelled,
-    Text,
+    Ask as Wire, Call, Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancel,
+    ScheduleCancelled, Text,
 };
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::Start;
@@ -159,6 +160,45 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             });
             question(poll.shard, ask, Form::Polled)
         }
+        Wire::GroupClaim(claim) => {
+            let poll = Poll {
+                group: name(&claim.group)?,
+                holder: who(state, Some(&claim.consumer))?,
+                max_records: claim.max_records,
+                wait_ms: 0,
+                visibility_ms: claim.visibility_ms.into(),
+                reclaim: claim.reclaim,
+                bytes_max: 0,
+                record_bytes_max: RECORD_BYTES_MAX,
+            };
+            let sequential = claim.sequential;
+            question(
+                claim.shard,
+                GroupRequest::Claim { poll, sequential },
+                Form::Claimed,
+            )
+        }
+        Wire::GroupSettingsGet(get) => {
+            let (group, shards, reply) = (name(&get.group)?, spec.shards, Reply::GroupSettingsGet);
+            question(
+                get.shard,
+                GroupRequest::Settings { group },
+                Form::Settings { shards, reply },
+            )
+        }
+        Wire::GroupSettingsSet(set) => {
+            let (group, shards, reply) = (name(&set.group)?, spec.shards, Reply::GroupSettingsSet);
+            let settings = ShardSettings {
+                group: set.settings,
+                shard: set.shard,
+                shards,
+            };
+            question(
+                set.shard,
+                GroupRequest::SetSettings { group, settings },
+                Form::Settings { shards, reply },
+            )
+        }
         Wire::GroupWait(wait) => {
             let ask = GroupRequest::Wait(Poll {
                 group: name(&wait.group)?,
@@ -287,6 +327,10 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 Form::Listed,
             )
         }
+        Wire::RecurringAdd(add) => recurring(spec, add),
+        Wire::RecurringList(list) => {
+            question(list.shard, GroupRequest::Recurrences, Form::Recurrences)
+        }
         Wire::ScheduleAdd(add) => schedule(spec, &add),
         Wire::ScheduleCancel(cancel) => {
             let id = schedule_id(&cancel.id)?;
@@ -388,8 +432,6 @@ fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
 }
 
 fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
-    let invalid =
-        |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
     let id = match &add.id {
         Some(id) => id.clone(),
         None => random_id()?,
@@ -398,8 +440,47 @@ fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
         let ShardIndex(shard) = spec.routing.shard(add.key.as_deref(), spec.shards);
         shard
     });
+    let ask = GroupRequest::Schedule {
+        id: schedule_id(&id)?,
+        due: TimeMs(add.due_ms),
+        batch: scheduled_batch(spec, add.key.as_deref(), &add.headers, &add.value)?,
+    };
+    let form = Form::Scheduled {
+        id,
+        shard,
+        reply: Reply::ScheduleAdd,
+    };
+    Ok(Question { shard, ask, form })
+}
+
+fn recurring(spec: &StreamSpec, add: RecurringAdd) -> Result<Question, Failure> {
+    let cron = Cron::new(add.recurrence).map_err(|bad| {
+        Failure::new(Code::InvalidRequest, bad.to_string()).with_reason("bad_recurrence")
+    })?;
+    let ShardIndex(shard) = spec.routing.shard(add.key.as_deref(), spec.shards);
+    let ask = GroupRequest::Recur {
+        id: schedule_id(&add.id)?,
+        cron: Arc::new(cron),
+        batch: scheduled_batch(spec, add.key.as_deref(), &add.headers, &add.value)?,
+    };
+    let form = Form::Scheduled {
+        id: add.id,
+        shard,
+        reply: Reply::RecurringAdd,
+    };
+    Ok(Question { shard, ask, form })
+}
+
+fn scheduled_batch(
+    spec: &StreamSpec,
+    key: Option<&[u8]>,
+    headers: &List<Header>,
+    value: &[u8],
+) -> Result<Bytes, Failure> {
+    let invalid =
+        |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
     let limit = spec.max_record_bytes as usize;
-    let headers: Vec<Header> = add.headers.iter().collect();
+    let headers: Vec<Header> = headers.iter().collect();
     let pairs: Vec<(&[u8], Option<&[u8]>)> = headers
         .iter()
         .map(|header| (header.key.as_ref(), header.value.as_deref()))
@@ -407,23 +488,17 @@ fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let time = i64::try_from(now().0).unwrap_or(i64::MAX);
     builder
-        .push(time, add.key.as_deref(), Some(&add.value), &pairs)
+        .push(time, key, Some(value), &pairs)
         .map_err(|error| invalid(&error))?;
     let batch = builder.finish().map_err(|error| invalid(&error))?.freeze();
-    if batch.len() > limit.max(felix_model::HEADER_BYTES) && add.value.len() > limit {
+    if batch.len() > limit.max(felix_model::HEADER_BYTES) && value.len() > limit {
         let message = format!(
             "a record of {} bytes is over the stream's limit of {limit}",
-            add.value.len()
+            value.len()
         );
         return Err(Failure::new(Code::LimitExceeded, message).with_reason("record_bytes"));
     }
-    let ask = GroupRequest::Schedule {
-        id: schedule_id(&id)?,
-        due: TimeMs(add.due_ms),
-        batch,
-    };
-    let form = Form::Scheduled { id, shard };
-    Ok(Question { shard, ask, form })
+    Ok(batch)
 }
 
 fn random_id() -> Result<Text, Failure> {

@@ -293,6 +293,8 @@ fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Fail
         // Nothing of the published protocol asks for these.
         Answer::Listed { .. }
         | Answer::Policy(_)
+        | Answer::Settings(_)
+        | Answer::Recurrences(_)
         | Answer::Scheduled { .. }
         | Answer::Cancelled { .. }
         | Answer::Schedules { .. } => {

@@ -1,0 +1,187 @@
+//! Finds the runs of a cron expression in a time zone.
+//!
+//! A fixed time of day runs once on the days that the clocks change: at the end of a skipped hour, and in the first
+//! pass of a repeated one. The zone rules are compiled in, so that no file is read.
+
+use std::cmp::Ordering;
+
+use croner::parser::{CronParser, FixedTimeRule, Year};
+use croner::{CivilDate, CivilDateTime, CivilTime, CronDateTime, CronError, Resolution, Weekday};
+use felix_model::{MissedRuns, Recurrence, TimeMs};
+use jiff::civil::DateTime;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone, TimeZoneDatabase};
+use jiff::{SignedDuration, Timestamp, Zoned};
+
+use super::limits;
+use super::log::{Fields, Writer};
+
+/// A recurrence whose expression and zone are valid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cron {
+    recurrence: Recurrence,
+    pattern: croner::Cron,
+    zone: TimeZone,
+}
+
+/// Why a recurrence is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadRecurrence {
+    /// The expression cannot be parsed.
+    #[error(
+        "the cron expression is not valid ({0}); write minute, hour, day, month and weekday, as in \"30 2 * * *\""
+    )]
+    Expression(String),
+    /// The zone is unknown.
+    #[error("unknown time zone \"{0:.64}\"; use an IANA name such as Europe/Berlin")]
+    Zone(String),
+}
+
+impl Cron {
+    /// Checks a recurrence.
+    ///
+    /// # Errors
+    /// [`BadRecurrence`].
+    pub fn new(recurrence: Recurrence) -> Result<Self, BadRecurrence> {
+        let limit = limits::CRON_BYTES_MAX;
+        if recurrence.cron.len() > limit || !recurrence.cron.is_ascii() {
+            return Err(BadRecurrence::Expression(format!(
+                "at most {limit} ASCII characters are allowed"
+            )));
+        }
+        let parser = CronParser::builder()
+            .year(Year::Disallowed)
+            .sloppy_ranges(true)
+            .fixed_time_rule(FixedTimeRule::NoWildcard)
+            .build();
+        let pattern = parser
+            .parse(&recurrence.cron)
+            .map_err(|error| BadRecurrence::Expression(error.to_string()))?;
+        let zone = TimeZoneDatabase::bundled()
+            .get(&recurrence.time_zone)
+            .map_err(|_| BadRecurrence::Zone(recurrence.time_zone.clone()))?;
+        Ok(Self {
+            recurrence,
+            pattern,
+            zone,
+        })
+    }
+
+    /// The first run after `time`, if there is any.
+    pub fn after(&self, time: TimeMs) -> Option<TimeMs> {
+        self.pattern
+            .find_next_occurrence(&self.local(time)?, false)
+            .ok()?
+            .unix()
+    }
+
+    /// The run to make in place of `run`, which is due. It lies after `now` if all missed runs are skipped.
+    pub(super) fn catch_up(&self, run: TimeMs, now: TimeMs) -> TimeMs {
+        let previous = || {
+            self.pattern
+                .find_previous_occurrence(&self.local(now)?, true)
+                .ok()?
+                .unix()
+        };
+        let latest = || previous().map_or(run, |latest| latest.max(run));
+        let (run, late_ms) = match self.recurrence.missed {
+            MissedRuns::Once => return latest(),
+            MissedRuns::Skip => (latest(), limits::RUN_LATE_MS),
+            MissedRuns::All => (run, limits::SCHEDULE_MS_MAX),
+        };
+        let oldest = TimeMs(now.0.saturating_sub(late_ms));
+        if run >= oldest {
+            run
+        } else {
+            self.after(oldest).unwrap_or(run)
+        }
+    }
+
+    pub(super) fn recurrence(&self) -> &Recurrence {
+        &self.recurrence
+    }
+
+    pub(super) fn has_same_runs(&self, other: &Self) -> bool {
+        self.pattern == other.pattern && self.zone == other.zone
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.bytes(self.recurrence.cron.as_bytes());
+        out.bytes(self.recurrence.time_zone.as_bytes());
+        out.number(self.recurrence.missed as u64);
+    }
+
+    pub(super) fn decode(fields: &mut Fields) -> Option<Self> {
+        let mut recurrence = Recurrence::new(&*fields.text()?);
+        recurrence.time_zone = fields.text()?.to_string();
+        recurrence.missed = MissedRuns::from_number(fields.number()?)?;
+        Self::new(recurrence).ok()
+    }
+
+    fn local(&self, time: TimeMs) -> Option<LocalTime> {
+        let second = Timestamp::from_second((time.0 / 1_000).cast_signed()).ok()?;
+        Some(LocalTime(second.to_zoned(self.zone.clone())))
+    }
+}
+
+/// Connects croner to our version of jiff. Calendar fields are small, so the casts lose nothing.
+#[derive(Clone)]
+struct LocalTime(Zoned);
+
+impl LocalTime {
+    fn unix(&self) -> Option<TimeMs> {
+        self.0
+            .timestamp()
+            .as_millisecond()
+            .try_into()
+            .ok()
+            .map(TimeMs)
+    }
+}
+
+impl CronDateTime for LocalTime {
+    fn to_civil(&self) -> CivilDateTime {
+        let at = &self.0;
+        CivilDateTime::new(
+            CivilDate::from_parts_unchecked(at.year().into(), at.month() as u32, at.day() as u32),
+            CivilTime::from_parts_unchecked(
+                at.hour() as u32,
+                at.minute() as u32,
+                at.second() as u32,
+            ),
+        )
+    }
+
+    fn civil_weekday(&self) -> Weekday {
+        Weekday::from_days_from_sunday(self.0.weekday().to_sunday_zero_offset() as u32)
+    }
+
+    fn resolve_civil(&self, at: CivilDateTime) -> Result<Resolution<Self>, CronError> {
+        let [month, day, hour, minute, second] =
+            [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(|field| field as i8);
+        let civil = DateTime::new(at.year() as i16, month, day, hour, minute, second, 0)
+            .map_err(|_| CronError::InvalidDate)?;
+        let zone = self.0.time_zone();
+        let with = |offset: Offset| match offset.to_timestamp(civil) {
+            Ok(instant) => Ok(Self(instant.to_zoned(zone.clone()))),
+            Err(_) => Err(CronError::InvalidTime),
+        };
+        match zone.to_ambiguous_timestamp(civil).offset() {
+            AmbiguousOffset::Gap { .. } => Ok(Resolution::Gap),
+            AmbiguousOffset::Unambiguous { offset } => with(offset).map(Resolution::Single),
+            AmbiguousOffset::Fold { before, after } => {
+                Ok(Resolution::Ambiguous(with(before)?, with(after)?))
+            }
+        }
+    }
+
+    fn checked_add_seconds(&self, seconds: i64) -> Option<Self> {
+        self.0
+            .checked_add(SignedDuration::from_secs(seconds))
+            .ok()
+            .map(Self)
+    }
+
+    fn cmp_instant(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}

@@ -1,0 +1,55 @@
+//! Keeps the unfinished records of each key in order.
+//!
+//! Keys are known by their hashes. Two keys with the same hash wait for each other, which is slower but safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One queue of offsets for each key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct KeyOrder {
+    keys: BTreeMap<u64, u64>,
+    /// Pairs of key and offset.
+    queues: BTreeSet<(u64, u64)>,
+    /// Records that the latest change moved to the front of their queues.
+    pub(super) unblocked: Vec<u64>,
+}
+
+impl KeyOrder {
+    pub(super) fn insert(&mut self, offset: u64, key: u64) {
+        self.keys.insert(offset, key);
+        self.queues.insert((key, offset));
+    }
+
+    pub(super) fn remove(&mut self, offset: u64) {
+        if self.previous(offset).is_none() {
+            self.unblocked.extend(self.next(offset));
+        }
+        if let Some(key) = self.keys.remove(&offset) {
+            self.queues.remove(&(key, offset));
+        }
+    }
+
+    pub(super) fn has_key(&self, key: u64) -> bool {
+        self.queues
+            .range((key, 0)..=(key, u64::MAX))
+            .next()
+            .is_some()
+    }
+
+    /// The record that this one waits for.
+    pub(super) fn previous(&self, offset: u64) -> Option<u64> {
+        let key = *self.keys.get(&offset)?;
+        Some(self.queues.range((key, 0)..(key, offset)).next_back()?.1)
+    }
+
+    /// The record that waits for this one.
+    pub(super) fn next(&self, offset: u64) -> Option<u64> {
+        let key = *self.keys.get(&offset)?;
+        Some(self.queues.range((key, offset)..=(key, u64::MAX)).nth(1)?.1)
+    }
+
+    /// Pairs of offset and key, ascending.
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (u64, u64)> {
+        self.keys.iter().map(|(offset, key)| (*offset, *key))
+    }
+}

@@ -1,0 +1,85 @@
+//! Runs schedules again and again by their cron expressions.
+//!
+//! Each run is appended like a single scheduled record. One log record then both ends the run and names the next,
+//! so a crash can neither repeat a run nor end the schedule.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_model::TimeMs;
+
+use super::Schedules;
+use crate::groups::core::Core;
+use crate::groups::log::Planned;
+use crate::groups::{Answer, Cron, GroupRefused, ScheduleId};
+
+/// The header that tells a job the time of its run, in Unix milliseconds.
+pub(super) const RUN_HEADER: &[u8] = b"felix-scheduled-at";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Recurring {
+    pub(super) cron: Arc<Cron>,
+    /// The time of the next run. Unlike the schedule's due time, retries do not move it.
+    pub(super) run: TimeMs,
+}
+
+impl Schedules {
+    pub(in crate::groups) fn add_recurring(
+        &mut self,
+        core: &mut Core,
+        id: ScheduleId,
+        cron: Arc<Cron>,
+        batch: Bytes,
+    ) -> Result<Answer, GroupRefused> {
+        if self.firing.contains(&id) {
+            return Err(GroupRefused::RunInProgress);
+        }
+        self.check_room(&id, batch.len() as u64)?;
+        let due = match self.recurring(&id) {
+            Some(old) if old.cron.has_same_runs(&cron) => old.run,
+            Some(_) | None => cron.after(core.wall()).ok_or(GroupRefused::NeverRuns)?,
+        };
+        let created = !self.by_id.contains_key(&id);
+        self.commit(
+            core,
+            id,
+            &Planned::Scheduled {
+                due,
+                batch,
+                cron: Some(cron),
+            },
+        );
+        Ok(Answer::Scheduled { due, created })
+    }
+
+    pub(in crate::groups) fn recurrences(&self) -> Answer {
+        let all = self
+            .by_id
+            .keys()
+            .filter_map(|id| Some((id.clone(), self.recurring(id)?.cron.recurrence().clone())));
+        Answer::Recurrences(all.collect())
+    }
+
+    /// Drops the missed runs that a due schedule does not make up. Returns whether a run is still due.
+    pub(super) fn catch_up(&mut self, core: &mut Core, id: &ScheduleId) -> bool {
+        let Some(recurring) = self.recurring(id) else {
+            return true;
+        };
+        let due = recurring.cron.catch_up(recurring.run, core.wall());
+        if due == recurring.run {
+            return true;
+        }
+        self.commit(core, id.clone(), &Planned::Advanced { due });
+        due <= core.wall()
+    }
+
+    /// The run after the current one.
+    pub(super) fn next_run(&self, id: &ScheduleId) -> Option<TimeMs> {
+        let recurring = self.recurring(id)?;
+        recurring.cron.after(recurring.run)
+    }
+
+    fn recurring(&self, id: &ScheduleId) -> Option<&Recurring> {
+        self.by_id.get(id)?.recurring.as_ref()
+    }
+}

@@ -1,0 +1,123 @@
+//! Chooses the records for a poll. A record whose key is busy is queued behind that key, and later ones pass it.
+
+use std::collections::BTreeSet;
+
+use felix_model::key_hash;
+
+use super::core::{Core, Mode, Waiting};
+use super::group::Group;
+use super::limits;
+use super::log::Change;
+use super::ranges::Run;
+use super::request::Delivery;
+use super::serve::{bytes_max, carried_bytes, too_large};
+
+/// New records taken out of a feed.
+#[derive(Debug, Default)]
+pub(super) struct Taken {
+    pub(super) deliveries: Vec<Delivery>,
+    pub(super) runs: Vec<Run>,
+    pub(super) next: u64,
+    /// A poll that only waits could have taken a record.
+    pub(super) available: bool,
+}
+
+impl Group {
+    /// Up to `most` open records that can be delivered, ascending.
+    pub(super) fn select_owed(&self, mode: Mode, most: usize) -> Vec<u64> {
+        let mut candidates: BTreeSet<u64> = self.owed.iter().take(most).copied().collect();
+        let selected = std::iter::from_fn(|| {
+            let offset = candidates.pop_first()?;
+            if mode != Mode::Claim {
+                candidates.extend(
+                    self.fold
+                        .order
+                        .next(offset)
+                        .filter(|next| self.blocked.contains(next)),
+                );
+            }
+            Some(offset)
+        });
+        selected.take(most).collect()
+    }
+
+    /// Takes up to `most` new records for an answer that has `bytes` already. Its first record may have any size.
+    pub(super) fn take_new(
+        &mut self,
+        core: &mut Core,
+        waiting: &Waiting,
+        most: usize,
+        mut bytes: usize,
+    ) -> Taken {
+        let (mode, room) = (waiting.mode, self.room(core));
+        // Half of the shard's open records stay free for deliveries.
+        let blocked_max = limits::BLOCKED_MAX
+            .saturating_sub(self.blocked.len())
+            .min((limits::OPEN_MAX / 2).saturating_sub(core.open));
+        let mut taken = Taken {
+            next: self.fold.next,
+            ..Taken::default()
+        };
+        let (mut runs, mut keys, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
+        let mut claimed_keys = BTreeSet::new();
+        while taken.deliveries.len() < most.min(room - blocked.len()) {
+            let Some(feed) = &mut self.feed else { break };
+            let Some(record) = feed.next() else { break };
+            let (offset, size) = (record.offset.0, carried_bytes(&record));
+            let key = record
+                .key
+                .as_deref()
+                .filter(|_| mode != Mode::Poll)
+                .map(key_hash);
+            let is_blocked =
+                key.is_some_and(|key| self.fold.order.has_key(key) || claimed_keys.contains(&key));
+            taken.available = mode == Mode::Wait && !is_blocked;
+            let is_full = if is_blocked {
+                blocked.len() >= blocked_max
+            } else {
+                bytes > 0 && bytes + size > bytes_max(waiting)
+            };
+            if taken.available || is_full {
+                feed.put_back(record);
+                break;
+            }
+            let hole = offset.saturating_sub(feed.position);
+            feed.position = offset.saturating_add(1);
+            taken.next = feed.position;
+            if self.fold.ahead.contains(offset) || self.fold.open.contains_key(&offset) {
+                continue;
+            }
+            if size > waiting.poll.record_bytes_max {
+                self.set_aside(core, &record, 0, too_large());
+                continue;
+            }
+            Run::add(&mut runs, offset);
+            keys.extend(key.map(|key| (offset, key)));
+            if is_blocked {
+                blocked.push(offset);
+                continue;
+            }
+            claimed_keys.extend(key.filter(|_| mode == Mode::Claim));
+            bytes += size;
+            Run::add(&mut taken.runs, offset);
+            taken.deliveries.push(Delivery {
+                record,
+                attempts: 1,
+                skipped_before: hole + std::mem::take(&mut self.skipped),
+            });
+        }
+        if !keys.is_empty() {
+            // This covers the deliveries too, so that none is skipped if a crash loses the change that delivers them.
+            self.commit(
+                core,
+                &Change::Queued {
+                    next: taken.next,
+                    runs,
+                    keys,
+                },
+            );
+            self.owe(core, blocked);
+        }
+        taken
+    }
+}
