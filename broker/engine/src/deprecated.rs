@@ -8,11 +8,11 @@ macro_rules! renamed {
     )*};
 }
 
-/// The former name of [`crate::kafka_groups`].
+/// The former name of [`crate::coordinator`].
 pub mod teams {
-    pub use crate::kafka_groups::*;
+    pub use crate::coordinator::*;
 
-    renamed! { kafka_groups:
+    renamed! { coordinator:
         Kept = GroupRecord, KeptMember = MemberRecord, TeamAnswer = GroupAnswer, TeamEffect = GroupEffect,
         TeamId = GroupId, TeamOptions = GroupOptions, TeamState = GroupState, TeamView<'a> = GroupView,
         CommitAsk = OffsetCommit, Held = MemberAssignment, NotHeld = HeartbeatRefused,
@@ -21,8 +21,7 @@ pub mod teams {
 
 pub(crate) mod membership {
     renamed! { membership:
-        Assigned = NativeGroup, AssignedAnswer = NativeAnswer, AssignedEffect = NativeEffect,
-        AssignedInput = NativeInput, AssignedOptions = NativeOptions, JoinLed = ClassicJoin, Led = ClassicGroup,
+        JoinLed = ClassicJoin, Led = ClassicGroup,
         LedAnswer = ClassicAnswer, LedEffect = ClassicEffect, LedInput = ClassicInput, LedOptions = ClassicOptions,
         LedState = ClassicState, SyncLed = ClassicSync,
     }

@@ -18,11 +18,11 @@
 
 mod batch;
 pub mod cache;
+pub mod coordinator;
 mod deprecated;
 mod effect;
 pub mod groups;
 mod input;
-pub mod kafka_groups;
 mod kafka_producers;
 pub mod keyed;
 pub mod membership;

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use felix_engine::Ticket;
-use felix_engine::kafka_groups::{Change, Coordinator, GroupAnswer, GroupEffect, Replay};
+use felix_engine::coordinator::{Change, Coordinator, GroupAnswer, GroupEffect, Replay};
 use felix_engine::membership::{
     ClassicAnswer, ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
 };

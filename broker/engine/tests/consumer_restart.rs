@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use felix_engine::kafka_groups::{
+use felix_engine::coordinator::{
     Beat, Change, ConsumerOptions, Coordinator, GroupEffect, GroupId, GroupOptions,
     HeartbeatRefused, MemberAssignment, Partition, Replay, Topic, TopicName,
 };

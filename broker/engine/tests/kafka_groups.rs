@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use felix_engine::kafka_groups::{
+use felix_engine::coordinator::{
     Assignor, Beat, Change, Consumer, ConsumerOptions, Coordinator, GroupEffect, GroupId,
     GroupOptions, HeartbeatRefused, MemberAssignment, OffsetCommit, Partition, Position, Replay,
     Topic, TopicName,

@@ -113,12 +113,6 @@ pub(crate) const FETCHED_UNREAD_BYTES: usize = 32 * 1024 * 1024;
 /// The longest that a fetch may wait.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Groups that have members on this broker. Each costs a few kilobytes.
-pub(crate) const GROUPS_WITH_MEMBERS_MAX: usize = 10_000;
-
-/// Members of one group: more than a stream has shards would have nothing to do.
-pub(crate) const MEMBERS_PER_GROUP_MAX: usize = 1_024;
-
 /// How long before a token runs out its client is told, at most: enough to fetch another one slowly.
 pub(crate) const EXPIRY_WARNING_MS_MAX: u64 = 60_000;
 

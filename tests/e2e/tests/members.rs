@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use felix_e2e::Home;
 use felix_e2e::raw::{Stream, Target, Wire};
-use felix_wire::error::Code;
 use felix_wire::extension::Answer;
 use felix_wire::extension::requests::{
     Claim, GroupAck, GroupPoll, List, MemberHeartbeat, MemberJoin, MemberLeave, Reply,
@@ -97,22 +96,16 @@ async fn members_share_the_shards_and_whose_holder_dies_goes_to_the_others() {
     // One goes silently; its session is over in two seconds.
     second.close().await;
     beats(&mut a, "a", &mut has_a, 4).await;
-    // The broker forgets everybody; members say what they hold, and keep it.
+    // Members and their shards outlive the broker.
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();
     let wire = Wire::connect(node.ready()).await.unwrap();
     let mut a = wire.authenticated().await.unwrap();
-    match a
+    let resumed = a
         .call("jobs", member_beat("a", has_a.0, &has_a.1))
         .await
-        .unwrap()
-    {
-        Answer::Refused(refused) => {
-            assert_eq!(refused.failure.code(), Some(Code::StaleClaim));
-            assert_eq!(refused.failure.reason(), Some("unknown_member"));
-        }
-        other => panic!("{other:?}"),
-    }
+        .unwrap();
+    assert_eq!(assigned(resumed), has_a);
     let again = assigned(a.call("jobs", member_join("a", &has_a.1)).await.unwrap());
     assert_eq!(again.1, [0, 1, 2, 3]);
     let leave = MemberLeave {

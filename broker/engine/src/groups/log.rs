@@ -375,11 +375,7 @@ impl Change {
             Self::Finished(runs) => out.kind_and_runs(kind::FINISHED, runs),
             Self::Returned(list) => {
                 out.kind(kind::RETURNED);
-                out.number(list.len() as u64);
-                for (offset, due) in list {
-                    out.number(*offset);
-                    out.number(*due);
-                }
+                out.number_pairs(list.iter().copied());
             }
             Self::DeadLetter(letter) => {
                 out.kind(kind::LETTER);

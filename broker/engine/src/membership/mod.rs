@@ -1,22 +1,9 @@
-//! Tracks the members of a consumer group and the shards assigned to each.
+//! Tracks the members of a classic Kafka group, in which one member assigns the partitions.
 //!
-//! Two state machines for two ways of sharing shards out; both hold one group, take inputs with a
-//! time and push answers, and neither has a clock:
-//!
-//! | | who decides | used by |
-//! |---|---|---|
-//! | [`NativeGroup`] | the broker: sticky, balanced, cooperative | members of a native group |
-//! | [`ClassicGroup`] | one of the members, in bytes nobody else reads | Kafka's classic groups |
-//!
-//! A request that cannot be answered yet is parked under its [`Ticket`](crate::Ticket) and answered
-//! by a later input. Whoever runs the machine calls `Tick` when its `next_deadline` has come.
-//!
-//! Neither knows positions: those belong to the shard (native groups) or to the group's own log
-//! (Kafka groups), and are read anew on every assignment.
+//! [`ClassicGroup`] parks a request under its [`Ticket`](crate::Ticket) until a later input answers it. The
+//! [coordinator](crate::coordinator) runs it, and shares the names and refusals here among all kinds of groups.
 
-mod assign;
 mod classic;
-mod native;
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,15 +11,11 @@ use std::sync::Arc;
 use felix_model::TimeMs;
 
 pub use crate::deprecated::membership::*;
-pub use assign::balance;
+
 pub use classic::{
     ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions,
     ClassicSnapshot, ClassicState, ClassicSync, Client, Joined, JoinedMember, MemberSnapshot,
     Protocol, Who,
-};
-pub use native::{
-    Assignment, Beat, Join, MemberView, NativeAnswer, NativeEffect, NativeGroup, NativeInput,
-    NativeOptions,
 };
 
 /// Names a member within its group. Native members choose it; Kafka's are given one.

@@ -1,330 +1,226 @@
-//! Groups that the broker shares out, step by step.
+//! Native members at a coordinator that restarts from its log.
 
-use felix_engine::Ticket;
-use felix_engine::membership::{
-    Assignment, Beat, Join, MembershipRefused, NativeAnswer, NativeEffect, NativeGroup,
-    NativeInput, NativeOptions,
+use felix_engine::coordinator::{
+    Change, Coordinator, GroupEffect, GroupId, NativeAssignment, NativeCall, NativeRequest, Origin,
+    Replay, Topic, TopicName,
 };
+use felix_engine::membership::MembershipRefused::{self, Fenced, InvalidSession, UnknownMember};
 use felix_model::TimeMs;
 
-pub(crate) const OPTIONS: NativeOptions = NativeOptions {
-    session_ms_min: 1_000,
-    session_ms_max: 60_000,
-    members_max: 3,
-    initial_delay_ms: 0,
-    quiet_until: TimeMs::ZERO,
+use crate::kafka_groups::OPTIONS;
+
+pub(super) const SESSION_MS: u64 = 9_000;
+pub(super) const JOIN: NativeRequest = NativeRequest::Join {
+    session_ms: SESSION_MS,
 };
 
-struct Group {
-    core: NativeGroup,
-    now: u64,
-    tickets: u64,
+pub(super) type Outcome = Result<NativeAssignment, MembershipRefused>;
+
+#[test]
+fn members_that_start_together_divide_the_shards_at_once() {
+    let mut group = Group::new(4);
+    let [a, b] = ["a", "b"].map(|member| group.join(member));
+    assert_eq!((a.shards.len(), a.heartbeat_ms), (0, 250));
+    group.pass(250);
+    assert_eq!(group.beat("a", &a).unwrap().shards, [0, 1]);
+    let b = group.beat("b", &b).unwrap();
+    assert_eq!((b.shards, b.heartbeat_ms), (vec![2, 3], 3_000));
 }
 
-type Outcome = Result<NativeAnswer, MembershipRefused>;
+#[test]
+fn a_shard_moves_only_after_its_holder_gave_it_back_also_across_a_restart() {
+    let (mut group, a) = with_one_member();
+    let b = group.join("b");
+    let revoked = group.beat("a", &a).unwrap();
+    group.restart();
+    // A delayed heartbeat does not know of the revocation.
+    group
+        .beat(
+            "a",
+            &NativeAssignment {
+                shards: Vec::new(),
+                ..a
+            },
+        )
+        .unwrap();
+    assert!(group.beat("b", &b).unwrap().shards.is_empty());
+    group.beat("a", &revoked).unwrap();
+    assert_eq!(group.beat("b", &b).unwrap().shards, [2, 3]);
+}
+
+#[test]
+fn a_silent_member_keeps_its_shards_for_its_own_session_after_a_restart() {
+    let (mut group, a) = with_one_member();
+    group.restart();
+    group.pass(SESSION_MS - 1);
+    let b = group.join("b");
+    assert!(b.shards.is_empty());
+    group.pass(1);
+    assert_eq!(group.beat("b", &b).unwrap().shards, a.shards);
+    assert_eq!(group.beat("a", &a), Err(UnknownMember));
+}
+
+#[test]
+fn a_shard_that_is_not_given_back_in_a_minute_moves_anyway() {
+    let (mut group, a) = with_one_member();
+    let b = group.join("b");
+    for _ in 0..12 {
+        group.beat("a", &a).unwrap();
+        assert!(group.beat("b", &b).unwrap().shards.is_empty());
+        group.pass(5_000);
+    }
+    assert_eq!(group.beat("b", &b).unwrap().shards, [2, 3]);
+    assert_eq!(group.beat("a", &a).unwrap().shards, [0, 1]);
+}
+
+#[test]
+fn a_replaced_process_stays_fenced_after_a_restart() {
+    let (mut group, old) = with_one_member();
+    let new = group.call("a", 2, JOIN, &[]).unwrap();
+    assert_eq!(group.call("a", 1, NativeRequest::Leave, &[]), Err(Fenced));
+    group.restart();
+    assert_eq!(group.beat("a", &old), Err(Fenced));
+    assert_eq!(group.beat("a", &new).unwrap().shards, old.shards);
+}
+
+#[test]
+fn refused_joins_and_quiet_heartbeats_write_nothing() {
+    let (mut group, a) = with_one_member();
+    let written = group.log.len();
+    for session_ms in [999, 300_001] {
+        let refused = group.call("a", 2, NativeRequest::Join { session_ms }, &[]);
+        assert!(matches!(refused, Err(InvalidSession { .. })));
+    }
+    assert_eq!(group.beat("a", &a), Ok(a));
+    assert_eq!(group.log.len(), written);
+}
+
+#[test]
+fn a_revoked_login_loses_its_members_and_others_stay() {
+    let (mut group, a) = with_one_member();
+    let b = group.call("b", 2, JOIN, &[]).unwrap();
+    group.run(|now, core, effects| core.expel(now, 1, effects));
+    group.restart();
+    assert_eq!(group.beat("a", &a), Err(UnknownMember));
+    assert_eq!(group.beat("b", &b).unwrap().shards, a.shards);
+}
+
+#[test]
+fn a_new_member_keeps_what_it_holds_unless_another_has_it() {
+    let mut group = Group::new(4);
+    assert_eq!(group.call("a", 1, JOIN, &[2, 3]).unwrap().shards, [2, 3]);
+    assert_eq!(group.call("b", 2, JOIN, &[1, 2]).unwrap().shards, [1]);
+}
+
+#[test]
+fn new_shards_are_assigned_and_kafka_clients_see_no_native_group() {
+    let (mut group, a) = with_one_member();
+    group.shards = 6;
+    assert_eq!(group.beat("a", &a).unwrap().shards.len(), 6);
+    assert_eq!(group.core.groups("t").count(), 0);
+}
+
+/// The member `a` with all four shards.
+fn with_one_member() -> (Group, NativeAssignment) {
+    let mut group = Group::new(4);
+    let joined = group.join("a");
+    group.pass(250);
+    let assignment = group.beat("a", &joined).unwrap();
+    assert_eq!(assignment.shards, [0, 1, 2, 3]);
+    (group, assignment)
+}
+
+pub(super) struct Group {
+    core: Coordinator,
+    shards: u32,
+    pub(super) now: u64,
+    pub(super) log: Vec<Change>,
+}
 
 impl Group {
-    fn new(shards: u32) -> Self {
-        Self::with(OPTIONS, shards)
-    }
-
-    fn with(options: NativeOptions, shards: u32) -> Self {
+    pub(super) fn new(shards: u32) -> Self {
         Self {
-            core: NativeGroup::new(options, shards),
-            now: 100,
-            tickets: 0,
+            core: Coordinator::new(OPTIONS),
+            shards,
+            now: 0,
+            log: Vec::new(),
         }
     }
 
-    fn give(&mut self, make: impl FnOnce(Ticket) -> NativeInput) -> (Ticket, Vec<NativeEffect>) {
-        self.tickets += 1;
-        let ticket = Ticket(self.tickets);
-        let mut effects = Vec::new();
-        self.core
-            .handle(TimeMs(self.now), make(ticket), &mut effects);
-        (ticket, effects)
-    }
-
-    fn try_join(&mut self, name: &str, session: u64, owned: &[u32]) -> Outcome {
-        let join = Join {
-            member: name.into(),
-            session,
-            session_ms: 9_000,
-            rebalance_ms: 30_000,
-            owned: owned.to_vec(),
-        };
-        let (ticket, effects) = self.give(|ticket| NativeInput::Join { ticket, join });
-        at_once(ticket, effects)
-    }
-
-    fn join(&mut self, name: &str, owned: &[u32]) -> Assignment {
-        assignment(self.try_join(name, 1, owned))
-    }
-
-    fn beat(&mut self, name: &str, generation: u64, owned: &[u32]) -> Outcome {
-        let (ticket, effects) = self.park(name, generation, owned, 0);
-        at_once(ticket, effects)
-    }
-
-    fn park(
+    pub(super) fn call(
         &mut self,
-        name: &str,
-        generation: u64,
-        owned: &[u32],
-        wait_ms: u64,
-    ) -> (Ticket, Vec<NativeEffect>) {
-        let beat = Beat {
-            member: name.into(),
-            session: 1,
-            generation,
-            owned: owned.to_vec(),
-            wait_ms,
+        member: &str,
+        connection: u64,
+        request: NativeRequest,
+        held: &[u32],
+    ) -> Outcome {
+        let name = TopicName {
+            namespace: "n".into(),
+            stream: "s".into(),
         };
-        self.give(|ticket| NativeInput::Beat { ticket, beat })
+        let call = NativeCall {
+            member: member.into(),
+            origin: Origin {
+                connection,
+                login: connection,
+            },
+            stream: (
+                name,
+                Topic {
+                    number: 7,
+                    width: self.shards,
+                },
+            ),
+            held: held.to_vec(),
+            request,
+        };
+        self.run(|now, core, effects| {
+            core.native(now, &GroupId::native("t", 7, "g"), &call, effects)
+        })
     }
 
-    fn leave(&mut self, name: &str) -> Outcome {
-        let member = name.into();
-        let (ticket, effects) = self.give(|ticket| NativeInput::Leave {
-            ticket,
+    pub(super) fn pass(&mut self, ms: u64) {
+        self.now += ms;
+        self.run(|now, core, effects| core.tick(now, effects));
+    }
+
+    pub(super) fn restart(&mut self) {
+        let mut replay = Replay::new(OPTIONS);
+        for change in &self.log {
+            replay.take(Change::read(&change.key(), change.value().as_deref()).unwrap());
+        }
+        self.core = replay.done(TimeMs(self.now));
+    }
+
+    fn join(&mut self, member: &str) -> NativeAssignment {
+        self.call(member, 1, JOIN, &[]).unwrap()
+    }
+
+    fn beat(&mut self, member: &str, known: &NativeAssignment) -> Outcome {
+        self.call(
             member,
-            session: 1,
-        });
-        at_once(ticket, effects)
+            1,
+            NativeRequest::Heartbeat {
+                generation: known.generation,
+            },
+            &known.shards,
+        )
     }
 
-    fn tick(&mut self, now: u64) -> Vec<NativeEffect> {
-        self.now = now;
-        self.give(|_| NativeInput::Tick).1
+    fn run<T>(
+        &mut self,
+        step: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> T,
+    ) -> T {
+        let mut effects = Vec::new();
+        let result = step(TimeMs(self.now), &mut self.core, &mut effects);
+        for effect in effects {
+            if let GroupEffect::Write { changes, .. } = effect {
+                self.log.extend(changes.clone());
+                changes
+                    .into_iter()
+                    .for_each(|change| self.core.apply(change));
+            }
+        }
+        result
     }
-}
-
-fn outcome(ticket: Ticket, effects: Vec<NativeEffect>) -> Option<Outcome> {
-    let found = effects.into_iter().find(|effect| effect.ticket == ticket);
-    found.map(|effect| effect.outcome)
-}
-
-fn at_once(ticket: Ticket, effects: Vec<NativeEffect>) -> Outcome {
-    match outcome(ticket, effects) {
-        Some(outcome) => outcome,
-        None => panic!("{ticket:?} is not answered at once"),
-    }
-}
-
-fn assignment(outcome: Outcome) -> Assignment {
-    match outcome {
-        Ok(NativeAnswer::Assignment(assignment)) => assignment,
-        other => panic!("{other:?} is no assignment"),
-    }
-}
-
-#[test]
-fn a_shard_is_given_on_only_after_its_holder_said_that_it_gave_it_up() {
-    let mut group = Group::new(4);
-    let first = group.join("a", &[]);
-    assert_eq!(first.shards, [0, 1, 2, 3]);
-    let second = group.join("b", &[]);
-    assert!(second.shards.is_empty());
-    assert_eq!(second.pending, 2);
-    // It has not even heard of it yet.
-    let told = assignment(group.beat("a", first.generation, &[0, 1, 2, 3]));
-    assert_eq!(told.shards, [0, 1]);
-    assert!(
-        assignment(group.beat("b", second.generation, &[]))
-            .shards
-            .is_empty()
-    );
-    // One of the two is given up, the other is worked on still.
-    assignment(group.beat("a", told.generation, &[0, 1, 2]));
-    assert_eq!(
-        assignment(group.beat("b", second.generation, &[])).shards,
-        [3]
-    );
-    assignment(group.beat("a", told.generation, &[0, 1]));
-    let whole = assignment(group.beat("b", second.generation, &[3]));
-    assert_eq!(whole.shards, [2, 3]);
-    assert_eq!(whole.pending, 0);
-}
-
-#[test]
-fn a_member_that_has_not_heard_of_a_loss_has_not_given_anything_up() {
-    let mut group = Group::new(2);
-    let first = group.join("a", &[]);
-    group.join("b", &[]);
-    // This beat was sent before `a` began to work on what it was given.
-    let told = assignment(group.beat("a", first.generation.saturating_sub(1), &[]));
-    assert_eq!(told.shards, [0]);
-    assert_eq!(group.core.holder(1), Some(&"a".into()));
-    assignment(group.beat("a", told.generation, &[0]));
-    assert_eq!(group.core.holder(1), Some(&"b".into()));
-}
-
-#[test]
-fn a_beat_waits_for_news_and_no_longer_than_a_third_of_the_session() {
-    let mut group = Group::new(2);
-    let first = group.join("a", &[]);
-    let (waiting, effects) = group.park("a", first.generation, &[0, 1], 60_000);
-    assert!(effects.is_empty());
-    assert_eq!(group.core.next_deadline(), Some(TimeMs(3_100)));
-    let effects = group.tick(3_100);
-    assert_eq!(
-        assignment(outcome(waiting, effects).unwrap()).shards,
-        [0, 1]
-    );
-
-    let (waiting, _) = group.park("a", first.generation, &[0, 1], 3_000);
-    let join = Join {
-        member: "b".into(),
-        session: 1,
-        session_ms: 9_000,
-        rebalance_ms: 30_000,
-        owned: vec![],
-    };
-    let (_, effects) = group.give(|ticket| NativeInput::Join { ticket, join });
-    assert_eq!(assignment(outcome(waiting, effects).unwrap()).shards, [0]);
-}
-
-#[test]
-fn what_a_silent_member_had_is_free_once_its_session_is_over() {
-    let mut group = Group::new(4);
-    group.join("a", &[]);
-    group.tick(5_000);
-    let b = group.join("b", &[]);
-    assert_eq!(group.tick(9_099), []);
-    assert_eq!(group.core.len(), 2);
-    group.tick(9_100);
-    assert_eq!(group.core.len(), 1);
-    assert_eq!(
-        assignment(group.beat("b", b.generation, &[])).shards,
-        [0, 1, 2, 3]
-    );
-    assert_eq!(
-        group.beat("a", 1, &[]),
-        Err(MembershipRefused::UnknownMember)
-    );
-}
-
-#[test]
-fn a_shard_that_is_not_given_up_in_time_is_given_on() {
-    let mut group = Group::new(2);
-    group.join("a", &[]);
-    let b = group.join("b", &[]);
-    for now in (3_000..30_000).step_by(3_000) {
-        group.now = now;
-        assignment(group.beat("a", 99, &[0, 1]));
-        assignment(group.beat("b", b.generation, &[]));
-    }
-    assert_eq!(group.core.holder(1), Some(&"a".into()));
-    group.tick(30_100);
-    assert_eq!(assignment(group.beat("a", 99, &[0, 1])).shards, [0]);
-    assert_eq!(assignment(group.beat("b", b.generation, &[])).shards, [1]);
-}
-
-#[test]
-fn a_process_under_the_same_name_takes_over_and_the_other_is_told() {
-    let mut group = Group::new(2);
-    group.join("a", &[]);
-    let again = assignment(group.try_join("a", 2, &[]));
-    assert_eq!((again.session, again.shards), (2, vec![0, 1]));
-    assert_eq!(group.beat("a", 1, &[0, 1]), Err(MembershipRefused::Fenced));
-    assert_eq!(group.leave("a"), Err(MembershipRefused::Fenced));
-    assert_eq!(group.core.len(), 1);
-}
-
-#[test]
-fn after_a_restart_nothing_is_given_out_that_an_unheard_member_may_work_on() {
-    let quiet_until = TimeMs(10_000);
-    let mut group = Group::with(
-        NativeOptions {
-            quiet_until,
-            ..OPTIONS
-        },
-        4,
-    );
-    let a = group.join("a", &[0, 1]);
-    assert_eq!(a.shards, [0, 1]);
-    let new = group.join("new", &[]);
-    assert!(new.shards.is_empty());
-    assert_eq!(group.core.holder(3), None);
-    // The last holder is heard of, so nothing is in doubt any more.
-    let b = group.join("b", &[2, 3]);
-    let kept = usize::from(b.shards.contains(&2)) + usize::from(b.shards.contains(&3));
-    assert_eq!(kept, b.shards.len());
-    assert_eq!(group.core.holder(3), Some(&"b".into()));
-
-    let mut group = Group::with(
-        NativeOptions {
-            quiet_until,
-            ..OPTIONS
-        },
-        4,
-    );
-    let a = group.join("a", &[0, 1]);
-    group.now = 9_000;
-    assert_eq!(
-        assignment(group.beat("a", a.generation, &[0, 1])).shards,
-        [0, 1]
-    );
-    group.tick(10_000);
-    assert_eq!(
-        assignment(group.beat("a", a.generation, &[0, 1])).shards,
-        [0, 1, 2, 3]
-    );
-}
-
-#[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
-    let mut group = Group::new(2);
-    let join = Join {
-        member: "a".into(),
-        session: 1,
-        session_ms: 999,
-        rebalance_ms: 1,
-        owned: vec![7, u32::MAX],
-    };
-    let refused = group.give(|ticket| NativeInput::Join { ticket, join }).1;
-    let invalid = MembershipRefused::InvalidSession {
-        asked: 999,
-        min: 1_000,
-        max: 60_000,
-    };
-    assert_eq!(refused[0].outcome, Err(invalid));
-    assert!(group.core.is_empty());
-    for name in ["a", "b", "c"] {
-        group.join(name, &[9, 1]);
-    }
-    assert_eq!(
-        group.try_join("d", 1, &[]),
-        Err(MembershipRefused::Full { limit: 3 })
-    );
-    assert_eq!(group.leave("d"), Err(MembershipRefused::UnknownMember));
-    assert_eq!(group.core.len(), 3);
-}
-
-#[test]
-fn a_closed_group_sends_everybody_away() {
-    let mut group = Group::new(2);
-    let a = group.join("a", &[]);
-    let (waiting, _) = group.park("a", a.generation, &[0, 1], 3_000);
-    let effects = group.give(|_| NativeInput::Close).1;
-    let away = Err(MembershipRefused::NotCoordinator);
-    assert_eq!(outcome(waiting, effects), Some(away.clone()));
-    assert_eq!(group.try_join("a", 2, &[]), away);
-    assert_eq!(group.core.next_deadline(), None);
-}
-
-#[test]
-fn more_shards_are_shared_out_as_they_come() {
-    let mut group = Group::new(1);
-    let a = group.join("a", &[]);
-    let b = group.join("b", &[]);
-    group.give(|_| NativeInput::Shards { count: 4 });
-    assert_eq!(
-        assignment(group.beat("a", a.generation, &[0])).shards.len(),
-        2
-    );
-    assert_eq!(
-        assignment(group.beat("b", b.generation, &[])).shards.len(),
-        2
-    );
 }

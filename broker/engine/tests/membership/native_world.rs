@@ -1,26 +1,17 @@
 //! Members that crash, hang, leave and come back, a network that loses, delays and reorders, a
-//! coordinator that forgets everything: no shard is ever worked on by two, and once things calm down
+//! coordinator that restarts from its log: no shard is ever worked on by two, and once things calm down
 //! every shard is worked on by one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use felix_engine::Ticket;
-use felix_engine::membership::{
-    Assignment, Beat, Join, MembershipRefused, NativeAnswer, NativeGroup, NativeInput,
-    NativeOptions,
-};
-use felix_model::TimeMs;
+use felix_engine::coordinator::{NativeAssignment, NativeRequest};
+use felix_engine::membership::MembershipRefused;
 use proptest::prelude::*;
 
-const SESSION_MS: u64 = 9_000;
-const REBALANCE_MS: u64 = 20_000;
-const OPTIONS: NativeOptions = NativeOptions {
-    session_ms_min: 1_000,
-    session_ms_max: SESSION_MS,
-    members_max: 16,
-    initial_delay_ms: 300,
-    quiet_until: TimeMs::ZERO,
-};
+use super::native::{Group, JOIN, Outcome, SESSION_MS};
+
+const REBALANCE_MS: u64 = 60_000;
 
 /// Small and seeded.
 struct Dice(u64);
@@ -42,7 +33,7 @@ impl Dice {
 #[derive(Debug, Default)]
 struct Member {
     alive: bool,
-    /// Of its latest joining; 0 before.
+    /// The connection of its latest join; 0 before.
     session: u64,
     joined: bool,
     generation: u64,
@@ -75,8 +66,8 @@ impl Member {
         self.joined = false;
     }
 
-    fn follow(&mut self, now: u64, sent: u64, assignment: &Assignment) {
-        if assignment.session != self.session || assignment.generation < self.generation {
+    fn follow(&mut self, now: u64, sent: u64, assignment: &NativeAssignment) {
+        if assignment.generation < self.generation {
             return;
         }
         let give_up_by = self.answered.max(if self.joined { 0 } else { sent }) + REBALANCE_MS;
@@ -93,15 +84,16 @@ impl Member {
     }
 }
 
-type Outcome = Result<NativeAnswer, MembershipRefused>;
+/// A connection, a request, and the shards held.
+type Request = (u64, NativeRequest, Vec<u32>);
 
 struct World {
     dice: Dice,
     now: u64,
     shards: u32,
-    core: NativeGroup,
+    core: Group,
     members: BTreeMap<String, Member>,
-    requests: Vec<(String, Ticket, NativeInput)>,
+    requests: Vec<(String, Ticket, Request)>,
     answers: Vec<(Ticket, Outcome)>,
     owner: BTreeMap<Ticket, String>,
     tickets: u64,
@@ -115,7 +107,7 @@ impl World {
             dice: Dice(seed | 1),
             now: 1,
             shards,
-            core: NativeGroup::new(OPTIONS, shards),
+            core: Group::new(shards),
             members: names.collect(),
             requests: Vec::new(),
             answers: Vec::new(),
@@ -147,26 +139,12 @@ impl World {
     }
 
     fn tick_if_due(&mut self) {
-        if self
-            .core
-            .next_deadline()
-            .is_some_and(|due| due.0 <= self.now)
-        {
-            self.give(NativeInput::Tick);
-        }
+        self.core.pass(self.now - self.core.now);
         for member in self.members.values_mut() {
             if member.alive && member.joined && !member.has_lease(self.now) {
                 member.stop();
             }
             member.draining.retain(|_, by| self.now < *by);
-        }
-    }
-
-    fn give(&mut self, input: NativeInput) {
-        let mut effects = Vec::new();
-        self.core.handle(TimeMs(self.now), input, &mut effects);
-        for effect in effects {
-            self.answers.push((effect.ticket, effect.outcome));
         }
     }
 
@@ -184,26 +162,18 @@ impl World {
         }
         let owned = member.works_on(now).into_iter().collect();
         let input = if member.joined {
-            let beat = Beat {
-                member: name.into(),
-                session: member.session,
+            NativeRequest::Heartbeat {
                 generation: member.generation,
-                owned,
-                wait_ms: self.dice.below(3) * 1_500,
-            };
-            NativeInput::Beat { ticket, beat }
+            }
         } else {
             member.session = self.tickets;
             member.generation = 0;
-            let join = Join {
-                member: name.into(),
-                session: member.session,
-                session_ms: SESSION_MS,
-                rebalance_ms: REBALANCE_MS,
-                owned,
-            };
-            NativeInput::Join { ticket, join }
+            // A join does not overtake an earlier join of the same member.
+            self.requests
+                .retain(|(other, _, (_, request, _))| other != name || *request != JOIN);
+            JOIN
         };
+        let input = (member.session, input, owned);
         member.asked = Some((ticket, now));
         self.owner.insert(ticket, name.to_owned());
         self.requests.push((name.to_owned(), ticket, input));
@@ -214,9 +184,10 @@ impl World {
             return;
         }
         let which = self.dice.below(self.requests.len() as u64) as usize;
-        let (_, _, input) = self.requests.swap_remove(which);
+        let (name, ticket, (connection, request, held)) = self.requests.swap_remove(which);
         if self.calm || !self.dice.once_in(12) {
-            self.give(input);
+            self.answers
+                .push((ticket, self.core.call(&name, connection, request, &held)));
         }
     }
 
@@ -242,8 +213,7 @@ impl World {
             return;
         };
         match outcome {
-            Ok(NativeAnswer::Assignment(assignment)) => member.follow(now, sent, &assignment),
-            Ok(NativeAnswer::Left) => {}
+            Ok(assignment) => member.follow(now, sent, &assignment),
             // It goes on with what it has until its lease is over, and joins anew.
             Err(MembershipRefused::UnknownMember) => member.joined = false,
             Err(_) => member.stop(),
@@ -259,17 +229,10 @@ impl World {
     fn disturb(&mut self, name: &str) {
         match self.dice.below(8) {
             0 => {
-                // The coordinator forgets everything. Its connections end with it, so nothing that
+                // The coordinator restarts. Its connections end with it, so nothing that
                 // was on its way to it arrives; answers that left it may.
                 self.requests.clear();
-                let quiet_until = TimeMs(self.now + SESSION_MS);
-                self.core = NativeGroup::new(
-                    NativeOptions {
-                        quiet_until,
-                        ..OPTIONS
-                    },
-                    self.shards,
-                );
+                self.core.restart();
             }
             1..=3 => {
                 let member = self.members.entry(name.to_owned()).or_default();
@@ -286,11 +249,11 @@ impl World {
                 };
                 member.stop();
                 member.asked = None;
-                let input = NativeInput::Leave {
-                    ticket: Ticket(self.tickets),
-                    member: name.into(),
-                    session: std::mem::take(&mut member.session),
-                };
+                let input = (
+                    std::mem::take(&mut member.session),
+                    NativeRequest::Leave,
+                    Vec::new(),
+                );
                 self.requests
                     .push((name.to_owned(), Ticket(self.tickets), input));
             }
@@ -324,7 +287,7 @@ impl World {
                 .take(1)
                 .for_each(|member| member.alive = true);
         }
-        let until = self.now + 4 * (SESSION_MS + REBALANCE_MS);
+        let until = self.now + 4 * SESSION_MS + REBALANCE_MS;
         while self.now < until {
             self.step();
         }
@@ -338,13 +301,13 @@ impl World {
             .zip(counts.iter().min())
             .map(|(most, least)| most - least);
         assert!(spread <= Some(1), "{counts:?}");
-        let generation = self.core.generation();
+        let written = self.core.log.len();
         for _ in 0..500 {
             self.step();
         }
         assert_eq!(
-            self.core.generation(),
-            generation,
+            self.core.log.len(),
+            written,
             "calm means that nothing changes"
         );
     }

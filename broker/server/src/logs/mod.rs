@@ -6,6 +6,7 @@ mod assign;
 pub(crate) mod cache;
 pub(crate) mod cluster;
 mod commit_wait;
+pub(crate) mod coordinator;
 pub(crate) mod handle;
 pub(crate) mod listing;
 pub(crate) mod log;

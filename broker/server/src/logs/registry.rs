@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use felix_engine::CloseReason;
 use felix_journal::durable;
@@ -35,7 +35,6 @@ pub(crate) struct Registry<S: Spec> {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) common: S::Common,
     handles: Mutex<HashMap<S::Id, Arc<Handle<S>>>>,
-    started: Instant,
     stopping: AtomicBool,
 }
 
@@ -47,7 +46,6 @@ impl<S: Spec> Registry<S> {
             metrics,
             common: S::Common::default(),
             handles: Mutex::default(),
-            started: Instant::now(),
             stopping: AtomicBool::new(false),
         })
     }
@@ -359,10 +357,5 @@ impl<S: Spec> Registry<S> {
     /// Whether the broker is shutting down, so that background work should end.
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
-    }
-
-    /// Time since this broker started.
-    pub(crate) fn elapsed(&self) -> Duration {
-        self.started.elapsed()
     }
 }

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::permissions::check_group;
 use super::quotas::User;
 use super::shared::Shared;
-use crate::logs::stream::{Kind, StreamHandle};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::logs::work_queue::shard::{QueueActor, Reply};
 
 /// A poll that waits. Dropped before it is answered, it is taken back.
@@ -94,14 +94,7 @@ async fn open_actor(
 ) -> Result<Arc<QueueActor>, Failure> {
     let spec = handle.spec();
     let index = handle.index(shard)?;
-    if matches!(spec.kind, Kind::Memory { .. }) {
-        return Err(Failure::new(
-            Code::InvalidRequest,
-            "consumer groups and schedules need a durable stream: this one is in memory",
-        )
-        .with_reason("not_durable"));
-    }
-
+    check_durable(&spec)?;
     if let Some(groups) = handle.open_actor(index).and_then(|actor| actor.groups()) {
         return Ok(groups);
     }
@@ -110,6 +103,14 @@ async fn open_actor(
         .open_groups(handle, index)
         .await
         .map_err(|error| error.failure())
+}
+
+pub(super) fn check_durable(spec: &StreamSpec) -> Result<(), Failure> {
+    if matches!(spec.kind, Kind::Memory { .. }) {
+        let message = "consumer groups and schedules need a durable stream: this one is in memory";
+        return Err(Failure::new(Code::InvalidRequest, message).with_reason("not_durable"));
+    }
+    Ok(())
 }
 
 /// One group in the operator's listing.

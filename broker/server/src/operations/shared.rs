@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
-use felix_model::{CacheId, StreamId, TenantId, TimeMs};
+use felix_model::{CacheId, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
 
 use super::catalogue::Names;
 use super::fair_queue::FairQueue;
-use super::members::Members;
 use super::quotas::{Exceeded, Quotas, TenantUse};
 use super::subscriptions::Subscriptions;
 use crate::config::Config;
 use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
+use crate::logs::coordinator::Coordinators;
 use crate::logs::stream::{StreamHandle, Streams};
 use crate::metrics::{Metrics, as_gauge};
 use crate::path_stats::Paths;
@@ -30,7 +30,7 @@ pub(crate) struct Shared {
     pub(crate) caches: Arc<Caches>,
     pub(crate) queue: Arc<FairQueue>,
     pub(crate) subscriptions: Subscriptions,
-    pub(crate) members: Members,
+    pub(crate) coordinators: Coordinators,
     pub(crate) paths: Arc<Paths>,
     pub(crate) quotas: Quotas,
     pub(crate) port: u16,
@@ -66,11 +66,6 @@ impl Shared {
             FollowerState::Following | FollowerState::Retrying { .. } => Ok(()),
             FollowerState::TooOld { why } => Err(format!("catalogue: {why}")),
         }
-    }
-
-    /// Time since the start, for what does not ask what o'clock it is.
-    pub(crate) fn elapsed(&self) -> TimeMs {
-        TimeMs(u64::try_from(self.shards.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Where clients are told to find this broker.

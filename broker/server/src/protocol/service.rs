@@ -7,7 +7,6 @@ use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
 use felix_wire::negotiate::{Features, Served};
 
-use super::extensions::kafka_groups::KafkaGroups;
 use super::forward::Dialer;
 use super::login::{Login, Logins, Over};
 use super::principals::Principals;
@@ -22,7 +21,6 @@ pub(crate) struct Service {
     pub(crate) served: Served,
     /// `None` on a standalone broker.
     pub(crate) dialer: Option<Arc<dyn Dialer>>,
-    pub(crate) kafka_groups: KafkaGroups,
     pub(super) principals: Principals,
     pub(crate) logins: Arc<Logins>,
 }
@@ -33,7 +31,6 @@ impl Service {
             shared,
             dialer,
             served: served(),
-            kafka_groups: KafkaGroups::default(),
             principals: Principals::default(),
             logins: Arc::default(),
         })
@@ -45,7 +42,7 @@ impl Service {
             return;
         }
         self.shared.metrics.standings_revoked.increment(1);
-        self.shared.members.expel(self.shared.elapsed(), login.id);
+        self.shared.coordinators.expel(login.id);
         let holder = login.holder().principal;
         tracing::info!(
             tenant = %holder.tenant,

@@ -149,7 +149,7 @@ fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>) {
 
 fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {
     if *id == StreamId::kafka_groups() {
-        return Some(crate::protocol::extensions::kafka_groups::spec());
+        return Some(crate::logs::coordinator::spec());
     }
     let record = catalogue.stream(
         id.tenant.as_str(),

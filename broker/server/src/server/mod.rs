@@ -25,12 +25,12 @@ use crate::clock::now;
 use crate::config::{Config, ConfigRefused};
 use crate::limits::{DRAIN_TIMEOUT, EXPIRY_LOOK_INTERVAL};
 use crate::logs::cache::Caches;
+use crate::logs::coordinator::Coordinators;
 use crate::logs::log::Store;
 use crate::logs::stream::Streams;
 use crate::metrics::Metrics;
 use crate::operations::catalogue::Names;
 use crate::operations::fair_queue::FairQueue;
-use crate::operations::members::Members;
 use crate::operations::quotas::Quotas;
 use crate::operations::shared::Shared;
 use crate::operations::subscriptions::Subscriptions;
@@ -200,7 +200,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     })?;
     let shards = Streams::new(store.clone(), Arc::clone(&metrics));
     let shared = Arc::new(Shared {
-        members: Members::new(&shards),
+        coordinators: Coordinators::default(),
         caches: Caches::new(store, Arc::clone(&metrics)),
         shards,
         queue: FairQueue::new(config.inflight_bytes),
@@ -353,7 +353,6 @@ impl Running {
         });
         self.every(UPKEEP_INTERVAL, |shared| {
             shared.shards.time_out();
-            shared.members.tick(shared.elapsed());
             shared.metrics.upkeep();
         });
         let service = Arc::clone(&self.service);
@@ -371,9 +370,8 @@ impl Running {
             shared.caches.repair_damaged();
         });
         self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
-        let service = Arc::clone(&self.service);
-        self.every(RETENTION_INTERVAL, move |shared| {
-            service.kafka_groups.sweep(&shared.names.catalogue())
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.coordinators.sweep(&shared.names.catalogue())
         });
         self.every(EXPIRY_INTERVAL, |shared| shared.caches.expire());
         self.every(CACHES_INTERVAL, |shared| {

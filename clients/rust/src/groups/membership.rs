@@ -65,7 +65,7 @@ pub(super) struct Membership {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Out,
-    /// Joined, on this connection.
+    /// Joined, and last answered on this connection.
     In {
         generation: u64,
         connection: Option<usize>,
@@ -106,7 +106,7 @@ impl Membership {
                 Ok(assigned) => {
                     self.state = State::In {
                         generation: assigned.generation,
-                        connection: self.joined_on().or(connection),
+                        connection,
                     };
                     let again = Duration::from_millis(assigned.heartbeat_ms.into());
                     return Ok(Assigned {
@@ -130,7 +130,7 @@ impl Membership {
         }
     }
 
-    fn joined_on(&self) -> Option<usize> {
+    fn last_connection(&self) -> Option<usize> {
         match self.state {
             State::In { connection, .. } => connection,
             State::Out | State::Alone => None,
@@ -141,7 +141,8 @@ impl Membership {
     /// joined on is gone. On the same connection it is another process that took its name.
     fn may_join_again(&self, refused: &Refused, connection: Option<usize>) -> bool {
         let replaced = refused.reason.as_deref() == Some("member_replaced");
-        matches!(self.state, State::In { .. }) && (!replaced || self.joined_on() != connection)
+        matches!(self.state, State::In { .. })
+            && (!replaced || self.last_connection() != connection)
     }
 
     async fn ask_to_join(&self, held: &BTreeSet<u32>) -> Result<MemberAssigned, CallFailed> {

@@ -240,7 +240,7 @@ pub(crate) async fn hand_over(state: &mut StreamState, gathered: Gathered) {
             Family::Caches => caches::turn(state, turn).await,
             Family::Groups => groups::calls(state, turn).await,
             Family::Commits => commits::turn(state, turn).await,
-            Family::Members => members::turn(state, turn).await,
+            Family::Members => members::turn(state, turn),
             Family::Raw => raw::turn(state, turn).await,
             Family::KafkaGroups => kafka_groups::calls(state, turn).await,
         }

@@ -1,92 +1,106 @@
-//! The binary calls `member join`, `member heartbeat` and `member leave`.
+//! Decodes and answers the calls about the members of native groups.
 
+use std::sync::Arc;
+
+use felix_auth::Principal;
+use felix_engine::coordinator::{NativeAssignment, NativeRequest, Origin};
 use felix_model::StreamId;
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::requests::{Ask, List, MemberAssigned, MemberLeft, Reply, Text};
+use felix_wire::extension::requests::{
+    Ask, List, MemberAssigned, MemberLeft, MemberListed, MemberListing, Reply,
+};
 
 use super::calls::Turn;
-use crate::operations::members::{Answer, MemberCaller, Op, call};
+use crate::operations::members::Members;
+use crate::operations::shared::Shared;
 use crate::protocol::stream::StreamState;
 
-/// Carries out the calls on one stream that came in one turn, in their order.
-pub(crate) async fn turn(state: &StreamState, turn: Turn) {
+/// Carries out the calls on a task of their own, so that a coordinator's failover delays no polls or acks.
+pub(crate) fn turn(state: &StreamState, turn: Turn) {
     let Turn { names, asks } = turn;
     let id = state.name(names.tenant(), names.namespace(), names.stream());
-    for (ask, caller) in asks {
-        let outcome = match &id {
-            Ok(id) => one(state, id, ask).await,
-            Err(failure) => Err(failure.clone()),
-        };
-        caller.answer(outcome.map_err(Into::into));
-    }
+    let (shared, principal) = (Arc::clone(&state.conn.shared), Arc::clone(&state.principal));
+    let origin = Origin {
+        connection: state.conn.id,
+        login: state.login.id,
+    };
+    tokio::spawn(async move {
+        for (ask, caller) in asks {
+            let outcome = match &id {
+                Ok(id) => one(&shared, &principal, id, origin, ask).await,
+                Err(failure) => Err(failure.clone()),
+            };
+            caller.answer(outcome.map_err(Into::into));
+        }
+    });
 }
 
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "calls of other families are never handed over here"
 )]
-async fn one(state: &StreamState, id: &StreamId, ask: Ask) -> Result<Reply, Failure> {
-    match ask {
+async fn one(
+    shared: &Arc<Shared>,
+    principal: &Principal,
+    id: &StreamId,
+    origin: Origin,
+    ask: Ask,
+) -> Result<Reply, Failure> {
+    let open = |group| Members::open(shared, principal, id, group);
+    Ok(match &ask {
         Ask::MemberJoin(ask) => {
-            let op = Op::Join {
-                session_ms: u64::from(ask.session_ms),
-                held: ask.held.iter().collect(),
+            let group = open(ask.group.as_str()).await?;
+            let join = NativeRequest::Join {
+                session_ms: ask.session_ms.into(),
             };
-            let answer = asked(state, id, (&ask.group, &ask.member), op).await?;
-            assigned(answer).map(Reply::MemberJoin)
+            let answer = group.call(ask.member.as_str(), origin, join, ask.held.iter().collect());
+            Reply::MemberJoin(assigned(&group, answer.await?))
         }
         Ask::MemberHeartbeat(ask) => {
-            let op = Op::Heartbeat {
+            let group = open(ask.group.as_str()).await?;
+            let beat = NativeRequest::Heartbeat {
                 generation: ask.generation,
-                held: ask.held.iter().collect(),
             };
-            let answer = asked(state, id, (&ask.group, &ask.member), op).await?;
-            assigned(answer).map(Reply::MemberHeartbeat)
+            let answer = group.call(ask.member.as_str(), origin, beat, ask.held.iter().collect());
+            Reply::MemberHeartbeat(assigned(&group, answer.await?))
         }
         Ask::MemberLeave(ask) => {
-            match asked(state, id, (&ask.group, &ask.member), Op::Leave).await? {
-                Answer::Left { existed } => Ok(Reply::MemberLeave(MemberLeft { existed })),
-                Answer::Assigned { .. } => Err(mixed_up()),
-            }
+            let group = open(ask.group.as_str()).await?;
+            let existed = match group
+                .call(
+                    ask.member.as_str(),
+                    origin,
+                    NativeRequest::Leave,
+                    Vec::new(),
+                )
+                .await
+            {
+                Ok(_) => true,
+                Err(failure) if failure.reason() == Some("unknown_member") => false,
+                Err(failure) => return Err(failure),
+            };
+            Reply::MemberLeave(MemberLeft { existed })
         }
-        _ => Err(mixed_up()),
+        Ask::MemberList(ask) => {
+            let members = open(ask.group.as_str()).await?.list().into_iter();
+            let members = members.map(|(member, shards, silent_ms)| MemberListing {
+                member: member.as_str().into(),
+                silent_ms,
+                assigned: List::build(shards).unwrap_or_default(),
+            });
+            Reply::MemberList(MemberListed {
+                members: List::build(members).unwrap_or_default(),
+            })
+        }
+        _ => return Err(Failure::new(Code::Internal, "not a call about members")),
+    })
+}
+
+fn assigned(group: &Members, assignment: NativeAssignment) -> MemberAssigned {
+    MemberAssigned {
+        generation: assignment.generation,
+        shards: group.shards(),
+        heartbeat_ms: u32::try_from(assignment.heartbeat_ms).unwrap_or(u32::MAX),
+        assigned: List::build(assignment.shards).unwrap_or_default(),
     }
-}
-
-async fn asked(
-    state: &StreamState,
-    id: &StreamId,
-    (group, member): (&Text, &Text),
-    op: Op,
-) -> Result<Answer, Failure> {
-    let asker = MemberCaller {
-        connection: state.conn.id,
-        login: state.login.id,
-        principal: &state.principal,
-        group: group.as_str(),
-        member: member.as_str(),
-    };
-    call(&state.conn.shared, id, asker, op).await
-}
-
-fn assigned(answer: Answer) -> Result<MemberAssigned, Failure> {
-    match answer {
-        Answer::Assigned {
-            generation,
-            shards,
-            heartbeat_ms,
-            assigned,
-        } => Ok(MemberAssigned {
-            generation,
-            shards,
-            heartbeat_ms: u32::try_from(heartbeat_ms).unwrap_or(u32::MAX),
-            assigned: List::build(assigned)
-                .map_err(|error| Failure::new(Code::Internal, error.to_string()))?,
-        }),
-        Answer::Left { .. } => Err(mixed_up()),
-    }
-}
-
-fn mixed_up() -> Failure {
-    Failure::new(Code::Internal, "the answer is to something else")
 }

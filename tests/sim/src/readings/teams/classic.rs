@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use felix_engine::Ticket;
-use felix_engine::kafka_groups::GroupAnswer;
+use felix_engine::coordinator::GroupAnswer;
 use felix_engine::membership::{
     ClassicAnswer, ClassicInput, ClassicJoin, ClassicSync, MembershipRefused, Protocol, Who,
 };

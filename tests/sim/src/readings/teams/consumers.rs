@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use felix_engine::kafka_groups::{Beat, GroupView};
+use felix_engine::coordinator::{Beat, GroupView};
 use felix_engine::membership::Who;
 use felix_model::TimeMs;
 

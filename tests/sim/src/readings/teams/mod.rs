@@ -12,7 +12,7 @@ mod consumers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use felix_engine::kafka_groups::{
+use felix_engine::coordinator::{
     Change, ConsumerOptions, Coordinator, GroupAnswer, GroupEffect, GroupId, GroupOptions,
     OffsetCommit, Partition, Position, Replay, Topic, TopicName,
 };

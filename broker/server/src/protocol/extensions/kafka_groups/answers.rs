@@ -1,6 +1,6 @@
 //! What the core decided, as replies.
 
-use felix_engine::kafka_groups::{HeartbeatRefused, MemberAssignment, NotCommitted, Partition};
+use felix_engine::coordinator::{HeartbeatRefused, MemberAssignment, NotCommitted, Partition};
 use felix_engine::membership::{ClassicAnswer, Joined, MembershipRefused, Who};
 use felix_wire::extension::raw::{
     ConsumerHeld, ConsumerTopic, KafkaCommits, KafkaForgotten, KafkaHeartbeaten, KafkaJoined,

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_engine::kafka_groups::{
-    Assignor, Beat, GroupId, HeartbeatRefused, Partition, Topic, TopicName,
-};
+use felix_engine::coordinator::{Assignor, Beat, GroupId, Partition, Topic, TopicName};
 use felix_engine::membership::{
     ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
 };
@@ -14,8 +12,8 @@ use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawErr
 use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
 
 use super::answers::{Parked, held, not_held, refuse_join};
-use super::coordinator::CoordinatorShard;
-use super::{OPTIONS, describe, number, offsets};
+use super::{describe, offsets};
+use crate::logs::coordinator::{CoordinatorShard, OPTIONS, number};
 use crate::protocol::extensions::calls::{Caller, Turn};
 use crate::protocol::extensions::raw::{failure, own_tenant};
 use crate::protocol::stream::StreamState;
@@ -133,11 +131,9 @@ pub(super) async fn coordinator(
         group: group.to_owned(),
     };
     let shared = &state.conn.shared;
-    let group_shard = state
-        .conn
-        .service
-        .kafka_groups
-        .group_shard(shared, &group_id)
+    let group_shard = shared
+        .coordinators
+        .of_group(&shared.shards, &group_id)
         .await;
     let group_shard = group_shard.map_err(|error| {
         if error.code() == Some(Code::NotLeader) {
@@ -199,9 +195,12 @@ async fn classic(
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
-    group_shard.park(parked, caller, |now, core, ticket, effects| {
-        core.classic(now, &group_id, input(ticket), effects);
-    });
+    group_shard.park(
+        |now, core, ticket, effects| {
+            core.classic(now, &group_id, input(ticket), effects);
+        },
+        move |answer| caller.answer(Ok(parked.answer(answer))),
+    );
     Ok(())
 }
 
@@ -363,11 +362,16 @@ async fn heartbeat(
                 width: record.shards,
             })
     };
-    let told =
-        |heard: Result<_, HeartbeatRefused>| reply(held(heard, OPTIONS.consumer.heartbeat_ms));
-    let failed = told(Err(MembershipRefused::NotCoordinator.into()));
-    group_shard.beat(caller, failed, |now, core, effects| {
-        told(core.beat(now, &group_id, beat, &find, effects))
-    });
+    group_shard.decide(
+        |now, core, effects| core.beat(now, &group_id, beat, &find, effects),
+        move |answer, committed| {
+            let answer = if committed {
+                answer
+            } else {
+                Err(MembershipRefused::NotCoordinator.into())
+            };
+            caller.answer(Ok(reply(held(answer, OPTIONS.consumer.heartbeat_ms))));
+        },
+    );
     Ok(())
 }

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_engine::kafka_groups::{ConsumerState, GroupId, GroupState, GroupView, TopicName};
+use felix_engine::coordinator::{ConsumerState, GroupId, GroupState, GroupView, TopicName};
 use felix_engine::membership::ClassicState;
 use felix_model::ShardIndex;
+use felix_model::routing::KAFKA_GROUP_SHARDS;
 use felix_wire::extension::raw::{
     ConsumerDescribed, ConsumerGroup, ConsumerMember, KafkaDescribed, KafkaGroup, KafkaList,
     KafkaListed, KafkaListing, KafkaMember, RawError, StreamName,
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
-use super::SHARDS;
 use super::answers::{instance, list, text, topics};
 use super::calls::{Unanswered, coordinator, may};
 use crate::protocol::extensions::calls::Caller;
@@ -205,12 +205,10 @@ pub(super) async fn list_groups(
         wanted.is_empty() || names.any(|name| name.as_str().eq_ignore_ascii_case(is))
     };
     let mut found: BTreeMap<String, KafkaListing> = BTreeMap::new();
-    for shard in 0..SHARDS {
-        let group_shard = match state
-            .conn
-            .service
-            .kafka_groups
-            .group_shard_at(&shared, ShardIndex(shard))
+    for shard in 0..KAFKA_GROUP_SHARDS {
+        let group_shard = match shared
+            .coordinators
+            .of_shard(&shared.shards, ShardIndex(shard))
             .await
         {
             Ok(group_shard) => group_shard,

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use felix_auth::{Action, Resource};
-use felix_engine::kafka_groups::{
-    GroupId, GroupView, METADATA_BYTES_MAX, OffsetCommit, Partition, Position,
+use felix_engine::coordinator::{
+    GroupId, GroupView, METADATA_BYTES_MAX, NotCommitted, OffsetCommit, Partition, Position,
 };
 use felix_engine::membership::Who;
 use felix_model::StreamId;
@@ -16,8 +16,8 @@ use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
 use super::answers::{Reply, list, not_committed, text};
 use super::calls::{Unanswered, coordinator};
-use super::number;
 use crate::clock::now;
+use crate::logs::coordinator::{CoordinatorShard, number};
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
@@ -91,13 +91,15 @@ pub(super) async fn commit(
         generation: ask.generation,
         positions,
     };
-    group_shard.write(caller, |core| match core.commit(&group_id, &commit) {
-        Ok(changes) => (changes, Reply::Commit(errors)),
-        Err(why) => {
-            let error = not_committed(&why).number();
-            let refused = errors.into_iter();
-            let refused = refused.map(|wrong| if wrong == 0 { error } else { wrong });
-            (Vec::new(), Reply::Commit(refused.collect()))
+    group_shard.write(answer(caller), |core| {
+        match core.commit(&group_id, &commit) {
+            Ok(changes) => (changes, Reply::Commit(errors)),
+            Err(why) => {
+                let error = not_committed(&why).number();
+                let refused = errors.into_iter();
+                let refused = refused.map(|wrong| if wrong == 0 { error } else { wrong });
+                (Vec::new(), Reply::Commit(refused.collect()))
+            }
         }
     });
     Ok(())
@@ -247,7 +249,7 @@ pub(super) async fn forget(
             }
         }
     }
-    group_shard.write(caller, |core| {
+    group_shard.write(answer(caller), |core| {
         match core.forget_positions(&group_id, &partitions) {
             Ok(changes) => (changes, Reply::Forget(errors)),
             Err(why) => {
@@ -337,7 +339,7 @@ pub(super) async fn delete(
             Err(failure) => RawError::of(&failure.into()).number(),
             Ok((group_id, group_shard)) => {
                 let foreign = foreign(state, &group_id);
-                group_shard.delete(&group_id, &foreign).await
+                delete_group(&group_shard, &group_id, &foreign).await
             }
         });
     }
@@ -345,6 +347,41 @@ pub(super) async fn delete(
         errors: list(errors),
     })));
     Ok(())
+}
+
+/// Deletes a group that has no members and no positions in `foreign` streams. Returns an error number, or 0.
+async fn delete_group(
+    coordinator: &CoordinatorShard,
+    group_id: &GroupId,
+    foreign: &HashSet<u64>,
+) -> i16 {
+    let unavailable = RawError::CoordinatorNotAvailable.number();
+    let (sender, outcome) = tokio::sync::oneshot::channel();
+    let done = move |error, committed| {
+        let _ = sender.send(if committed { error } else { unavailable });
+    };
+    coordinator.write(done, |core| {
+        let mut positions = core.positions(group_id).into_iter().flatten();
+        if positions.any(|(partition, _)| foreign.contains(&partition.number)) {
+            return (Vec::new(), RawError::GroupAuthorizationFailed.number());
+        }
+        match core.delete(group_id) {
+            Ok(changes) => (changes, 0),
+            Err(NotCommitted::Membership(_)) => (Vec::new(), RawError::NonEmptyGroup.number()),
+            Err(why) => (Vec::new(), not_committed(&why).number()),
+        }
+    });
+    outcome.await.unwrap_or(unavailable)
+}
+
+fn answer(caller: Caller) -> impl FnOnce(Reply, bool) {
+    move |reply, committed| {
+        caller.answer(Ok(if committed {
+            reply.done()
+        } else {
+            reply.failed()
+        }))
+    }
 }
 
 /// The numbers of all streams of a group's tenant that are there and in which the caller may not delete the group: nobody deletes

@@ -1,4 +1,4 @@
-//! A group in which the broker shares out (KIP-848).
+//! Assigns partitions to the members of a KIP-848 or native group.
 //!
 //! Three epochs: the group's grows when members or what they read change; the target's is that of the group when the shares
 //! were last decided; a member's is that of the target once it has given back everything that is not in its share. A
@@ -10,6 +10,7 @@
 //! before a member hears of it.
 
 mod member;
+mod native;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use felix_model::TimeMs;
 
 use self::member::Member;
 pub use self::member::MemberRecord;
+pub use self::native::{NativeAssignment, NativeCall, NativeRequest, NativeSession, Origin};
 pub use self::types::{
     Beat, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused, MemberAssignment,
     Topic, TopicName,
@@ -36,6 +38,8 @@ pub struct Consumer {
     instances: BTreeMap<MemberId, MemberId>,
     /// Members that are not as they were when they were last taken.
     touched: BTreeSet<MemberId>,
+    /// Native members get no shards before this time, because others may be about to join.
+    assign_from: TimeMs,
 }
 
 impl Consumer {
@@ -48,6 +52,7 @@ impl Consumer {
             members: BTreeMap::new(),
             instances: BTreeMap::new(),
             touched: BTreeSet::new(),
+            assign_from: TimeMs::ZERO,
         }
     }
 
@@ -118,6 +123,7 @@ impl Consumer {
 
     /// Takes out who was silent for too long, or takes too long to give back.
     pub fn pass(&mut self, now: TimeMs) {
+        self.end_native_revocations(now);
         let late = |member: &Member| {
             member.expires <= now || member.revoke_until.is_some_and(|until| until <= now)
         };
@@ -264,6 +270,7 @@ impl Consumer {
                     epoch: 0,
                     epoch_before: 0,
                     is_away: false,
+                    native: None,
                     // It holds nothing: what it had is free.
                     assigned: BTreeSet::new(),
                     revoking: BTreeSet::new(),
@@ -273,6 +280,7 @@ impl Consumer {
                 knows_epoch: false,
                 expires: now.plus(self.options.session_ms),
                 revoke_until: None,
+                origin: None,
             },
         );
         Ok(!same)
@@ -388,13 +396,7 @@ impl Consumer {
         id: &MemberId,
         is_full: bool,
     ) -> Result<MemberAssignment, HeartbeatRefused> {
-        let taken: BTreeSet<Partition> = self
-            .members
-            .iter()
-            .filter(|(other, _)| *other != id)
-            .flat_map(|(_, member)| member.kept.assigned.union(&member.kept.revoking))
-            .copied()
-            .collect();
+        let taken = self.held_by_others(id);
         let target_epoch = self.target_epoch;
         let member = self
             .members
@@ -406,6 +408,13 @@ impl Consumer {
             epoch: member.kept.epoch.into(),
             assigned: news.then(|| member.kept.assigned.clone()),
         })
+    }
+
+    fn held_by_others(&self, id: &MemberId) -> BTreeSet<Partition> {
+        self.owners()
+            .filter(|(owner, _)| *owner != id)
+            .map(|(_, partition)| partition)
+            .collect()
     }
 
     /// What the log is to have of a member, if it is one.

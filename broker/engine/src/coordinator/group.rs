@@ -22,6 +22,16 @@ pub struct GroupId {
     pub group: String,
 }
 
+impl GroupId {
+    /// A native group of the stream with this number. No tenant's name has a slash, so Kafka clients cannot reach it.
+    pub fn native(tenant: &str, stream: u64, group: &str) -> Self {
+        Self {
+            tenant: format!("{tenant}/native"),
+            group: format!("{stream:016x}/{group}"),
+        }
+    }
+}
+
 /// Who shares out in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

@@ -1,4 +1,4 @@
-//! Coordinates Kafka consumer groups: their members and committed offsets.
+//! Assigns shards to the members of native and Kafka groups, and keeps the committed offsets of Kafka groups.
 //!
 //! One [`Coordinator`] has the groups of one shard of the stream `_groups`. It decides about a call with a time and answers
 //! it, parks it, or says what is to be written; what was written is applied when the log has it. [`Replay`] makes a
@@ -10,7 +10,7 @@ mod assign;
 mod change;
 mod classic_record;
 mod consumer;
-mod coordinator;
+mod core;
 mod group;
 mod member_record;
 mod offsets;
@@ -20,9 +20,10 @@ pub use self::assign::{Assignor, Partition, Wish, share_out};
 pub use self::change::{BadChange, Change, GroupRecord};
 pub use self::consumer::{
     Beat, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused,
-    MemberAssignment, MemberRecord, Topic, TopicName,
+    MemberAssignment, MemberRecord, NativeAssignment, NativeCall, NativeRequest, NativeSession,
+    Origin, Topic, TopicName,
 };
-pub use self::coordinator::Coordinator;
+pub use self::core::Coordinator;
 pub use self::group::{
     GroupAnswer, GroupEffect, GroupId, GroupOptions, GroupState, GroupView, Kind,
 };

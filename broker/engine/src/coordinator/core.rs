@@ -6,7 +6,10 @@ use felix_model::TimeMs;
 
 use super::assign::Partition;
 use super::change::Change;
-use super::consumer::{Beat, HeartbeatRefused, MemberAssignment, Topic, TopicName};
+use super::consumer::{
+    Beat, Consumer, HeartbeatRefused, MemberAssignment, NativeAssignment, NativeCall,
+    NativeRequest, Topic, TopicName,
+};
 use super::group::{Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Version};
 use super::offsets::{NotCommitted, OffsetCommit, Position};
 use crate::input::Ticket;
@@ -240,29 +243,74 @@ impl Coordinator {
         find: &dyn Fn(&TopicName) -> Option<Topic>,
         effects: &mut Vec<GroupEffect>,
     ) -> Result<MemberAssignment, HeartbeatRefused> {
-        let joins = beat.epoch == 0;
+        let consumer = self
+            .consumer(id, beat.epoch == 0)?
+            .ok_or(HeartbeatRefused::OtherKind)?;
+        let member = beat.who.member.clone();
+        let held = consumer.beat(now, beat, find);
+        self.follow(now, id, &Told::Member(member), effects);
+        held
+    }
+
+    /// Handles a call of a native member. Its answer must wait for the write that this may push.
+    ///
+    /// # Errors
+    /// [`MembershipRefused`].
+    pub fn native(
+        &mut self,
+        now: TimeMs,
+        id: &GroupId,
+        call: &NativeCall,
+        effects: &mut Vec<GroupEffect>,
+    ) -> Result<NativeAssignment, MembershipRefused> {
+        let joins = matches!(call.request, NativeRequest::Join { .. });
+        let assignment = self
+            .consumer(id, joins)?
+            .ok_or(MembershipRefused::InconsistentProtocol)?
+            .native(now, call);
+        self.follow(now, id, &Told::Member(call.member.clone()), effects);
+        assignment
+    }
+
+    /// Removes the native members that use a revoked login.
+    pub fn expel(&mut self, now: TimeMs, login: u64, effects: &mut Vec<GroupEffect>) {
+        let mut changed = Vec::new();
+        for (id, group) in &mut self.groups {
+            if let Members::Consumer(consumer) = &mut group.members
+                && consumer.expel(now, login)
+            {
+                changed.push(id.clone());
+            }
+        }
+        for id in changed {
+            self.follow(now, &id, &Told::Nobody, effects);
+        }
+    }
+
+    /// The group, which is created for a member that joins. `None` if it has classic members.
+    fn consumer(
+        &mut self,
+        id: &GroupId,
+        joins: bool,
+    ) -> Result<Option<&mut Consumer>, MembershipRefused> {
         if !self.groups.contains_key(id) {
             if !joins {
-                return Err(MembershipRefused::UnknownMember.into());
+                return Err(MembershipRefused::UnknownMember);
             }
             self.has_room(&id.tenant)?;
         }
         let options = self.options;
         let known = self.group(id);
-        if let Members::Classic(classic) = &known.members {
-            if !classic.is_empty() {
-                return Err(HeartbeatRefused::OtherKind);
-            }
+        if let Members::Classic(classic) = &known.members
+            && classic.is_empty()
+        {
             known.members = Members::after(&options, Kind::Consumer, classic.generation());
             known.protocol_type = "consumer".to_owned();
         }
-        let Members::Consumer(consumer) = &mut known.members else {
-            return Err(HeartbeatRefused::OtherKind);
-        };
-        let member = beat.who.member.clone();
-        let held = consumer.beat(now, beat, find);
-        self.follow(now, id, &Told::Member(member), effects);
-        held
+        Ok(match &mut known.members {
+            Members::Consumer(consumer) => Some(consumer),
+            Members::Classic(_) => None,
+        })
     }
 
     /// Lets time pass for every group whose time has come.

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::super::assign::{Assignor, Partition, Wish};
+use super::native::{NativeSession, Origin};
 use super::types::{ConsumerMemberView, HeartbeatRefused, Topic, TopicName};
 use crate::membership::{MemberId, Who};
 
 /// What the log has of a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRecord {
     /// The name that it keeps when it starts again.
     pub instance: Option<MemberId>,
@@ -37,6 +38,8 @@ pub struct MemberRecord {
     pub revoking: BTreeSet<Partition>,
     /// What it is to hold.
     pub target: BTreeSet<Partition>,
+    /// Set for a member of a native group.
+    pub native: Option<NativeSession>,
 }
 
 #[derive(Debug)]
@@ -49,6 +52,8 @@ pub(super) struct Member {
     pub(super) expires: TimeMs,
     /// Until when it may take to give back.
     pub(super) revoke_until: Option<TimeMs>,
+    /// Where a native member last called from. Unknown after a restart.
+    pub(super) origin: Option<Origin>,
 }
 
 impl Member {
@@ -61,11 +66,16 @@ impl Member {
             knows_epoch: false,
             expires: TimeMs(0),
             revoke_until: None,
+            origin: None,
         }
     }
 
     pub(super) fn resume(&mut self, now: TimeMs, session_ms: u64) {
-        self.expires = now.plus(session_ms);
+        self.expires = now.plus(
+            self.kept
+                .native
+                .map_or(session_ms, |native| native.timeout_ms),
+        );
         if !self.kept.revoking.is_empty() {
             self.revoke_until = Some(now.plus(self.kept.rebalance_ms.max(1)));
         }

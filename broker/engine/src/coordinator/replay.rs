@@ -4,7 +4,7 @@ use felix_model::TimeMs;
 
 use super::change::{Change, GroupRecord};
 use super::consumer::MemberRecord;
-use super::coordinator::Coordinator;
+use super::core::Coordinator;
 use super::group::{GroupId, GroupOptions, Kind, Members};
 use crate::membership::{ClassicGroup, MemberId};
 

@@ -1,11 +1,12 @@
-//! Encodes the record of one member of a KIP-848 group.
+//! Encodes the record of one member of a KIP-848 or native group.
 //!
 //! ```text
-//! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range), instance text, rack text,
+//! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range, 32 native), instance text, rack text,
 //! rebalance_ms u64, client text, host text, epoch u32, epoch_before u32,
 //! reads u32 times: namespace text, stream text, is_known u8, number u64 and width u32 if so,
 //! then what it may hold, what it has to give back and what it is to hold, each:
 //! streams u32 times: number u64, shards u32 times: shard u32
+//! then for a native member: session timeout ms u64, epoch of its join u32
 //! text: length u16, UTF-8
 //! ```
 //!
@@ -17,13 +18,14 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::assign::{Assignor, Partition};
 use super::change::{BadChange, text};
-use super::consumer::{MemberRecord, Topic, TopicName};
+use super::consumer::{MemberRecord, NativeSession, Topic, TopicName};
 
 const INSTANCE: u8 = 1;
 const RACK: u8 = 2;
 const ASSIGNOR: u8 = 4;
 const AWAY: u8 = 8;
 const RANGE: u8 = 16;
+const NATIVE: u8 = 32;
 
 pub(super) const BAD: BadChange = BadChange { what: "a member" };
 
@@ -34,6 +36,7 @@ pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
             | flag(kept.rack.is_some(), RACK)
             | flag(kept.assignor.is_some(), ASSIGNOR)
             | flag(kept.is_away, AWAY)
+            | flag(kept.native.is_some(), NATIVE)
             | flag(kept.assignor == Some(Assignor::Range), RANGE),
     );
     let instance = kept.instance.as_ref().map(|it| it.as_str());
@@ -57,6 +60,10 @@ pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
     }
     for partitions in [&kept.assigned, &kept.revoking, &kept.target] {
         put_partitions(to, partitions);
+    }
+    if let Some(native) = kept.native {
+        to.put_u64(native.timeout_ms);
+        to.put_u32(native.joined);
     }
 }
 
@@ -84,6 +91,13 @@ pub(super) fn read(from: &mut &[u8]) -> Result<MemberRecord, BadChange> {
         assigned: partitions(from)?,
         revoking: partitions(from)?,
         target: partitions(from)?,
+        native: match has(NATIVE) {
+            true => Some(NativeSession {
+                timeout_ms: from.try_get_u64().map_err(|_| BAD)?,
+                joined: number(from)?,
+            }),
+            false => None,
+        },
     })
 }
 
@@ -198,6 +212,10 @@ mod tests {
             assigned: sets.0,
             revoking: sets.1,
             target: sets.2,
+            native: numbers.3.then_some(NativeSession {
+                timeout_ms: numbers.0,
+                joined: numbers.2,
+            }),
         })
     }
 

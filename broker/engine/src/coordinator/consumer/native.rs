@@ -1,0 +1,264 @@
+//! Serves the members of native groups with the assignment and the records of KIP-848 groups.
+//!
+//! A native member differs in three ways. It chooses its session timeout. A process that joins under its name replaces
+//! it. And every change of its shards has a new epoch, so that a delayed heartbeat gives nothing back.
+
+use std::collections::BTreeSet;
+
+use felix_model::TimeMs;
+
+use super::member::Member;
+use super::{Consumer, MemberRecord, Partition, Topic, TopicName};
+use crate::membership::{MemberId, MembershipRefused};
+
+/// A shorter session would take a slow network for a crash, and a longer one would leave shards idle for too long.
+const SESSION_MS: (u64, u64) = (1_000, 300_000);
+
+/// How long a member may take to give a shard back.
+const REVOKE_MS: u64 = 60_000;
+
+/// How long the first member waits for others, and how soon a member that waits for shards calls again.
+const WAIT_MS: u64 = 250;
+
+/// One for each shard of the widest stream.
+const MEMBERS_MAX: usize = 1_024;
+
+/// The stored session of a native member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NativeSession {
+    /// How long the member may be silent.
+    pub timeout_ms: u64,
+    /// The epoch of its join. A heartbeat with a lower one comes from a replaced process.
+    pub joined: u32,
+}
+
+/// Where a call came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The connection.
+    pub connection: u64,
+    /// The login on it.
+    pub login: u64,
+}
+
+/// A call of a native member.
+#[derive(Clone, Debug)]
+pub struct NativeCall {
+    /// The member.
+    pub member: MemberId,
+    /// Where it calls from.
+    pub origin: Origin,
+    /// The group's stream.
+    pub stream: (TopicName, Topic),
+    /// The shards that it is working on.
+    pub held: Vec<u32>,
+    /// What it wants.
+    pub request: NativeRequest,
+}
+
+/// What a native member wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NativeRequest {
+    /// Joins, and keeps the held shards that nobody else has.
+    Join {
+        /// How long it may be silent.
+        session_ms: u64,
+    },
+    /// Stays in the group.
+    Heartbeat {
+        /// The generation of the last assignment that it received.
+        generation: u64,
+    },
+    /// Leaves, having stopped all work.
+    Leave,
+}
+
+/// The shards that a native member may work on. Empty once it has left.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NativeAssignment {
+    /// Grows whenever the shards change.
+    pub generation: u64,
+    /// Ascending.
+    pub shards: Vec<u32>,
+    /// When the next heartbeat is due.
+    pub heartbeat_ms: u64,
+}
+
+impl NativeCall {
+    fn held(&self) -> BTreeSet<Partition> {
+        let number = self.stream.1.number;
+        self.held
+            .iter()
+            .map(|&shard| Partition { number, shard })
+            .collect()
+    }
+}
+
+impl Consumer {
+    pub(in crate::coordinator) fn native(
+        &mut self,
+        now: TimeMs,
+        call: &NativeCall,
+    ) -> Result<NativeAssignment, MembershipRefused> {
+        self.pass(now);
+        let before = self.kept(&call.member).cloned();
+        match call.request {
+            NativeRequest::Join { session_ms } => self.join_native(now, call, session_ms)?,
+            NativeRequest::Heartbeat { generation } => {
+                let member = self.member(call)?;
+                if member
+                    .kept
+                    .native
+                    .is_some_and(|native| generation < u64::from(native.joined))
+                {
+                    return Err(MembershipRefused::Fenced);
+                }
+                if generation == u64::from(member.kept.epoch) {
+                    member.hear_held(&call.held());
+                }
+            }
+            NativeRequest::Leave => {
+                if self
+                    .member(call)?
+                    .origin
+                    .is_some_and(|origin| origin.connection != call.origin.connection)
+                {
+                    return Err(MembershipRefused::Fenced);
+                }
+                self.remove(&call.member);
+                self.share_out();
+                return Ok(NativeAssignment::default());
+            }
+        }
+        let assignment = self.assign_native(now, call);
+        if self.kept(&call.member) != before.as_ref() {
+            self.touched.insert(call.member.clone());
+        }
+        assignment
+    }
+
+    /// Each native member with its shards and the time of its last call.
+    pub fn native_members(&self) -> impl Iterator<Item = (&MemberId, Vec<u32>, TimeMs)> {
+        self.members.iter().filter_map(|(id, member)| {
+            let seen = member
+                .expires
+                .0
+                .saturating_sub(member.kept.native?.timeout_ms);
+            Some((id, shards(&member.kept), TimeMs(seen)))
+        })
+    }
+
+    /// Removes the members that use a login. Returns whether there were any.
+    pub(in crate::coordinator) fn expel(&mut self, now: TimeMs, login: u64) -> bool {
+        let mut found = false;
+        for member in self.members.values_mut() {
+            if member.origin.is_some_and(|origin| origin.login == login) {
+                member.expires = now;
+                found = true;
+            }
+        }
+        if found {
+            self.pass(now);
+        }
+        found
+    }
+
+    /// A native member that is late in giving shards back loses only those.
+    pub(super) fn end_native_revocations(&mut self, now: TimeMs) {
+        for (id, member) in &mut self.members {
+            if member.kept.native.is_some()
+                && member.revoke_until.take_if(|until| *until <= now).is_some()
+            {
+                member.kept.revoking.clear();
+                self.touched.insert(id.clone());
+            }
+        }
+    }
+
+    fn join_native(
+        &mut self,
+        now: TimeMs,
+        call: &NativeCall,
+        asked: u64,
+    ) -> Result<(), MembershipRefused> {
+        let (min, max) = SESSION_MS;
+        if !(min..=max).contains(&asked) {
+            return Err(MembershipRefused::InvalidSession { asked, min, max });
+        }
+        if self.members.len() >= MEMBERS_MAX && !self.members.contains_key(&call.member) {
+            return Err(MembershipRefused::Full { limit: MEMBERS_MAX });
+        }
+        if self.members.is_empty() {
+            self.assign_from = now.plus(WAIT_MS);
+        }
+        let free = &call.held() - &self.held_by_others(&call.member);
+        self.epoch += 1;
+        let new = || {
+            Member::restored(MemberRecord {
+                rebalance_ms: REVOKE_MS,
+                assigned: free.clone(),
+                target: free,
+                ..MemberRecord::default()
+            })
+        };
+        let kept = &mut self
+            .members
+            .entry(call.member.clone())
+            .or_insert_with(new)
+            .kept;
+        kept.epoch = self.epoch;
+        kept.native = Some(NativeSession {
+            timeout_ms: asked,
+            joined: self.epoch,
+        });
+        Ok(())
+    }
+
+    /// Renews a member's session and moves it towards its target.
+    fn assign_native(
+        &mut self,
+        now: TimeMs,
+        call: &NativeCall,
+    ) -> Result<NativeAssignment, MembershipRefused> {
+        let (name, topic) = call.stream.clone();
+        if self.member(call)?.kept.reads.insert(name, Some(topic)) != Some(Some(topic)) {
+            self.share_out();
+        }
+        let taken = self.held_by_others(&call.member);
+        let member = self
+            .members
+            .get_mut(&call.member)
+            .ok_or(MembershipRefused::UnknownMember)?;
+        if now >= self.assign_from && member.approach(now, member.kept.epoch, &taken) {
+            self.epoch += 1;
+            member.kept.epoch = self.epoch;
+        }
+        let kept = &member.kept;
+        let timeout_ms = kept.native.map_or(0, |native| native.timeout_ms);
+        member.expires = now.plus(timeout_ms);
+        member.origin = Some(call.origin);
+        Ok(NativeAssignment {
+            generation: kept.epoch.into(),
+            shards: shards(kept),
+            heartbeat_ms: if kept.assigned == kept.target {
+                timeout_ms / 3
+            } else {
+                WAIT_MS
+            },
+        })
+    }
+
+    fn member(&mut self, call: &NativeCall) -> Result<&mut Member, MembershipRefused> {
+        self.members
+            .get_mut(&call.member)
+            .ok_or(MembershipRefused::UnknownMember)
+    }
+}
+
+fn shards(member: &MemberRecord) -> Vec<u32> {
+    member
+        .assigned
+        .iter()
+        .map(|partition| partition.shard)
+        .collect()
+}

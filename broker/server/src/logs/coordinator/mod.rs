@@ -1,0 +1,169 @@
+//! Runs the coordinator of native and Kafka groups on the internal stream `_groups`.
+//!
+//! A group belongs to the shard that its tenant and name hash to, and is coordinated by that shard's leader.
+
+mod shard;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use felix_engine::coordinator::{ConsumerOptions, GroupId, GroupOptions};
+use felix_engine::membership::ClassicOptions;
+use felix_journal::{RetentionPolicy, SyncMode};
+use felix_meta::{Catalogue, Cleanup, StreamRecord};
+use felix_model::limits::RECORD_BYTES_MAX;
+use felix_model::routing::{KAFKA_GROUP_SHARDS as SHARDS, kafka_group_shard};
+use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
+use felix_wire::error::Failure;
+
+pub(crate) use self::shard::CoordinatorShard;
+use super::lock;
+use super::stream::{Kind, StreamHandle, StreamSpec, Streams};
+
+/// The bounds of groups. Those of members are the Kafka broker's own defaults; the first round waits a little, so that
+/// members that start together share out once.
+pub(crate) const OPTIONS: GroupOptions = GroupOptions {
+    classic: ClassicOptions {
+        session_ms_min: 6_000,
+        session_ms_max: 30 * 60_000,
+        members_max: 1_000,
+        initial_delay_ms: 150,
+    },
+    consumer: ConsumerOptions {
+        session_ms: 45_000,
+        heartbeat_ms: 5_000,
+        members_max: 1_000,
+    },
+    retention_ms: 7 * 24 * 3_600_000,
+    groups_max: 10_000,
+    groups_of_tenant_max: 2_500,
+};
+
+/// The coordinators of the shards that this broker leads.
+#[derive(Debug, Default)]
+pub(crate) struct Coordinators {
+    handle: OnceLock<Arc<StreamHandle>>,
+    shards: Mutex<BTreeMap<ShardIndex, Arc<CoordinatorShard>>>,
+    opening: tokio::sync::Mutex<()>,
+}
+
+/// The groups' stream. No tenant has it, and its name is none that can be asked for.
+pub(crate) fn spec() -> StreamSpec {
+    StreamSpec {
+        id: StreamId::kafka_groups(),
+        incarnation: Incarnation(1),
+        shards: SHARDS,
+        routing: Routing::Modulo,
+        max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
+        timestamps: felix_meta::Timestamps::default(),
+        kind: Kind::Durable {
+            sync: SyncMode::OnCommit,
+            retention: RetentionPolicy::default(),
+            cleanup: Cleanup::Compact,
+        },
+    }
+}
+
+/// What a stream is called where its shards are shared out and where positions in it are stored.
+pub(crate) fn number(stream: &StreamRecord) -> u64 {
+    let (namespace, name) = (stream.namespace.as_str(), stream.stream.as_str());
+    stream.incarnation.number(namespace, name)
+}
+
+/// Which shard a group belongs to.
+fn shard_of(group_id: &GroupId) -> ShardIndex {
+    kafka_group_shard(&group_id.tenant, &group_id.group)
+}
+
+impl Coordinators {
+    /// The coordinator of a group.
+    pub(crate) async fn of_group(
+        &self,
+        streams: &Arc<Streams>,
+        group_id: &GroupId,
+    ) -> Result<Arc<CoordinatorShard>, Failure> {
+        self.of_shard(streams, shard_of(group_id)).await
+    }
+
+    /// The coordinator of a shard. If the shard was closed, a new one replays it.
+    pub(crate) async fn of_shard(
+        &self,
+        streams: &Arc<Streams>,
+        shard: ShardIndex,
+    ) -> Result<Arc<CoordinatorShard>, Failure> {
+        let handle = self.handle.get_or_init(|| streams.handle(spec()));
+        if let Some(coordinator) = self.current(handle, shard) {
+            return Ok(coordinator);
+        }
+        // Outside the lock, so that a shard that waits for its replicas holds up no other.
+        streams.open(handle, shard).await?;
+        // Two coordinators of one shard would each miss what the other writes.
+        let _opening = self.opening.lock().await;
+        if let Some(coordinator) = self.current(handle, shard) {
+            return Ok(coordinator);
+        }
+        let coordinator =
+            CoordinatorShard::open(streams.open(handle, shard).await?, OPTIONS).await?;
+        let replaced = lock(&self.shards).insert(shard, Arc::clone(&coordinator));
+        if let Some(replaced) = replaced {
+            replaced.close();
+        }
+        Ok(coordinator)
+    }
+
+    fn current(&self, handle: &StreamHandle, shard: ShardIndex) -> Option<Arc<CoordinatorShard>> {
+        let actor = handle.open_actor(shard)?;
+        lock(&self.shards)
+            .get(&shard)
+            .filter(|it| it.is_of(&actor))
+            .cloned()
+    }
+
+    fn open(&self) -> Vec<Arc<CoordinatorShard>> {
+        let mut shards = lock(&self.shards);
+        shards.retain(|_, coordinator| !coordinator.is_closed());
+        shards.values().cloned().collect()
+    }
+
+    /// Removes the native members that use a revoked login.
+    pub(crate) fn expel(&self, login: u64) {
+        for coordinator in self.open() {
+            coordinator.run(|now, core, effects| core.expel(now, login, effects));
+        }
+    }
+
+    /// Deletes groups that are long unused, and positions in deleted streams.
+    pub(crate) fn sweep(&self, catalogue: &Catalogue) {
+        for coordinator in self.open() {
+            coordinator.sweep(&|tenant, wanted| {
+                catalogue.tenant(tenant).is_some_and(|entry| {
+                    let namespaces = entry.namespaces.values();
+                    let mut streams = namespaces.flat_map(|it| it.streams.values());
+                    streams.any(|stream| number(stream) == wanted)
+                })
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_stays_on_its_shard() {
+        let shard = |tenant: &str, group: &str| {
+            shard_of(&GroupId {
+                tenant: tenant.to_owned(),
+                group: group.to_owned(),
+            })
+            .0
+        };
+        // Where these are is on disks.
+        let shards = [shard("t1", "a"), shard("t1", "b"), shard("t2", "a")];
+        assert_eq!(shards, EXPECTED);
+        assert!((0..100).all(|group| shard("t", &group.to_string()) < SHARDS));
+    }
+
+    const EXPECTED: [u32; 3] = [2, 7, 9];
+}

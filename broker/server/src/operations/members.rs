@@ -1,0 +1,140 @@
+//! Admits the calls of native members, and routes them to their group's coordinator.
+
+use std::sync::Arc;
+
+use felix_auth::Principal;
+use felix_engine::coordinator::{
+    GroupId, GroupView, NativeAssignment, NativeCall, NativeRequest, Origin, Topic, TopicName,
+};
+use felix_engine::groups::{GroupName, GroupRequest};
+use felix_engine::membership::{MemberId, MembershipRefused};
+use felix_model::StreamId;
+use felix_wire::error::{Code, Failure, Retry};
+
+use super::group::check_durable;
+use super::permissions::check_group;
+use super::shared::Shared;
+use crate::logs::coordinator::CoordinatorShard;
+use crate::logs::work_queue::timers::steady;
+
+/// A native group that this broker coordinates and the caller may consume.
+pub(crate) struct Members {
+    coordinator: Arc<CoordinatorShard>,
+    id: GroupId,
+    stream: (TopicName, Topic),
+}
+
+impl Members {
+    /// Fails with `not_leader` when another broker coordinates the group.
+    pub(crate) async fn open(
+        shared: &Arc<Shared>,
+        principal: &Principal,
+        stream: &StreamId,
+        group: &str,
+    ) -> Result<Self, Failure> {
+        check_group(
+            principal,
+            stream,
+            &GroupRequest::Describe {
+                group: name("group", group)?,
+            },
+        )?;
+        let spec = shared.stream(stream, principal).await?.spec();
+        check_durable(&spec)?;
+        let name = TopicName {
+            namespace: stream.namespace.as_str().to_owned(),
+            stream: stream.stream.as_str().to_owned(),
+        };
+        let number = spec.incarnation.number(&name.namespace, &name.stream);
+        let id = GroupId::native(stream.tenant.as_str(), number, group);
+        Ok(Self {
+            coordinator: shared.coordinators.of_group(&shared.shards, &id).await?,
+            id,
+            stream: (
+                name,
+                Topic {
+                    number,
+                    width: spec.shards,
+                },
+            ),
+        })
+    }
+
+    pub(crate) fn shards(&self) -> u32 {
+        self.stream.1.width
+    }
+
+    /// Returns once the log has what the member is told.
+    pub(crate) async fn call(
+        &self,
+        member: &str,
+        origin: Origin,
+        request: NativeRequest,
+        held: Vec<u32>,
+    ) -> Result<NativeAssignment, Failure> {
+        name("member", member)?;
+        let shards = self.shards();
+        if held.len() > shards as usize || held.iter().any(|shard| *shard >= shards) {
+            let message = format!("the held shards are not among the stream's {shards}");
+            return Err(Failure::new(Code::InvalidRequest, message));
+        }
+        let call = NativeCall {
+            member: member.into(),
+            origin,
+            stream: self.stream.clone(),
+            held,
+            request,
+        };
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        self.coordinator.decide(
+            |now, core, effects| core.native(now, &self.id, &call, effects),
+            move |answer, committed| {
+                if committed {
+                    let _ = sender.send(answer);
+                }
+            },
+        );
+        answer
+            .await
+            .unwrap_or(Err(MembershipRefused::NotCoordinator))
+            .map_err(|refused| refusal(&refused))
+    }
+
+    /// Each member with its shards and the milliseconds since its last call.
+    pub(crate) fn list(&self) -> Vec<(MemberId, Vec<u32>, u64)> {
+        self.coordinator.look(|core| {
+            let Some((_, GroupView::Consumer(group))) = core.view(&self.id) else {
+                return Vec::new();
+            };
+            group
+                .native_members()
+                .map(|(id, shards, seen)| (id.clone(), shards, steady().since(seen)))
+                .collect()
+        })
+    }
+}
+
+fn name(what: &str, name: &str) -> Result<GroupName, Failure> {
+    GroupName::new(name)
+        .map_err(|bad| Failure::new(Code::InvalidRequest, format!("the {what}'s name: {bad}")))
+}
+
+fn refusal(refused: &MembershipRefused) -> Failure {
+    let coded = |code, reason| Failure::new(code, refused.to_string()).with_reason(reason);
+    match refused {
+        MembershipRefused::UnknownMember => {
+            coded(Code::StaleClaim, "unknown_member").with_retry(Retry::Fatal)
+        }
+        MembershipRefused::Fenced => {
+            coded(Code::StaleClaim, "member_replaced").with_retry(Retry::Fatal)
+        }
+        MembershipRefused::InvalidSession { .. } => coded(Code::InvalidRequest, "session"),
+        MembershipRefused::Full { .. } => coded(Code::LimitExceeded, "members"),
+        MembershipRefused::NotCoordinator => coded(Code::ShardUnavailable, "not_ready"),
+        // Only classic Kafka groups refuse with these.
+        MembershipRefused::IllegalGeneration { .. }
+        | MembershipRefused::RebalanceInProgress
+        | MembershipRefused::InconsistentProtocol
+        | MembershipRefused::IdRequired { .. } => Failure::new(Code::Internal, refused.to_string()),
+    }
+}
