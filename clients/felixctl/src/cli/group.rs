@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use felix_client::Rate;
 
 use crate::parse::Start;
 
@@ -67,6 +68,15 @@ pub enum GroupCommand {
     },
     /// Show or change how a group retries failed jobs
     Policy(GroupPolicy),
+    /// Show or change whether workers share shards, and how many jobs they may start
+    Settings(GroupSettingsArgs),
+    /// List a group's workers and their shards
+    Members {
+        /// The stream
+        stream: String,
+        /// The group
+        group: String,
+    },
     /// Move a group, and void its claims
     Seek {
         /// Which group.
@@ -146,6 +156,49 @@ pub struct GroupPolicy {
     /// Go back to the defaults
     #[arg(long, conflicts_with_all = ["attempts", "backoff", "backoff_max", "multiplier", "jitter"])]
     pub reset: bool,
+}
+
+/// Show or change a group's settings.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  felixctl group settings orders billing
+  felixctl group settings orders billing --shared true --max-running 20 --rate 100/1m
+
+Values that are not given stay as they are. Limits are divided evenly among the stream's shards.
+Changing a setting creates the group, shared and at the oldest record.")]
+pub struct GroupSettingsArgs {
+    /// The stream
+    pub stream: String,
+    /// The group
+    pub group: String,
+    /// Let every worker take jobs from every shard, in order for each key
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub shared: Option<bool>,
+    /// The most jobs that run at once
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub max_running: Option<u32>,
+    /// The most jobs that start in a period, such as 10/s or 500/15m
+    #[arg(long, value_parser = rate, value_name = "N/TIME")]
+    pub rate: Option<Rate>,
+    /// Remove the limits that this command does not set
+    #[arg(long)]
+    pub no_limits: bool,
+}
+
+fn rate(text: &str) -> Result<Rate, &'static str> {
+    let parsed = text.split_once('/').and_then(|(jobs, per)| {
+        let one = if per.starts_with(char::is_alphabetic) {
+            "1"
+        } else {
+            ""
+        };
+        Some(Rate {
+            jobs: jobs.parse().ok()?,
+            per: crate::parse::duration(&format!("{one}{per}")).ok()?,
+        })
+    });
+    parsed.ok_or("write jobs per period, such as 10/s or 500/15m")
 }
 
 /// Take records to work on.

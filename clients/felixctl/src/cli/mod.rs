@@ -25,7 +25,7 @@ pub use cluster::{BrokerCommand, Replication, ShardCommand, ShardName};
 pub use data::{AckWord, Presentation, Pub, Read, Source, Sub};
 pub use group::{
     AckMode, DeadLettersCommand, GroupClaims, GroupCommand, GroupConsume, GroupOf, GroupPolicy,
-    GroupPoll,
+    GroupPoll, GroupSettingsArgs,
 };
 pub use identity::{
     AccountCommand, AccountCreate, AuditCommand, AuditFilter, AuditLs, GroupingCommand,

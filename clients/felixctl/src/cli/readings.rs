@@ -173,6 +173,33 @@ pub enum StateCommand {
 /// Commands on scheduled records. `pub --at` and `pub --in` make them.
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
+    /// Publish a record again and again, by a cron expression
+    Add {
+        /// The stream
+        stream: String,
+        /// A name for the schedule; one that has this name is replaced
+        id: String,
+        /// The value of each record
+        value: String,
+        /// Minute, hour, day, month and weekday, or a name such as @daily
+        #[arg(long, value_name = "EXPRESSION")]
+        cron: String,
+        /// The IANA time zone of the expression
+        #[arg(
+            long,
+            alias = "timezone",
+            alias = "tz",
+            default_value = "UTC",
+            value_name = "ZONE"
+        )]
+        time_zone: String,
+        /// Runs missed during an outage: once (make up the latest), skip or all
+        #[arg(long, default_value = "once", value_name = "CHOICE")]
+        missed: felix_client::MissedRuns,
+        /// The key of each record
+        #[arg(long)]
+        key: Option<String>,
+    },
     /// List the scheduled records
     #[command(visible_alias = "list")]
     Ls {
@@ -182,7 +209,7 @@ pub enum ScheduleCommand {
         #[arg(long, value_name = "N", default_value_t = 1000)]
         limit: usize,
     },
-    /// Cancel a scheduled record
+    /// Cancel a scheduled record or a recurring schedule
     Cancel {
         /// The stream
         stream: String,

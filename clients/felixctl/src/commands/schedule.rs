@@ -1,8 +1,8 @@
-//! `pub --at | --in` and `schedule ls | cancel`.
+//! `pub --at | --in` and `schedule add | ls | cancel`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use felix_client::{ScheduledRecord, Waiting};
+use felix_client::{Record, Recurrence, ScheduledRecord, Waiting};
 use serde_json::{Value, json};
 
 use super::App;
@@ -15,6 +15,13 @@ use crate::parse::{show_duration, show_time};
 
 /// How far ahead a broker accepts a scheduled record.
 const AHEAD_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+const SCHEDULED_FIELDS: &[Field] = &[
+    Field::plain("id"),
+    Field::plain("shard"),
+    Field::plain("due"),
+    Field::plain("due_ms"),
+];
 
 /// When the records of `pub` are due; `None` when they are published now.
 pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> {
@@ -46,13 +53,7 @@ pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> 
 
 /// The list in which `pub` prints a [`row`] for each record that it schedules.
 pub(super) fn listing(app: &App) -> Listing {
-    const FIELDS: &[Field] = &[
-        Field::plain("id"),
-        Field::plain("shard"),
-        Field::plain("due"),
-        Field::plain("due_ms"),
-    ];
-    Listing::new(app.output, "felixctl.pub.scheduled/1", FIELDS)
+    Listing::new(app.output, "felixctl.pub.scheduled/1", SCHEDULED_FIELDS)
 }
 
 pub(super) fn row(scheduled: &ScheduledRecord) -> Value {
@@ -72,12 +73,34 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
     let stream = match command {
-        ScheduleCommand::Ls { stream, .. } | ScheduleCommand::Cancel { stream, .. } => stream,
+        ScheduleCommand::Add { stream, .. }
+        | ScheduleCommand::Ls { stream, .. }
+        | ScheduleCommand::Cancel { stream, .. } => stream,
     };
     let attempt = || async {
         let schedule = client.schedule(stream);
         let schedule = schedule.map_err(|error| failure(&error.into()))?;
         match command {
+            ScheduleCommand::Add {
+                id,
+                value,
+                cron,
+                time_zone,
+                missed,
+                key,
+                ..
+            } => {
+                let mut recurrence = Recurrence::new(cron);
+                (recurrence.time_zone, recurrence.missed) = (time_zone.clone(), *missed);
+                let mut record = Record::new(value.clone());
+                if let Some(key) = key {
+                    record = record.key(key.clone());
+                }
+                let added = schedule.add_recurring(id, &recurrence, record).await;
+                added
+                    .map(Done::Added)
+                    .map_err(|error| failure(&error.into()))
+            }
             ScheduleCommand::Ls { limit, .. } => {
                 let waiting = schedule.list(limit.saturating_add(1)).await;
                 waiting
@@ -95,6 +118,11 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
     let done = named(app, &settings, stream, None, attempt).await;
     client.close().await;
     match (done?, command) {
+        (Done::Added(added), _) => Ok(app.output.report(&Report::one(
+            "felixctl.schedule.add/1",
+            SCHEDULED_FIELDS,
+            &row(&added),
+        ))?),
         (Done::Listed(waiting, limit), _) => list(app, &waiting, limit),
         (Done::Cancelled(true), ScheduleCommand::Cancel { id, .. }) => {
             const FIELDS: &[Field] = &[Field::plain("id"), Field::plain("cancelled")];
@@ -115,6 +143,7 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
 
 /// What a command came to.
 enum Done {
+    Added(ScheduledRecord),
     /// With the limit; one record beyond it shows that there are more.
     Listed(Vec<Waiting>, usize),
     Cancelled(bool),
@@ -130,8 +159,12 @@ fn list(app: &App, waiting: &[Waiting], limit: usize) -> Result<(), Failure> {
         Field::plain("key_encoding"),
         Field::plain("value"),
         Field::plain("value_encoding"),
+        Field::plain("cron"),
+        Field::plain("time_zone"),
+        Field::plain("missed"),
     ];
     let rows = waiting.iter().take(limit).map(|record| {
+        let recurrence = record.recurrence.as_ref();
         let (key, key_encoding) = json_text(record.key.as_deref());
         let (value, value_encoding) = json_text(record.value.as_deref());
         json!({
@@ -143,6 +176,9 @@ fn list(app: &App, waiting: &[Waiting], limit: usize) -> Result<(), Failure> {
             "key_encoding": key_encoding,
             "value": value,
             "value_encoding": value_encoding,
+            "cron": recurrence.map(|it| &it.cron),
+            "time_zone": recurrence.map(|it| &it.time_zone),
+            "missed": recurrence.map(|it| it.missed.to_string()),
         })
     });
     let report = Report::list("felixctl.schedule.ls/1", FIELDS, rows);

@@ -1,9 +1,12 @@
 //! `group consume`: a worker that prints records, or runs a command for each.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use felix_client::{AfterFailure, Job, SettleFailed, Worker};
+use felix_client::{AfterFailure, Group, Job, KeyOrder, SettleFailed, Worker};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::exec::{self, Outcome, Signals};
@@ -17,6 +20,9 @@ use crate::parse::show_duration;
 
 /// How long a stopping worker waits for a write to a full pipe.
 const WRITE_GRACE: Duration = Duration::from_secs(1);
+
+/// The most records that are claimed for printing at once.
+const BATCH_MAX: u64 = 1_000;
 
 pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     if args.job_timeout == Some(Duration::ZERO) {
@@ -32,15 +38,27 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
         None => format!("felixctl-{}-{}", std::process::id(), now_ms()),
     };
     let mut signals = Signals::listen()?;
+    // Records that are never acknowledged would block their keys.
+    let order = match args.ack {
+        AckMode::Auto => KeyOrder::WithinBatch,
+        AckMode::None => KeyOrder::Ignore,
+    };
     let join = || async {
         group
             .worker(&name)
             .visibility(visibility)
+            .key_order(order)
             .await
             .map_err(failed)
     };
     let mut worker = named(app, &open.settings, &args.stream, None, join).await?;
-    let worked = work(app, args, &mut worker, &mut signals).await;
+    if !worker.is_shared() {
+        explain_standby(args, &group).await;
+    }
+    let worked = match &args.exec {
+        Some(command) => run_jobs(app, args, command, &mut worker, &mut signals).await,
+        None => print_jobs(app, args, &mut worker, &mut signals).await,
+    };
     tokio::select! {
         () = worker.close() => open.client.close().await,
         _ = signals.next() => {}
@@ -48,38 +66,42 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     worked
 }
 
-async fn work(
+async fn explain_standby(args: &GroupConsume, group: &Group) {
+    if let (Ok(members), Ok(shards)) = tokio::join!(group.members(), group.shards())
+        && members.len() > shards as usize
+    {
+        note("the group has more workers than shards, so some stand by. To use them all, run:");
+        note(&format!(
+            "  felixctl group settings {} {} --shared true",
+            args.stream, args.group
+        ));
+    }
+}
+
+/// Up to `max` jobs, or none once the worker is told to stop.
+async fn claim(worker: &mut Worker, signals: &mut Signals, max: u64) -> Result<Vec<Job>, Failure> {
+    tokio::select! {
+        biased;
+        () = signals.stopping() => Ok(Vec::new()),
+        jobs = worker.next_batch(max as usize) => jobs.map_err(failed),
+    }
+}
+
+async fn run_jobs(
     app: &App,
     args: &GroupConsume,
+    command: &str,
     worker: &mut Worker,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let delay = args.delay.map(|time| capped_delay(app, time));
-    // A printed record is acknowledged while the next one is claimed, which saves a round trip.
-    let mut printed: Option<Job> = None;
     for _ in 0..args.count.unwrap_or(u64::MAX) {
-        let next = async {
-            tokio::select! {
-                biased;
-                () = signals.stopping() => Ok::<_, Failure>(None),
-                job = worker.next() => Ok(Some(job)),
-            }
-        };
-        let ((), Some(job)) = tokio::try_join!(ack(printed.take()), next)? else {
+        let Some(job) = claim(worker, signals, 1).await?.pop() else {
             break;
         };
-        let job = job.map_err(failed)?;
-        let outcome = match &args.exec {
-            Some(command) => exec::run(args, command, &job, signals).await,
-            None => print_record(app, args, &job, signals).await,
-        };
+        let outcome = exec::run(args, command, &job, signals).await;
         let label = format!("shard {} offset {}", job.shard, job.offset);
         let settled = match &outcome {
-            Ok(Outcome::Done) if args.ack == AckMode::None => continue,
-            Ok(Outcome::Done) if args.exec.is_none() => {
-                printed = Some(job);
-                continue;
-            }
             Ok(Outcome::Done) => job.ack().await,
             Ok(Outcome::Failed { status, reason }) => {
                 let attempt = job.attempts;
@@ -104,14 +126,37 @@ async fn work(
         outcome?;
         check(settled)?;
     }
-    ack(printed).await
+    Ok(())
 }
 
-async fn ack(job: Option<Job>) -> Result<(), Failure> {
-    match job {
-        Some(job) => check(job.ack().await),
-        None => Ok(()),
+/// Prints records in batches, acknowledges those that were written whole, and releases the others.
+async fn print_jobs(
+    app: &App,
+    args: &GroupConsume,
+    worker: &mut Worker,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let (count, mut printed) = (args.count.unwrap_or(u64::MAX), 0);
+    while printed < count {
+        // Batches grow slowly, so that a reader such as `head` leaves few records unread in its pipe.
+        let max = (printed / 8).clamp(1, BATCH_MAX).min(count - printed);
+        let mut jobs = claim(worker, signals, max).await?;
+        if jobs.is_empty() {
+            break;
+        }
+        let (written, outcome) = write(app, args, &jobs, signals).await;
+        printed += written as u64;
+        let mut settling: JoinSet<_> = jobs.drain(written..).map(Job::release).collect();
+        if args.ack == AckMode::Auto {
+            for job in jobs {
+                settling.spawn(job.ack());
+            }
+        }
+        let settled = settling.join_all().await;
+        outcome.map_err(|error| print::failure(&error))?;
+        settled.into_iter().try_for_each(check)?;
     }
+    Ok(())
 }
 
 /// A lost claim is reported, and the worker goes on.
@@ -125,24 +170,32 @@ fn check(settled: Result<(), SettleFailed>) -> Result<(), Failure> {
 }
 
 /// Writes on another thread, so that a full pipe does not keep the worker from stopping.
-async fn print_record(
+/// Returns how many records were written.
+async fn write(
     app: &App,
     args: &GroupConsume,
-    job: &Job,
+    jobs: &[Job],
     signals: &mut Signals,
-) -> Result<Outcome, Failure> {
-    let mut text = Vec::new();
-    print::format(app, &args.stream, job, &mut text);
-    let mut writing = tokio::task::spawn_blocking(move || print::write(&text));
-    let written = tokio::select! {
-        written = &mut writing => Ok(written),
-        () = signals.stopping() => timeout(WRITE_GRACE, writing).await,
+) -> (usize, io::Result<()>) {
+    let mut lines = vec![Vec::new(); jobs.len()];
+    for (job, line) in jobs.iter().zip(&mut lines) {
+        print::format(app, &args.stream, job, line);
+    }
+    let written = Arc::new(AtomicUsize::new(0));
+    let progress = Arc::clone(&written);
+    let mut writing = tokio::task::spawn_blocking(move || {
+        for line in lines {
+            print::write(&line)?;
+            progress.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    });
+    let outcome = tokio::select! {
+        outcome = &mut writing => outcome,
+        () = signals.stopping() => timeout(WRITE_GRACE, writing).await.unwrap_or(Ok(Ok(()))),
     };
-    let Ok(written) = written else {
-        return Ok(Outcome::Interrupted);
-    };
-    written
-        .map_err(io::Error::from)?
-        .map_err(|error| print::failure(&error))?;
-    Ok(Outcome::Done)
+    (
+        written.load(Ordering::Relaxed),
+        outcome.unwrap_or_else(|error| Err(error.into())),
+    )
 }

@@ -5,6 +5,7 @@ mod dead_letters;
 mod exec;
 mod policy;
 mod print;
+mod workers;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -72,6 +73,8 @@ pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure>
         GroupCommand::Consume(args) => consume::run(app, &args).await,
         GroupCommand::DeadLetters(command) => dead_letters::run(app, command).await,
         GroupCommand::Policy(args) => policy::run(app, &args).await,
+        GroupCommand::Settings(args) => workers::settings(app, &args).await,
+        GroupCommand::Members { stream, group } => workers::members(app, &stream, &group).await,
     }
 }
 
