@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::leader::Leader;
-use crate::limits::{DISK_JOBS, SWEEP};
+use crate::limits::{DISK_JOBS, IDLE_SWEEPS, SWEEP};
 use crate::options::{LogId, Options, Storage};
 use crate::peers::Peers;
 use crate::promises::Promises;
@@ -71,6 +71,7 @@ pub(crate) struct Watched {
     pub(crate) seen: (Extent, Offset),
     /// Its end at the last call of [`crate::Replicas::take_changed`].
     pub(crate) reported: Offset,
+    pub(crate) idle_sweeps: u64,
 }
 
 impl Context {
@@ -103,8 +104,13 @@ async fn sweep(context: Weak<Context>) {
             return;
         };
         for log in lock(&context.open_logs).values_mut() {
+            log.idle_sweeps += 1;
+            if log.idle_sweeps > IDLE_SWEEPS && log.idle_sweeps % IDLE_SWEEPS != 0 {
+                continue;
+            }
             let found = (extent(&log.reader), log.reader.end());
             if std::mem::replace(&mut log.seen, found) != found {
+                log.idle_sweeps = 0;
                 log.mailbox.post(Command::Sweep);
             }
         }

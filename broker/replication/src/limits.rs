@@ -38,5 +38,7 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 pub(crate) const RETRY: Duration = Duration::from_millis(250);
 /// How often open logs are checked for retention and compaction.
 pub(crate) const SWEEP: Duration = Duration::from_secs(1);
+/// A log that stayed the same for this many sweeps is checked only once in as many, which keeps idle logs cheap.
+pub(crate) const IDLE_SWEEPS: u64 = 10;
 /// How often a follower notes the time at which its log has grown.
 pub(crate) const DATING: Duration = Duration::from_secs(5);

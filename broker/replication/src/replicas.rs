@@ -151,7 +151,7 @@ impl Replicas {
         answer.await.ok()
     }
 
-    /// The logs that were opened or written since the last call, about a second late. It wakes no idle log.
+    /// The logs that were opened or written since the last call, a few seconds late. It wakes no idle log.
     #[must_use]
     pub fn take_changed(&self) -> Vec<LogId> {
         let mut changed = Vec::new();

@@ -124,6 +124,7 @@ impl Store {
             mailbox: self.mailbox.clone(),
             seen: (extent, end),
             reported: Offset::ZERO,
+            idle_sweeps: 0,
         };
         lock(&self.context.open_logs).insert(Arc::clone(&self.id), watched);
         Ok(Opened {

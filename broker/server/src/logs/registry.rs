@@ -92,8 +92,17 @@ impl<S: Spec> Registry<S> {
     }
 
     pub(crate) fn open_shards(&self) -> Vec<Served<S>> {
+        self.open_shards_of(|_| true)
+    }
+
+    /// Frequent chores select by settings, because visiting thousands of idle shards is not free.
+    pub(super) fn open_shards_of(&self, wanted: fn(&S) -> bool) -> Vec<Served<S>> {
         let mut open = Vec::new();
-        for handle in self.handles() {
+        for handle in self
+            .handles()
+            .into_iter()
+            .filter(|handle| wanted(&handle.spec()))
+        {
             for (shard, actor) in handle.open_actors() {
                 open.push((Arc::clone(&handle), shard, actor));
             }

@@ -40,7 +40,7 @@ use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tunnel};
 
 /// How often replicas are checked for damage that reads found.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A takeover replays about this much of a log.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(2);

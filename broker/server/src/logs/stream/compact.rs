@@ -33,15 +33,17 @@ pub(crate) enum NotCompacted {
 impl Streams {
     /// Compacts every open shard that is to be compacted and worth it. Blocking, and slow on purpose.
     pub(crate) fn compact(&self) {
-        for (handle, shard, actor) in self.open_shards() {
+        let compacted = self.open_shards_of(|spec| {
+            matches!(
+                spec.kind,
+                Kind::Durable {
+                    cleanup: Cleanup::Compact | Cleanup::CompactDelete,
+                    ..
+                }
+            )
+        });
+        for (handle, shard, actor) in compacted {
             let (spec, shard) = (handle.spec(), shard.0);
-            let Kind::Durable {
-                cleanup: Cleanup::Compact | Cleanup::CompactDelete,
-                ..
-            } = spec.kind
-            else {
-                continue;
-            };
             let Some(log) = actor.log() else { continue };
             let name = (spec.id.clone(), shard);
             if self.is_stopping() || !is_due(&log.reader()) || self.failed_lately(&name) {

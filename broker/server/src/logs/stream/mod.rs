@@ -200,7 +200,7 @@ impl Streams {
     /// Lets appends that wait for slow readers time out.
     pub(crate) fn time_out(&self) {
         let now = now();
-        for (_, _, actor) in self.open_shards() {
+        for (_, _, actor) in self.open_shards_of(|spec| spec.sync().is_none()) {
             if actor.next_timeout().is_some_and(|due| due <= now) {
                 actor.timeout();
             }
