@@ -40,8 +40,8 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_millis(6_000);
 /// A ping goes out after this much silence.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(2_000);
 
-/// Unanswered acknowledged publishes on one stream.
-pub(crate) const PUBLISH_WINDOW: u32 = 256;
+/// Unanswered acknowledged publishes on one stream. Enough to keep replicas busy while each waits for a majority.
+pub(crate) const PUBLISH_WINDOW: u32 = 1024;
 
 /// Calls on one stream whose replies have not left yet. Deep enough for a client of many threads; beyond it the
 /// stream is not read, so that a client that does not read its replies cannot pile them up.
