@@ -63,7 +63,7 @@ impl Streams {
             self.runtime.clone(),
         );
         log.report_to(&actor);
-        self.open_lane_if_there(handle, &spec, (shard, end), &actor)?;
+        self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
         Ok(actor)
     }
 
