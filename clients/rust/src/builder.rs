@@ -1,5 +1,7 @@
 //! What a client is told before it connects.
 
+mod environment;
+
 use std::fmt;
 use std::future::Future;
 use std::path::PathBuf;
@@ -8,6 +10,7 @@ use std::time::Duration;
 
 use felix_model::{Namespace, TenantId};
 
+pub use self::environment::connect;
 use crate::address::Address;
 use crate::backoff::ReconnectPolicy;
 use crate::client::Client;
@@ -67,6 +70,12 @@ pub enum BadConfig {
         /// For people.
         why: String,
     },
+    /// The environment or the `felixctl` context is incomplete or cannot be read.
+    #[error("{why}")]
+    Environment {
+        /// What is wrong, and what to do.
+        why: String,
+    },
 }
 
 /// Collects what a client needs; made by [`Client::builder`](crate::Client::builder).
@@ -74,7 +83,7 @@ pub enum BadConfig {
 pub struct Builder {
     brokers: Vec<String>,
     tenant: String,
-    namespace: String,
+    namespace: Option<String>,
     token: Option<TokenSource>,
     trust: Trust,
     identity: Presented,
@@ -125,7 +134,7 @@ impl Default for Builder {
         Self {
             brokers: Vec::new(),
             tenant: String::new(),
-            namespace: "default".to_owned(),
+            namespace: None,
             token: None,
             trust: Trust::System,
             identity: Presented::Nobody,
@@ -166,7 +175,7 @@ impl Builder {
     /// The namespace in which names are meant. `default` when not called.
     #[must_use]
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
-        self.namespace = namespace.into();
+        self.namespace = Some(namespace.into());
         self
     }
 
@@ -344,6 +353,7 @@ impl Builder {
             name: name.to_owned(),
             why: why.to_string(),
         };
+        let namespace = self.namespace.as_deref().unwrap_or("default");
         Ok(Config {
             brokers: self
                 .brokers
@@ -352,8 +362,8 @@ impl Builder {
                 .collect::<Result<_, _>>()?,
             tenant: TenantId::new(&self.tenant)
                 .map_err(|why| bad_name("tenant", &self.tenant, why))?,
-            namespace: Namespace::new(&self.namespace)
-                .map_err(|why| bad_name("namespace", &self.namespace, why))?,
+            namespace: Namespace::new(namespace)
+                .map_err(|why| bad_name("namespace", namespace, why))?,
             token: self.token.ok_or(BadConfig::NoToken)?,
             server_name: self.server_name,
             connect_timeout: self.connect_timeout,

@@ -3,9 +3,9 @@
 //! What lives here: connections and how they are found again, authentication of every stream, publishing (plain,
 //! conditional, idempotent), subscriptions that go on after a loss, the other readings of the log (caches, counters,
 //! watches, consumer groups, commits, scheduled records), and the questions one can ask a broker. What never does: creating and deleting streams, tenants and rights (that is the control plane's HTTP interface),
-//! configuration files and environment variables, and metrics.
+//! and metrics.
 //!
-//! Begin with [`Client::builder`]; then [`Client::publish`] and [`Client::subscribe`]. Inside, read `publish/pipe.rs`
+//! Begin with [`connect`] or [`Client::builder`]; then [`Client::publish`] and [`Client::subscribe`]. Inside, read `publish/pipe.rs`
 //! for the way out, `rpc/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for the way in, and `brokers.rs` for what happens
 //! when a connection is lost.
 //!
@@ -52,7 +52,7 @@ pub use felix_wire::message::{
 };
 
 pub use self::backoff::ReconnectPolicy;
-pub use self::builder::{BadConfig, Builder};
+pub use self::builder::{BadConfig, Builder, connect};
 pub use self::client::Client;
 pub use self::error::{
     Attempt, CacheFailed, CallFailed, CertificateRefused, CommitFailed, ConnectFailed, Error,
@@ -67,7 +67,7 @@ pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{
     Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, Entry, KeyEntry,
     ListOptions, Schedule, ScheduledRecord, State, StateEntry, StateRead, Waiting, Watch,
-    WatchFrom, WatchSignal, Watched,
+    WatchFrom, WatchSignal, WatchStart, Watched,
 };
 pub use self::publish::{Ack, IdempotentProducer, Published, Publisher, Receipt};
 pub use self::record::Record;

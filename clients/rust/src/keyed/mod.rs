@@ -13,7 +13,7 @@ pub use self::commit::{Commit, Committed, State, StateEntry, StateRead};
 pub use self::counter::{Added, Counter};
 pub(crate) use self::schedule::headers;
 pub use self::schedule::{Schedule, ScheduledRecord, Waiting};
-pub use self::watch::{Change, Watch, WatchFrom, WatchSignal, Watched};
+pub use self::watch::{Change, Watch, WatchFrom, WatchSignal, WatchStart, Watched};
 use crate::client::Client;
 use crate::error::CallFailed;
 

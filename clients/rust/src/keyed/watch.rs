@@ -97,9 +97,22 @@ pub enum WatchSignal {
     },
 }
 
+/// What the brokers reported when a watch began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WatchStart {
+    /// How many current values come first, if they were asked for.
+    pub retained_count: Option<u64>,
+    /// The offset of the first live change; the highest one if there are several shards.
+    pub resume_offset: u64,
+    /// Whether current values replace a history that was compacted.
+    pub resnapshot: bool,
+}
+
 /// A watch that runs. Dropping it ends it.
 #[derive(Debug)]
 pub struct Watched {
+    start: WatchStart,
     told: mpsc::Receiver<Told>,
     /// Shards whose current values are still coming, and how many came.
     catching_up: BTreeMap<u32, u64>,
@@ -174,12 +187,14 @@ impl Watch {
                 Ok::<_, ReadFailed>((follow, started))
             });
         }
+        let mut start = WatchStart::default();
         let mut follows = JoinSet::new();
         let mut positions = BTreeMap::new();
         while let Some(begun) = beginning.join_next().await {
             let (follow, started) = begun.map_err(|error| CallFailed::Protocol {
                 what: error.to_string(),
             })??;
+            started.add_to(&mut start);
             positions.extend(follow.first_position(&started));
             follows.spawn(follow.run(Some(started)));
         }
@@ -192,6 +207,7 @@ impl Watch {
         };
         self.resume.clear();
         Ok(Watched {
+            start,
             told,
             catching_up,
             values: 0,
@@ -241,6 +257,12 @@ impl IntoFuture for Watch {
 }
 
 impl Watched {
+    /// How the watch began.
+    #[must_use]
+    pub fn start(&self) -> WatchStart {
+        self.start
+    }
+
     /// The next change or current value of any shard; `None` when the cache was deleted. Cancel-safe.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::cache::Cache;
-use super::{Change, Watch, WatchFrom, What};
+use super::{Change, Watch, WatchFrom, WatchStart, What};
 use crate::backoff::{self, Backoff};
 use crate::calls::{Answered, Call, unexpected};
 use crate::error::{CallFailed, ReadFailed, Refused, Retry};
@@ -109,6 +109,16 @@ enum Ended {
     Failed(ReadFailed),
     /// Nobody listens any more.
     Unheard,
+}
+
+impl Started {
+    pub(super) fn add_to(&self, start: &mut WatchStart) {
+        if let Some(count) = self.started.retained_count {
+            start.retained_count = Some(count.saturating_add(start.retained_count.unwrap_or(0)));
+        }
+        start.resume_offset = start.resume_offset.max(self.started.resume_offset);
+        start.resnapshot |= self.started.resnapshot;
+    }
 }
 
 impl Follow {
