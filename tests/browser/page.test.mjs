@@ -160,6 +160,89 @@ test('a double click edits a text, and one undo brings the old text back', async
   await shows(person, 6, 0);
 });
 
+/// The drawings as the page shows them, with coordinates in pixels of the screen.
+function drawings(page) {
+  return page.evaluate(() => {
+    const { scene, surface } = window.demo.app;
+    const screen = (x, y) => Object.values(surface.toScreen({ x: x / 10, y: y / 10 })).map(Math.round);
+    return scene.drawings().map(({ color, size, text, x, y, x0, y0, x1, y1 }) =>
+      (text === undefined ? { color, box: [...screen(x0, y0), ...screen(x1, y1)] } : { text, size, at: screen(x, y) }));
+  });
+}
+
+test('a drawing is resized, nudged, recoloured and copied, and each step can be undone', async () => {
+  const { page } = await demo('none');
+  const press = async (...keys) => { for (const key of keys) await page.keyboard.press(key); };
+  await press('r');
+  await drag(page, [200, 200], [400, 300]);
+  await shows(person, 1, 1);
+  await press('Control+a');
+  await drag(page, [410, 310], [510, 410]);
+  await press('ArrowRight', 'Shift+ArrowDown');
+  await page.click('.color[aria-label=Red]');
+  await shows(person, 5, 1);
+  const changed = { color: 2, box: [201, 210, 501, 410] };
+  assert.deepEqual(await drawings(page), [changed]);
+  await page.click('#duplicate');
+  await shows(person, 6, 2);
+  await press('Control+x');
+  await page.mouse.move(700, 400);
+  await press('Control+v');
+  await shows(person, 8, 2);
+  assert.deepEqual(await drawings(page), [changed, { color: 2, box: [550, 300, 850, 500] }]);
+  await press(...Array(7).fill('Control+z'));
+  await shows(person, 15, 1);
+  assert.deepEqual(await drawings(page), [{ color: 0, box: [200, 200, 400, 300] }]);
+  assert.deepEqual(person.faults, []);
+});
+
+test('changes made offline show at once, and are applied once when the connection is back', async () => {
+  const { page } = await demo('none');
+  await page.keyboard.press('r');
+  await drag(page, [200, 200], [400, 300]);
+  await shows(person, 1, 1);
+  await page.evaluate(() => window.demo.gateway.stop());
+  await page.keyboard.press('Control+a');
+  await drag(page, [190, 190], [90, 140], 'Shift');
+  await page.keyboard.press('6');
+  const changed = [{ color: 5, box: [100, 150, 400, 300] }];
+  assert.deepEqual(await drawings(page), changed);
+  await page.evaluate(() => window.demo.gateway.start());
+  await shows(person, 3, 1);
+  assert.deepEqual(await drawings(page), changed);
+});
+
+test('the PNG and the SVG show the same picture, and pasted markup stays text', async () => {
+  const { page } = await demo('sketch');
+  const markup = '<script>alert(1)</script> & "WWWWWWWWWWWWWWWWWWWWWWWW"';
+  await page.evaluate((text) => {
+    const clipboardData = new DataTransfer();
+    clipboardData.setData('text/plain', `${text}\u0001`);
+    document.dispatchEvent(new ClipboardEvent('paste', { clipboardData }));
+  }, markup);
+  await page.keyboard.press('Escape');
+  const files = {};
+  for (const format of ['png', 'svg']) {
+    await page.click('#export-button');
+    const [file] = await Promise.all([page.waitForEvent('download'), page.click(`[data-format=${format}]`)]);
+    assert.equal(file.suggestedFilename(), `try.${format}`);
+    files[format] = await readFile(await file.path());
+  }
+  assert.ok(files.svg.includes('&lt;script&gt;alert(1)&lt;/script&gt; &amp;'));
+  const { ink, different } = await page.evaluate(async (urls) => {
+    const images = urls.map((src) => Object.assign(new Image(), { src }));
+    await Promise.all(images.map((image) => image.decode()));
+    const [png, svg] = images.map((image) => {
+      const context = new OffscreenCanvas(images[0].width, images[0].height).getContext('2d');
+      context.drawImage(image, 0, 0, images[1].width * 2, images[1].height * 2);
+      return context.getImageData(0, 0, images[0].width, images[0].height).data;
+    });
+    return { ink: png.filter((value) => value < 160).length, different: png.filter((value, at) => Math.abs(value - svg[at]) > 128).length };
+  }, [`data:image/png;base64,${files.png.toString('base64')}`, `data:image/svg+xml;base64,${files.svg.toString('base64')}`]);
+  assert.ok(ink > 10_000 && different < ink / 5, `${different} of ${ink} values differ`);
+  assert.deepEqual(person.faults, []);
+});
+
 test('a title is free text, and an address that cannot be a title is an error', async () => {
   const { page } = await demo('none', { query: 'people=&board=Sprint planning 🚀' });
   assert.equal(await page.textContent('#board-name'), 'Sprint planning 🚀');
@@ -182,8 +265,15 @@ test('people without room for an avatar are counted', async () => {
 });
 
 test('axe finds nothing serious on the board, wide or narrow', async () => {
-  const { page } = await demo('none');
+  const { page } = await demo('sketch');
+  await page.keyboard.press('Control+a');
+  await page.waitForSelector('#selection');
   const problems = await accessibilityProblems(page);
+  for (const opener of ['#export-button', '#help-button', '#history']) {
+    await page.click(opener);
+    problems.push(...(await accessibilityProblems(page)));
+    await page.keyboard.press('Escape');
+  }
   await page.setViewportSize({ width: 390, height: 844 });
   problems.push(...(await accessibilityProblems(page)));
   await page.click('#board');

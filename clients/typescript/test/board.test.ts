@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Board, isVisible } from "../examples/whiteboard/src/board.js";
 import { readEdit, writeEdit } from "../examples/whiteboard/src/edits.js";
-import type { Edit } from "../examples/whiteboard/src/edits.js";
+import type { Draw, Edit } from "../examples/whiteboard/src/edits.js";
+import { UNCHANGED, transformed } from "../examples/whiteboard/src/transform.js";
 
 function dice(seed: number): (below: number) => number {
   let state = seed;
@@ -19,13 +20,15 @@ function log(seed: number, length: number): (Edit | null)[] {
   return Array.from({ length }, (_, at): Edit | null => {
     const base = { id: `e${at}`, by: ["ann", "bob", "cid"][roll(3)] ?? "ann", n: at };
     const some = (): string => edits[roll(Math.max(1, edits.length))]?.id ?? "e0";
-    const kind = roll(10);
+    const kind = roll(12);
     const edit: Edit | null = kind < 4 ? { kind: "stroke", ...base, tool: "pen", color: roll(10), size: 40, points: [roll(1000), roll(1000), 128, roll(1000), roll(1000), 128] }
       : kind === 4 ? { kind: "shape", ...base, form: "rect", color: 1, size: 20, x0: 0, y0: 0, x1: roll(500), y1: 90 }
       : kind === 5 ? { kind: "text", ...base, color: 2, size: 160, x: 5, y: 5, text: `t${at}` }
       : kind === 6 ? { kind: "erase", ...base, ids: [some(), some(), "nowhere"] }
       : kind === 7 ? { kind: "move", ...base, ids: [some()], dx: roll(100) - 50, dy: roll(100) - 50 }
       : kind === 8 ? { kind: roll(2) === 0 ? "undo" : "redo", ...base, target: some() }
+      : kind === 9 ? { kind: "resize", ...base, ids: [some()], x: roll(500), y: roll(500), sx: 1 + roll(3000), sy: 1 + roll(3000) }
+      : kind === 10 ? { kind: "recolor", ...base, ids: [some()], color: roll(10) }
       : edits[roll(Math.max(1, edits.length))] ?? null;
     if (edit !== null) edits.push(edit);
     return edit;
@@ -44,7 +47,7 @@ test("folding the same log gives the same hash, whatever was read from a snapsho
       assert.ok(joined !== null, `seed ${seed}: a snapshot at ${cut} reads back`);
       edits.slice(cut).forEach((edit, at) => joined.apply(edit, cut + at));
       assert.equal(joined.hash, whole.hash, `seed ${seed}, snapshot at ${cut}`);
-      assert.equal(joined.visible, whole.visible);
+      assert.deepEqual(joined.items, whole.items);
       assert.equal(joined.write(), whole.write());
     }
   }
@@ -114,4 +117,28 @@ test("a snapshot that was changed is not taken", () => {
   const text = board.write();
   assert.equal(Board.read(text.replace(/"color"|"pen"/, '"marker"')), null);
   for (const bad of ["", "{}", "null", '{"v":2}', text.slice(0, -3), text.replace('"v":1', '"v":9')]) assert.equal(Board.read(bad), null);
+});
+
+test("a snapshot from before drawings could be resized still opens", () => {
+  const board = Board.read('{"v":1,"next":4,"hash":"d0469f17780e1d87","edits":[[0,0,["shape","r","ann",0,"rect",1,20,0,0,100,50]],[1,0,["move","m","ann",0,["r"],7,9]],[2,1,["move","n","ann",0,["r"],1,1]],[3,0,["undo","u","ann",0,"n"]]]}');
+  assert.deepEqual(board?.items.get("r")?.transform, { ...UNCHANGED, dx: 7, dy: 9 });
+});
+
+test("two people's changes to one drawing combine, and each can undo their own", () => {
+  const board = new Board();
+  const rect: Draw = { kind: "shape", id: "r", by: "ann", n: 0, form: "rect", color: 1, size: 20, x0: 100, y0: 100, x1: 200, y1: 150 };
+  const after = (edit: Edit): Draw => {
+    board.apply(readEdit(writeEdit(edit)), board.next);
+    return transformed(rect, board.items.get("r")?.transform ?? UNCHANGED);
+  };
+  const [ann, bob] = [{ by: "ann", n: 0, ids: ["r"] }, { by: "bob", n: 0, ids: ["r"] }];
+  after(rect);
+  after({ kind: "move", id: "m", ...ann, dx: 10, dy: 0 });
+  after({ kind: "recolor", id: "c", ...ann, color: 5 });
+  const resized = after({ kind: "resize", id: "z", ...bob, x: 110, y: 100, sx: 2_000, sy: 3_000 });
+  assert.deepEqual(resized, { ...rect, color: 5, x0: 110, x1: 310, y1: 250 });
+  assert.deepEqual(after({ kind: "undo", id: "u", ...ann, target: "c" }), { ...resized, color: 1 });
+  assert.deepEqual(after({ kind: "undo", id: "v", ...bob, target: "z" }), { ...rect, x0: 110, x1: 210 });
+  for (let at = 0; at < 200; at += 1) after({ kind: "resize", id: `g${at}`, ...bob, x: 0, y: 0, sx: 100_000, sy: 100_000 });
+  assert.equal(board.items.get("r")?.transform.sx, 100);
 });

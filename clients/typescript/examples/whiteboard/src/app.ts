@@ -2,6 +2,7 @@
 import { FelixClient } from "../../../src/index.js";
 import type { ClientOptions, UnauthorizedError } from "../../../src/index.js";
 import type { Board } from "./board.js";
+import { Editing } from "./editing.js";
 import type { Point } from "./geometry.js";
 import { listenToKeys } from "./keys.js";
 import { drawLive } from "./live.js";
@@ -32,6 +33,7 @@ export class App {
   readonly pointers: Pointers;
   readonly writing: Writing;
   readonly timeline: Timeline;
+  readonly editing: Editing;
   /** Called when the token is not accepted any more. */
   onSignedOut: (error: UnauthorizedError) => void = () => undefined;
   #scene = new Scene();
@@ -50,7 +52,7 @@ export class App {
       brush: this.brush,
       room: () => this.#room,
       scene: () => this.#scene,
-      canEdit: () => this.#room?.loaded === true && !this.timeline.open,
+      canEdit: () => this.canEdit,
       point: (at, sketch) => this.#people?.point(at, sketch),
       write: (at) => this.#write(at),
       selected: () => this.#refresh(),
@@ -68,6 +70,7 @@ export class App {
       find("#zoom-reset").textContent = `${Math.round(scale * 100)} %`;
       this.writing.place();
     };
+    this.editing = new Editing(this);
     this.#wire();
     this.setTheme(preferredTheme(), false);
     this.setTool("pen");
@@ -81,6 +84,10 @@ export class App {
 
   get room(): Room | null {
     return this.#room;
+  }
+
+  get canEdit(): boolean {
+    return this.#room?.loaded === true && !this.timeline.open;
   }
 
   get scene(): Scene {
@@ -108,6 +115,7 @@ export class App {
         if (this.timeline.open) return this.#refresh();
         if (change.added !== null) this.surface.added(change.added);
         this.surface.damaged(damaged);
+        if (this.pointers.selection.size > 0) this.surface.live();
         this.#refresh();
       },
       pending: (edit, sign) => {
@@ -170,7 +178,9 @@ export class App {
     for (const button of all(".tool")) button.setAttribute("aria-pressed", String(button.dataset["tool"] === tool));
   }
 
+  /** Sets the colour of the brush and of the selection. */
   setColor(color: number): void {
+    this.editing.recolor(color);
     this.brush.color = color;
     for (const button of all(".color")) button.setAttribute("aria-pressed", String(button.dataset["color"] === String(color)));
   }
@@ -195,19 +205,9 @@ export class App {
     if (!this.timeline.open) this.#room?.redo();
   }
 
-  eraseSelection(): void {
-    const ids = [...this.pointers.selection].filter((id) => {
-      const item = this.#scene.item(id);
-      return item !== undefined && this.#scene.isShown(item);
-    });
-    for (let at = 0; at < ids.length; at += 500) this.#room?.do({ kind: "erase", id: randomId(), ids: ids.slice(at, at + 500) });
-    this.pointers.select([]);
-  }
-
   selectAll(): void {
     this.setTool("select");
-    const items = [...(this.#room?.board.items.values() ?? [])].filter((item) => this.#scene.isShown(item));
-    this.pointers.select(items.map((item) => item.edit.id));
+    this.pointers.select(this.#scene.drawings().map(({ id }) => id));
   }
 
   fit(): void {
@@ -228,17 +228,16 @@ export class App {
   #write(at: Point): void {
     this.writing.finish();
     const scene = this.#scene;
-    const item = scene.pick(at, 0).find(({ edit }) => edit.kind === "text");
-    if (item?.edit.kind !== "text") {
+    const found = scene.pick(at, 0).find((drawing) => drawing.kind === "text");
+    if (found === undefined) {
       return this.writing.begin(emptyText(at, this.brush.color, this.brush.size), (written) => this.#room?.do(...written));
     }
-    const { id, x, y, color, size, text } = item.edit;
-    const moved = scene.offsetOf(item);
+    const { id, x, y, color, size, text } = found;
     const erase = { kind: "erase", id: randomId(), ids: [id], by: "", n: 0 } as const;
     this.pointers.select([]);
     // The old text is hidden while the field lies over it.
     this.surface.damaged(scene.expect(erase, 1));
-    this.writing.begin({ at: { x: x / 10 + moved.x, y: y / 10 + moved.y }, color, size: size / 10, text }, (written) => {
+    this.writing.begin({ at: { x: x / 10, y: y / 10 }, color, size: size / 10, text }, (written) => {
       this.surface.damaged(scene.expect(erase, -1));
       if (written[0]?.text !== text) this.#room?.do(...written, erase);
     });
@@ -284,6 +283,7 @@ export class App {
       find<HTMLButtonElement>("#undo").disabled = room?.canUndo !== true;
       find<HTMLButtonElement>("#redo").disabled = room?.canRedo !== true;
       find("#history").toggleAttribute("disabled", room === null);
+      find("#selection").hidden = this.pointers.selected.length === 0;
       this.#showFacts(room);
       if (room !== null && room.loaded && !room.catchingUp && !this.#fitted) {
         this.#fitted = true;

@@ -2,16 +2,20 @@
  * The fold: edits in the order of the log become the board. Pure and the same everywhere, so two pages that have read the
  * same offsets show the same hash.
  */
-import { isDraw, readEdit, writeEdit } from "./edits.js";
-import type { Draw, Edit } from "./edits.js";
+import { isAdjustment, isDraw, readEdit, writeEdit } from "./edits.js";
+import type { Adjustment, Draw, Edit } from "./edits.js";
+import { UNCHANGED, adjusted } from "./transform.js";
+import type { Transform } from "./transform.js";
 
 /** Something drawn. It stays when it is erased or taken back, for either can be undone. */
 export interface Item {
   readonly edit: Draw;
   /** Offset of its edit: later ones lie above. */
   readonly z: number;
-  dx: number;
-  dy: number;
+  /** Its moves, resizes and colour changes in the order of the log, including those that were undone. */
+  readonly adjustments: Adjustment[];
+  /** The result of those that hold. */
+  transform: Transform;
   /** Erasures of it that hold. */
   erased: number;
   undone: boolean;
@@ -63,7 +67,7 @@ class Sum {
 }
 
 function partOf(item: Item, digest: string): string {
-  return `${digest}|${item.z}|${item.dx}|${item.dy}|${item.erased}|${item.undone ? 1 : 0}`;
+  return `${digest}|${item.z}|${item.transform.dx}|${item.transform.dy}|${item.erased}|${item.undone ? 1 : 0}`;
 }
 
 export class Board {
@@ -145,7 +149,7 @@ export class Board {
     const kept = "ids" in edit ? { ...edit, ids: edit.ids.filter((id) => this.items.has(id)) } : edit;
     const act: Act = { edit: kept, offset, undone: false };
     this.#acts.set(edit.id, act);
-    const change = isDraw(kept) ? this.#add(kept, offset) : this.#effect(act, 1);
+    const change = isDraw(kept) ? this.#add(kept, offset) : this.#effect(kept);
     if (!isDraw(kept)) this.#sum.add(this.#actPart(act));
     if (undone) this.#set(act, true);
     return change;
@@ -161,7 +165,7 @@ export class Board {
   }
 
   #add(edit: Draw, offset: number): Change {
-    const item: Item = { edit, z: offset, dx: 0, dy: 0, erased: 0, undone: false };
+    const item: Item = { edit, z: offset, adjustments: [], transform: UNCHANGED, erased: 0, undone: false };
     this.items.set(edit.id, item);
     this.#digests.set(edit.id, String(fnv(JSON.stringify(writeEdit(edit)), 17)));
     this.#sum.add(this.#part(item));
@@ -186,18 +190,24 @@ export class Board {
     this.#sum.remove(this.#actPart(act));
     act.undone = undone;
     this.#sum.add(this.#actPart(act));
-    return this.#effect(act, undone ? -1 : 1);
+    const { edit } = act;
+    if (edit.kind === "erase") return { added: null, changed: this.#touch(edit.ids, (item) => { item.erased += undone ? -1 : 1; }) };
+    if (!isAdjustment(edit)) return NOTHING;
+    // Later adjustments build on this one, so all are applied again.
+    const replay = (item: Item): void => {
+      item.transform = item.adjustments.filter(({ id }) => this.#acts.get(id)?.undone === false).reduce(adjusted, UNCHANGED);
+    };
+    return { added: null, changed: this.#touch(edit.ids, replay) };
   }
 
-  #effect(act: Act, sign: 1 | -1): Change {
-    const { edit } = act;
-    if (edit.kind === "erase") return { added: null, changed: this.#touch(edit.ids, (item) => { item.erased += sign; }) };
-    if (edit.kind !== "move") return NOTHING;
+  #effect(edit: Edit): Change {
+    if (edit.kind === "erase") return { added: null, changed: this.#touch(edit.ids, (item) => { item.erased += 1; }) };
+    if (!isAdjustment(edit)) return NOTHING;
     return {
       added: null,
       changed: this.#touch(edit.ids, (item) => {
-        item.dx += sign * edit.dx;
-        item.dy += sign * edit.dy;
+        item.adjustments.push(edit);
+        item.transform = adjusted(item.transform, edit);
       }),
     };
   }

@@ -59,6 +59,22 @@ export interface Move extends Base {
   readonly dy: number;
 }
 
+/** Stretches drawings away from the point `(x, y)`. The factors are in thousandths. */
+export interface Resize extends Base {
+  readonly kind: "resize";
+  readonly ids: readonly string[];
+  readonly x: number;
+  readonly y: number;
+  readonly sx: number;
+  readonly sy: number;
+}
+
+export interface Recolor extends Base {
+  readonly kind: "recolor";
+  readonly ids: readonly string[];
+  readonly color: number;
+}
+
 /** Takes an edit of the same author back, or brings it back. */
 export interface Undo extends Base {
   readonly kind: "undo" | "redo";
@@ -66,13 +82,17 @@ export interface Undo extends Base {
 }
 
 export type Draw = Stroke | Shape | Text;
-export type Edit = Draw | Erase | Move | Undo;
+export type Adjustment = Move | Resize | Recolor;
+export type Edit = Draw | Erase | Adjustment | Undo;
 /** An edit before it has author and number. */
 export type Intent = Edit extends infer E ? (E extends Edit ? Omit<E, "by" | "n"> : never) : never;
 
 export const POINTS_MAX = 4_000;
 export const TEXT_MAX = 2_000;
 export const IDS_MAX = 500;
+export const TEXT_SIZE_MAX = 10_000;
+export const UNIT_SCALE = 1_000;
+export const SCALE_MAX = 100 * UNIT_SCALE;
 const PLACE_MAX = 100_000_000;
 const COLORS = 10;
 const FORMS: readonly string[] = ["line", "arrow", "rect", "ellipse"];
@@ -121,7 +141,7 @@ export function readEdit(value: unknown): Edit | null {
       return { kind, ...checked, form: form as Form, color: color as number, size: size as number, x0, y0, x1, y1 };
     }
     case "text": {
-      const [color, size, x, y, text] = [int(rest[0], 0, COLORS - 1), int(rest[1], 1, 10_000), place(rest[2]), place(rest[3]), rest[4]];
+      const [color, size, x, y, text] = [int(rest[0], 0, COLORS - 1), int(rest[1], 1, TEXT_SIZE_MAX), place(rest[2]), place(rest[3]), rest[4]];
       if (color === null || size === null || x === null || y === null || typeof text !== "string") return null;
       return text === "" || text.length > TEXT_MAX ? null : { kind, ...checked, color, size, x, y, text };
     }
@@ -132,6 +152,14 @@ export function readEdit(value: unknown): Edit | null {
     case "move": {
       const [which, dx, dy] = [ids(rest[0]), place(rest[1]), place(rest[2])];
       return which === null || dx === null || dy === null ? null : { kind, ...checked, ids: which, dx, dy };
+    }
+    case "resize": {
+      const [which, x, y, sx, sy] = [ids(rest[0]), place(rest[1]), place(rest[2]), int(rest[3], 1, SCALE_MAX), int(rest[4], 1, SCALE_MAX)];
+      return which === null || x === null || y === null || sx === null || sy === null ? null : { kind, ...checked, ids: which, x, y, sx, sy };
+    }
+    case "recolor": {
+      const [which, color] = [ids(rest[0]), int(rest[1], 0, COLORS - 1)];
+      return which === null || color === null ? null : { kind, ...checked, ids: which, color };
     }
     case "undo":
     case "redo": {
@@ -157,6 +185,10 @@ export function writeEdit(edit: Edit): unknown[] {
       return [...base, edit.ids];
     case "move":
       return [...base, edit.ids, edit.dx, edit.dy];
+    case "resize":
+      return [...base, edit.ids, edit.x, edit.y, edit.sx, edit.sy];
+    case "recolor":
+      return [...base, edit.ids, edit.color];
     case "undo":
     case "redo":
       return [...base, edit.target];
@@ -165,4 +197,8 @@ export function writeEdit(edit: Edit): unknown[] {
 
 export function isDraw(edit: Edit): edit is Draw {
   return edit.kind === "stroke" || edit.kind === "shape" || edit.kind === "text";
+}
+
+export function isAdjustment(edit: Edit): edit is Adjustment {
+  return edit.kind === "move" || edit.kind === "resize" || edit.kind === "recolor";
 }

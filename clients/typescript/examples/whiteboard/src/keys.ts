@@ -8,7 +8,7 @@ const TOOLS: Record<string, ToolName> = {
 };
 const SIZES = [2, 4, 8, 16];
 
-function elsewhere(event: KeyboardEvent): boolean {
+export function elsewhere(event: Event): boolean {
   const { target } = event;
   if (document.querySelector("dialog[open]") !== null) return true;
   return target instanceof HTMLInputElement || target instanceof HTMLTextAreaElement;
@@ -39,6 +39,9 @@ function withControl(app: App, event: KeyboardEvent): boolean {
       return true;
     case "a":
       app.selectAll();
+      return true;
+    case "d":
+      app.editing.duplicate();
       return true;
     case "=":
     case "+":
@@ -89,7 +92,7 @@ function special(app: App, key: string, event: KeyboardEvent): boolean {
       return true;
     case "Delete":
     case "Backspace":
-      app.eraseSelection();
+      app.editing.erase();
       return true;
     case "Escape":
       app.pointers.cancel();
@@ -100,14 +103,20 @@ function special(app: App, key: string, event: KeyboardEvent): boolean {
       find<HTMLDialogElement>("#help").showModal();
       return true;
     default:
-      return pan(app, key);
+      return arrow(app, event);
   }
 }
 
-function pan(app: App, key: string): boolean {
+/** Arrow keys nudge the selection, or pan if there is none. */
+function arrow(app: App, { key, shiftKey }: KeyboardEvent): boolean {
   const steps: Record<string, [number, number]> = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
   const step = steps[key];
   if (step === undefined) return false;
+  if (app.pointers.selected.length > 0) {
+    const pixels = shiftKey ? 10 : 1;
+    app.editing.nudge(step[0] * pixels, step[1] * pixels);
+    return true;
+  }
   const { camera } = app.surface;
   app.surface.look({ ...camera, x: camera.x + (step[0] * 60) / camera.scale, y: camera.y + (step[1] * 60) / camera.scale });
   return true;

@@ -1,14 +1,13 @@
 /** What moves above the ink: drawings on their way, the selection, the eraser's trail, other people. */
 import type { Draw } from "./edits.js";
 import type { Box } from "./geometry.js";
-import { grow } from "./geometry.js";
 import { FONT, PAPER, paint } from "./paint.js";
 import type { Theme } from "./paint.js";
 import { FADES_AFTER_MS } from "./people.js";
 import type { Cursor, People } from "./people.js";
 import type { Pointers } from "./pointer.js";
-import { selectionBox } from "./pointer.js";
 import type { Scene } from "./scene.js";
+import { corners, frame } from "./selection.js";
 import type { Camera, Surface } from "./surface.js";
 
 export interface LiveParts {
@@ -35,15 +34,11 @@ export function drawLive(context: CanvasRenderingContext2D, camera: Camera, part
 
 /** What the eraser touched fades under the paper's colour until it is let go. */
 function drawErasing(context: CanvasRenderingContext2D, { pointers, surface, scene }: LiveParts): void {
-  for (const id of pointers.erasing ?? []) {
-    const item = scene().item(id);
-    if (item === undefined) continue;
-    const { x, y } = scene().offsetOf(item);
+  for (const drawing of scene().drawings(pointers.erasing ?? [])) {
     context.save();
-    context.translate(x, y);
     context.globalAlpha = 0.75;
     // A little wider than it is, so that no rim is left.
-    const wider = item.edit.kind === "text" ? item.edit : { ...item.edit, size: item.edit.size + 20 };
+    const wider = drawing.kind === "text" ? drawing : { ...drawing, size: drawing.size + 20 };
     paint(context, wider, surface.theme, PAPER[surface.theme].paper);
     context.restore();
   }
@@ -53,30 +48,25 @@ function accent(theme: Theme): string {
   return theme === "dark" ? "#5b9dff" : "#1c6fe0";
 }
 
-function drawSelection(context: CanvasRenderingContext2D, camera: Camera, { pointers, scene, surface }: LiveParts): void {
-  const box = selectionBox(scene(), pointers.selection);
+function drawSelection(context: CanvasRenderingContext2D, camera: Camera, { pointers, surface }: LiveParts): void {
+  const { preview } = pointers;
+  const box = frame(preview ?? pointers.selected, camera.scale);
   if (box === null) return;
-  const dragged = pointers.dragged ?? { x: 0, y: 0 };
   context.save();
-  context.translate(dragged.x, dragged.y);
-  if (pointers.dragged !== null) {
-    context.globalAlpha = 0.55;
-    for (const id of pointers.selection) {
-      const item = scene().item(id);
-      if (item === undefined || !scene().isShown(item)) continue;
-      const { x, y } = scene().offsetOf(item);
-      context.save();
-      context.translate(x, y);
-      paint(context, item.edit, surface.theme);
-      context.restore();
-    }
-    context.globalAlpha = 1;
-  }
-  const around = grow(box, 4 / camera.scale);
+  context.globalAlpha = 0.55;
+  for (const drawing of preview ?? []) paint(context, drawing, surface.theme);
+  context.globalAlpha = 1;
   context.strokeStyle = accent(surface.theme);
+  context.fillStyle = PAPER[surface.theme].paper;
   context.lineWidth = 1.5 / camera.scale;
   context.setLineDash([5 / camera.scale, 4 / camera.scale]);
-  context.strokeRect(around.x0, around.y0, around.x1 - around.x0, around.y1 - around.y0);
+  context.strokeRect(box.x0, box.y0, box.x1 - box.x0, box.y1 - box.y0);
+  context.setLineDash([]);
+  const side = 8 / camera.scale;
+  for (const { x, y } of corners(box)) {
+    context.fillRect(x - side / 2, y - side / 2, side, side);
+    context.strokeRect(x - side / 2, y - side / 2, side, side);
+  }
   context.restore();
 }
 

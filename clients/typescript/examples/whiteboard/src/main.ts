@@ -19,7 +19,7 @@ function ask(reason: string | null): void {
 }
 
 function words(error: unknown): string {
-  if (error instanceof FelixError) return `Signing in did not work: ${error.message}.`;
+  if (error instanceof FelixError) return `Sign-in failed: ${error.message}.`;
   return "The gateway or the sign-in provider could not be reached.";
 }
 
@@ -47,7 +47,7 @@ find("#sign-out").addEventListener("click", () => {
   app.signOut();
   forgetUnsent();
   ask(null);
-  entrance.signOut().catch(() => ask("The gateway could not be told. You may still be signed in: try again, or clear this site's cookies."));
+  entrance.signOut().catch(() => ask("The gateway cannot be reached, so you may still be signed in. Try again, or clear this site's cookies."));
 });
 app.onSignedOut = ({ reason, message }) => {
   const pending = app.room?.outbox.pending ?? [];
@@ -56,7 +56,7 @@ app.onSignedOut = ({ reason, message }) => {
   entrance.forget(reason === "forbidden");
   const fate = kept ? "are kept in this tab and sent when you sign in again" : "had not been sent and are lost";
   const unsent = pending.length === 0 ? "" : ` ${pending.length} edits ${fate}.`;
-  ask(reason === "forbidden" ? `This board is not open to you: ${message}.` : `You were signed out: ${message}.${unsent}`);
+  ask(reason === "forbidden" ? `You do not have access to this board: ${message}.` : `You were signed out: ${message}.${unsent}`);
 };
 
 boardInAddress();

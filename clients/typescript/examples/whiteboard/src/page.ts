@@ -113,7 +113,7 @@ export function boardInAddress(): string {
 export async function share(): Promise<void> {
   try {
     await navigator.clipboard.writeText(location.href);
-    toast("Link copied. Whoever may open this board can draw on it.");
+    toast("Link copied. Anyone with access to this board can draw on it.");
   } catch {
     toast(location.href, 10_000);
   }

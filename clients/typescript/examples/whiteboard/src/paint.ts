@@ -20,6 +20,11 @@ export const FONT = '"Inter", system-ui, -apple-system, "Segoe UI", Roboto, "Not
 
 type Context = CanvasRenderingContext2D | OffscreenCanvasRenderingContext2D;
 
+/** The part of a path that a canvas and an SVG file share. */
+export type Pen = Pick<Path2D, "moveTo" | "lineTo" | "quadraticCurveTo">;
+
+export const MARKER_ALPHA = 0.35;
+
 const paths = new WeakMap<Draw, Path2D>();
 
 /** Draws in world pixels; the context's transform is the camera. `instead` is a colour in place of the edit's own. */
@@ -34,10 +39,11 @@ export function paint(context: Context, edit: Draw, theme: Theme, instead?: stri
   else text(context, edit);
 }
 
-function pathOf(edit: Draw, make: () => Path2D): Path2D {
+function pathOf(edit: Draw, trace: (path: Path2D) => void): Path2D {
   let path = paths.get(edit);
   if (path === undefined) {
-    path = make();
+    path = new Path2D();
+    trace(path);
     paths.set(edit, path);
   }
   return path;
@@ -53,40 +59,43 @@ function stroke(context: Context, edit: Stroke): void {
   }
   if (edit.tool === "marker") {
     const { globalAlpha } = context;
-    context.globalAlpha = globalAlpha * 0.35;
+    context.globalAlpha = globalAlpha * MARKER_ALPHA;
     context.lineWidth = width * 2;
-    context.stroke(pathOf(edit, () => smooth(edit.points)));
+    context.stroke(pathOf(edit, (path) => traceStroke(path, edit.points)));
     context.globalAlpha = globalAlpha;
     return;
   }
   if (isFlat(edit.points)) {
     context.lineWidth = width;
-    context.stroke(pathOf(edit, () => smooth(edit.points)));
+    context.stroke(pathOf(edit, (path) => traceStroke(path, edit.points)));
   } else pressed(context, edit.points, width);
 }
 
-function isFlat(points: readonly number[]): boolean {
+export function isFlat(points: readonly number[]): boolean {
   for (let at = 2; at < points.length; at += 3) if (points[at] !== FLAT) return false;
   return true;
 }
 
 /** A curve through the middles between the points: corners of the sampling do not show. */
-export function smooth(points: readonly number[]): Path2D {
-  const path = new Path2D();
+export function traceStroke(path: Pen, points: readonly number[]): void {
   const at = (i: number): number => (points[i] ?? 0) / 10;
   path.moveTo(at(0), at(1));
   for (let i = 3; i + 4 < points.length; i += 3) {
     path.quadraticCurveTo(at(i), at(i + 1), (at(i) + at(i + 3)) / 2, (at(i + 1) + at(i + 4)) / 2);
   }
   path.lineTo(at(points.length - 3), at(points.length - 2));
-  return path;
+}
+
+/** The width of the piece that starts at index `i`. */
+export function pressedWidth(points: readonly number[], i: number, width: number): number {
+  const pressure = ((points[i + 2] ?? FLAT) + (points[i + 5] ?? FLAT)) / 2 / FLAT;
+  return Math.max(0.4, width * (0.25 + 0.75 * pressure));
 }
 
 /** A pen's line: each piece as wide as it was pressed. */
 function pressed(context: Context, points: readonly number[], width: number): void {
   for (let i = 0; i + 5 < points.length; i += 3) {
-    const pressure = ((points[i + 2] ?? FLAT) + (points[i + 5] ?? FLAT)) / 2 / FLAT;
-    context.lineWidth = Math.max(0.4, width * (0.25 + 0.75 * pressure));
+    context.lineWidth = pressedWidth(points, i, width);
     context.beginPath();
     context.moveTo((points[i] ?? 0) / 10, (points[i + 1] ?? 0) / 10);
     context.lineTo((points[i + 3] ?? 0) / 10, (points[i + 4] ?? 0) / 10);
@@ -96,26 +105,29 @@ function pressed(context: Context, points: readonly number[], width: number): vo
 
 function shape(context: Context, edit: Shape): void {
   context.lineWidth = edit.size / 10;
-  context.stroke(pathOf(edit, () => outline(edit)));
+  context.stroke(pathOf(edit, (path) => outline(path, edit)));
 }
 
-function outline(edit: Shape): Path2D {
-  const path = new Path2D();
+function outline(path: Path2D, edit: Shape): void {
   const [x0, y0, x1, y1] = [edit.x0 / 10, edit.y0 / 10, edit.x1 / 10, edit.y1 / 10];
   if (edit.form === "rect") {
-    const corner = Math.min(10, Math.abs(x1 - x0) / 4, Math.abs(y1 - y0) / 4);
+    const corner = cornerRadius(Math.abs(x1 - x0), Math.abs(y1 - y0));
     path.roundRect(Math.min(x0, x1), Math.min(y0, y1), Math.abs(x1 - x0), Math.abs(y1 - y0), corner);
   } else if (edit.form === "ellipse") {
     path.ellipse((x0 + x1) / 2, (y0 + y1) / 2, Math.abs(x1 - x0) / 2, Math.abs(y1 - y0) / 2, 0, 0, 2 * Math.PI);
-  } else {
-    path.moveTo(x0, y0);
-    path.lineTo(x1, y1);
-    if (edit.form === "arrow") arrowHead(path, x0, y0, x1, y1, edit.size / 10);
-  }
-  return path;
+  } else traceLine(path, edit);
 }
 
-function arrowHead(path: Path2D, x0: number, y0: number, x1: number, y1: number, width: number): void {
+export function cornerRadius(width: number, height: number): number {
+  return Math.min(10, width / 4, height / 4);
+}
+
+/** A line, or an arrow with its head. */
+export function traceLine(path: Pen, edit: Shape): void {
+  const [x0, y0, x1, y1, width] = [edit.x0 / 10, edit.y0 / 10, edit.x1 / 10, edit.y1 / 10, edit.size / 10];
+  path.moveTo(x0, y0);
+  path.lineTo(x1, y1);
+  if (edit.form !== "arrow") return;
   const angle = Math.atan2(y1 - y0, x1 - x0);
   const length = Math.min(8 + width * 3, Math.hypot(x1 - x0, y1 - y0));
   for (const side of [-0.5, 0.5]) {
@@ -124,9 +136,16 @@ function arrowHead(path: Path2D, x0: number, y0: number, x1: number, y1: number,
   }
 }
 
-function text(context: Context, edit: Text): void {
-  const size = edit.size / 10;
-  context.font = `500 ${size}px ${FONT}`;
+export function setFont(context: Context, edit: Text): void {
+  context.font = `500 ${edit.size / 10}px ${FONT}`;
   context.textBaseline = "top";
-  edit.text.split("\n").forEach((line, at) => context.fillText(line, edit.x / 10, edit.y / 10 + (at + 0.1) * size * LINE_HEIGHT));
+}
+
+export function lineTop(edit: Text, line: number): number {
+  return (edit.y + (line + 0.1) * edit.size * LINE_HEIGHT) / 10;
+}
+
+function text(context: Context, edit: Text): void {
+  setFont(context, edit);
+  edit.text.split("\n").forEach((line, at) => context.fillText(line, edit.x / 10, lineTop(edit, at)));
 }

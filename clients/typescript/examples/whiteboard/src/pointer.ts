@@ -1,13 +1,13 @@
 /** Fingers, pens, mice and wheels: what they mean depends on the tool, and moving the paper is always possible. */
 import { FLAT, IDS_MAX } from "./edits.js";
 import type { Draw, Form, Intent, Stroke } from "./edits.js";
-import { boxOf, overlaps, shift } from "./geometry.js";
 import type { Box, Point } from "./geometry.js";
 import type { Room } from "./room.js";
 import { randomId } from "./room.js";
 import type { Scene } from "./scene.js";
-import { placed } from "./scene.js";
+import { corners, forAll, frame, resize } from "./selection.js";
 import type { Surface } from "./surface.js";
+import { UNCHANGED, adjusted, transformed } from "./transform.js";
 
 export type ToolName = "select" | "hand" | "pen" | "marker" | "eraser" | "text" | Form;
 
@@ -44,7 +44,8 @@ type Gesture =
   | { readonly kind: "shape"; edit: Draw; readonly from: Point }
   | { readonly kind: "erase"; readonly ids: Set<string>; last: Point }
   | { readonly kind: "marquee"; readonly from: Point; to: Point }
-  | { readonly kind: "move"; readonly from: Point; to: Point };
+  | { readonly kind: "move"; readonly from: Point; to: Point }
+  | { readonly kind: "resize"; readonly from: Point; to: Point; readonly corner: number; even: boolean };
 
 export class Pointers {
   readonly selection = new Set<string>();
@@ -82,11 +83,20 @@ export class Pointers {
     return { x0: Math.min(from.x, to.x), y0: Math.min(from.y, to.y), x1: Math.max(from.x, to.x), y1: Math.max(from.y, to.y) };
   }
 
-  /** How far the selection is being dragged, and what an eraser has touched. */
-  get dragged(): Point | null {
-    return this.#gesture?.kind === "move" ? { x: this.#gesture.to.x - this.#gesture.from.x, y: this.#gesture.to.y - this.#gesture.from.y } : null;
+  /** The selected drawings that are seen. */
+  get selected(): Draw[] {
+    return this.host.scene().drawings(this.selection);
   }
 
+  /** How the selection will look when the drag ends. */
+  get preview(): Draw[] | null {
+    const action = this.#dragged(this.#gesture);
+    if (action === null) return null;
+    const transform = adjusted(UNCHANGED, { ...action, id: "", ids: [], ...NOBODY });
+    return this.selected.map((drawing) => transformed(drawing, transform));
+  }
+
+  /** What the eraser has touched. */
   get erasing(): ReadonlySet<string> | null {
     return this.#gesture?.kind === "erase" ? this.#gesture.ids : null;
   }
@@ -158,13 +168,32 @@ export class Pointers {
     }
   }
 
+  /** The move or resize that a gesture has made so far. */
+  #dragged(gesture: Gesture | null): ReturnType<typeof resize> | { kind: "move"; dx: number; dy: number } {
+    if (gesture?.kind !== "move" && gesture?.kind !== "resize") return null;
+    const drag = { x: gesture.to.x - gesture.from.x, y: gesture.to.y - gesture.from.y };
+    if (Math.abs(drag.x) + Math.abs(drag.y) < 1) return null;
+    if (gesture.kind === "move") return { kind: "move", dx: tenths(drag.x), dy: tenths(drag.y) };
+    return resize(this.selected, gesture.corner, drag, gesture.even ? "keep" : "free");
+  }
+
+  /** The corner of the selection's frame under the pointer, or -1. */
+  #corner(event: PointerEvent, at: Point): number {
+    const { scale } = this.surface.camera;
+    const box = frame(this.selected, scale);
+    const reach = (event.pointerType === "touch" ? 16 : 8) / scale;
+    return box === null ? -1 : corners(box).findIndex(({ x, y }) => Math.hypot(x - at.x, y - at.y) <= reach);
+  }
+
   #grab(event: PointerEvent, at: Point): void {
+    const corner = this.#corner(event, at);
+    if (corner !== -1) return this.#begin(event, { kind: "resize", from: at, to: at, corner, even: event.shiftKey });
     const [top] = this.host.scene().pick(at, 6 / this.surface.camera.scale);
     if (top === undefined) {
       if (!event.shiftKey) this.select([]);
       return this.#begin(event, { kind: "marquee", from: at, to: at });
     }
-    if (!this.selection.has(top.edit.id)) this.select(event.shiftKey ? [...this.selection, top.edit.id] : [top.edit.id]);
+    if (!this.selection.has(top.id)) this.select(event.shiftKey ? [...this.selection, top.id] : [top.id]);
     this.#begin(event, { kind: "move", from: at, to: at });
   }
 
@@ -184,7 +213,7 @@ export class Pointers {
       const events = event.getCoalescedEvents?.() ?? [];
       for (const one of events.length > 0 ? events : [event]) this.#follow(gesture, one);
       this.surface.live();
-    }
+    } else this.surface.host.dataset["corner"] = String(this.#corner(event, at));
     if (event.isPrimary) this.host.point(at, this.sketch);
   }
 
@@ -205,6 +234,10 @@ export class Pointers {
         return;
       case "erase":
         return this.#erase(at);
+      case "resize":
+        gesture.even = event.shiftKey;
+        gesture.to = at;
+        return;
       case "marquee":
       case "move":
         gesture.to = at;
@@ -234,7 +267,7 @@ export class Pointers {
     for (let step = 1; step <= steps && gesture.ids.size < IDS_MAX; step += 1) {
       const t = step / steps;
       const middle = { x: gesture.last.x + (at.x - gesture.last.x) * t, y: gesture.last.y + (at.y - gesture.last.y) * t };
-      for (const item of this.host.scene().pick(middle, radius)) gesture.ids.add(item.edit.id);
+      for (const { id } of this.host.scene().pick(middle, radius)) gesture.ids.add(id);
     }
     gesture.last = at;
   }
@@ -279,18 +312,18 @@ export class Pointers {
         return tiny ? undefined : void room?.do(intentOf(gesture.edit));
       }
       case "erase":
-        return gesture.ids.size === 0 ? undefined : void room?.do({ kind: "erase", id: randomId(), ids: [...gesture.ids] });
-      case "move": {
-        const [dx, dy] = [tenths(gesture.to.x - gesture.from.x), tenths(gesture.to.y - gesture.from.y)];
-        const ids = [...this.selection].slice(0, IDS_MAX);
-        return Math.abs(dx) + Math.abs(dy) < 10 ? undefined : void room?.do({ kind: "move", id: randomId(), ids, dx, dy });
+        return void room?.do(...forAll(gesture.ids, { kind: "erase" }));
+      case "move":
+      case "resize": {
+        const action = this.#dragged(gesture);
+        return action === null ? undefined : void room?.do(...forAll(this.selection, action));
       }
       case "marquee": {
         const box: Box = {
           x0: Math.min(gesture.from.x, gesture.to.x), y0: Math.min(gesture.from.y, gesture.to.y),
           x1: Math.max(gesture.from.x, gesture.to.x), y1: Math.max(gesture.from.y, gesture.to.y),
         };
-        const inside = this.host.scene().find(box).filter((item) => overlaps(placed(item), box)).slice(0, IDS_MAX);
+        const inside = this.host.scene().find(box);
         return this.select([...(event.shiftKey ? this.selection : []), ...inside.map((item) => item.edit.id)]);
       }
       case "pan":
@@ -353,17 +386,4 @@ function evened(form: Form, from: Point, to: Point): Point {
 function intentOf(edit: Draw): Intent {
   const { by: _by, n: _n, ...intent } = edit;
   return intent as Intent;
-}
-
-/** Around what is selected, in world pixels. */
-export function selectionBox(scene: Scene, ids: ReadonlySet<string>): Box | null {
-  let around: Box | null = null;
-  for (const id of ids) {
-    const item = scene.item(id);
-    if (item === undefined || !scene.isShown(item)) continue;
-    const { x, y } = scene.offsetOf(item);
-    const box = shift(boxOf(item.edit), x, y);
-    around = around === null ? box : { x0: Math.min(around.x0, box.x0), y0: Math.min(around.y0, box.y0), x1: Math.max(around.x1, box.x1), y1: Math.max(around.y1, box.y1) };
-  }
-  return around;
 }

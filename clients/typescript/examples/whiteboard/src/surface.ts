@@ -254,9 +254,7 @@ export class Surface {
 
   #paintItem(picture: Picture, item: Item): void {
     this.#transform(picture);
-    const { x, y } = this.scene.offsetOf(item);
-    picture.context.translate(x, y);
-    paint(picture.context, item.edit, this.theme);
+    paint(picture.context, this.scene.drawing(item), this.theme);
   }
 
   #repaint(picture: Picture, box: Box): void {

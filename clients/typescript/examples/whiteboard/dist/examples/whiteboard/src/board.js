@@ -2,7 +2,8 @@
  * The fold: edits in the order of the log become the board. Pure and the same everywhere, so two pages that have read the
  * same offsets show the same hash.
  */
-import { isDraw, readEdit, writeEdit } from "./edits.js";
+import { isAdjustment, isDraw, readEdit, writeEdit } from "./edits.js";
+import { UNCHANGED, adjusted } from "./transform.js";
 const NOTHING = { added: null, changed: [] };
 export function isVisible(item) {
     return !item.undone && item.erased === 0;
@@ -31,7 +32,7 @@ class Sum {
     }
 }
 function partOf(item, digest) {
-    return `${digest}|${item.z}|${item.dx}|${item.dy}|${item.erased}|${item.undone ? 1 : 0}`;
+    return `${digest}|${item.z}|${item.transform.dx}|${item.transform.dy}|${item.erased}|${item.undone ? 1 : 0}`;
 }
 export class Board {
     /** First offset not folded yet. */
@@ -113,7 +114,7 @@ export class Board {
         const kept = "ids" in edit ? { ...edit, ids: edit.ids.filter((id) => this.items.has(id)) } : edit;
         const act = { edit: kept, offset, undone: false };
         this.#acts.set(edit.id, act);
-        const change = isDraw(kept) ? this.#add(kept, offset) : this.#effect(act, 1);
+        const change = isDraw(kept) ? this.#add(kept, offset) : this.#effect(kept);
         if (!isDraw(kept))
             this.#sum.add(this.#actPart(act));
         if (undone)
@@ -128,7 +129,7 @@ export class Board {
         return `${act.edit.id}|${act.offset}|${act.undone ? 1 : 0}`;
     }
     #add(edit, offset) {
-        const item = { edit, z: offset, dx: 0, dy: 0, erased: 0, undone: false };
+        const item = { edit, z: offset, adjustments: [], transform: UNCHANGED, erased: 0, undone: false };
         this.items.set(edit.id, item);
         this.#digests.set(edit.id, String(fnv(JSON.stringify(writeEdit(edit)), 17)));
         this.#sum.add(this.#part(item));
@@ -151,19 +152,27 @@ export class Board {
         this.#sum.remove(this.#actPart(act));
         act.undone = undone;
         this.#sum.add(this.#actPart(act));
-        return this.#effect(act, undone ? -1 : 1);
-    }
-    #effect(act, sign) {
         const { edit } = act;
         if (edit.kind === "erase")
-            return { added: null, changed: this.#touch(edit.ids, (item) => { item.erased += sign; }) };
-        if (edit.kind !== "move")
+            return { added: null, changed: this.#touch(edit.ids, (item) => { item.erased += undone ? -1 : 1; }) };
+        if (!isAdjustment(edit))
+            return NOTHING;
+        // Later adjustments build on this one, so all are applied again.
+        const replay = (item) => {
+            item.transform = item.adjustments.filter(({ id }) => this.#acts.get(id)?.undone === false).reduce(adjusted, UNCHANGED);
+        };
+        return { added: null, changed: this.#touch(edit.ids, replay) };
+    }
+    #effect(edit) {
+        if (edit.kind === "erase")
+            return { added: null, changed: this.#touch(edit.ids, (item) => { item.erased += 1; }) };
+        if (!isAdjustment(edit))
             return NOTHING;
         return {
             added: null,
             changed: this.#touch(edit.ids, (item) => {
-                item.dx += sign * edit.dx;
-                item.dy += sign * edit.dy;
+                item.adjustments.push(edit);
+                item.transform = adjusted(item.transform, edit);
             }),
         };
     }

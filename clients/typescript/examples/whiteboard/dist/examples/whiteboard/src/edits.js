@@ -7,6 +7,9 @@ export const FLAT = 128;
 export const POINTS_MAX = 4_000;
 export const TEXT_MAX = 2_000;
 export const IDS_MAX = 500;
+export const TEXT_SIZE_MAX = 10_000;
+export const UNIT_SCALE = 1_000;
+export const SCALE_MAX = 100 * UNIT_SCALE;
 const PLACE_MAX = 100_000_000;
 const COLORS = 10;
 const FORMS = ["line", "arrow", "rect", "ellipse"];
@@ -56,7 +59,7 @@ export function readEdit(value) {
             return { kind, ...checked, form: form, color: color, size: size, x0, y0, x1, y1 };
         }
         case "text": {
-            const [color, size, x, y, text] = [int(rest[0], 0, COLORS - 1), int(rest[1], 1, 10_000), place(rest[2]), place(rest[3]), rest[4]];
+            const [color, size, x, y, text] = [int(rest[0], 0, COLORS - 1), int(rest[1], 1, TEXT_SIZE_MAX), place(rest[2]), place(rest[3]), rest[4]];
             if (color === null || size === null || x === null || y === null || typeof text !== "string")
                 return null;
             return text === "" || text.length > TEXT_MAX ? null : { kind, ...checked, color, size, x, y, text };
@@ -68,6 +71,14 @@ export function readEdit(value) {
         case "move": {
             const [which, dx, dy] = [ids(rest[0]), place(rest[1]), place(rest[2])];
             return which === null || dx === null || dy === null ? null : { kind, ...checked, ids: which, dx, dy };
+        }
+        case "resize": {
+            const [which, x, y, sx, sy] = [ids(rest[0]), place(rest[1]), place(rest[2]), int(rest[3], 1, SCALE_MAX), int(rest[4], 1, SCALE_MAX)];
+            return which === null || x === null || y === null || sx === null || sy === null ? null : { kind, ...checked, ids: which, x, y, sx, sy };
+        }
+        case "recolor": {
+            const [which, color] = [ids(rest[0]), int(rest[1], 0, COLORS - 1)];
+            return which === null || color === null ? null : { kind, ...checked, ids: which, color };
         }
         case "undo":
         case "redo": {
@@ -92,6 +103,10 @@ export function writeEdit(edit) {
             return [...base, edit.ids];
         case "move":
             return [...base, edit.ids, edit.dx, edit.dy];
+        case "resize":
+            return [...base, edit.ids, edit.x, edit.y, edit.sx, edit.sy];
+        case "recolor":
+            return [...base, edit.ids, edit.color];
         case "undo":
         case "redo":
             return [...base, edit.target];
@@ -99,4 +114,7 @@ export function writeEdit(edit) {
 }
 export function isDraw(edit) {
     return edit.kind === "stroke" || edit.kind === "shape" || edit.kind === "text";
+}
+export function isAdjustment(edit) {
+    return edit.kind === "move" || edit.kind === "resize" || edit.kind === "recolor";
 }

@@ -1,8 +1,17 @@
 /** Width of a line of text, by guess: letters differ, an index may be a little too generous. */
 const LETTER = 0.62;
 export const LINE_HEIGHT = 1.25;
-/** The box of something drawn, its line width included, before it was moved. */
+/** The box of a drawing, with room for its line width and arrowhead. */
 export function boxOf(edit) {
+    const width = edit.size / 10;
+    if (edit.kind === "text")
+        return grow(extent(edit), 4);
+    if (edit.kind === "stroke")
+        return grow(extent(edit), width * (edit.tool === "marker" ? 2 : 1) + 2);
+    return grow(extent(edit), width + (edit.form === "arrow" ? 8 + width * 3 : 2));
+}
+/** The box of a drawing's points. */
+export function extent(edit) {
     switch (edit.kind) {
         case "stroke": {
             const box = { x0: Infinity, y0: Infinity, x1: -Infinity, y1: -Infinity };
@@ -18,26 +27,22 @@ export function boxOf(edit) {
                 if (y > box.y1)
                     box.y1 = y;
             }
-            return grow(box, (edit.size / 10) * (edit.tool === "marker" ? 2 : 1) + 2);
+            return box;
         }
         case "shape": {
             const [x0, y0, x1, y1] = [edit.x0 / 10, edit.y0 / 10, edit.x1 / 10, edit.y1 / 10];
-            const head = edit.form === "arrow" ? 8 + (edit.size / 10) * 3 : 2;
-            return grow({ x0: Math.min(x0, x1), y0: Math.min(y0, y1), x1: Math.max(x0, x1), y1: Math.max(y0, y1) }, edit.size / 10 + head);
+            return { x0: Math.min(x0, x1), y0: Math.min(y0, y1), x1: Math.max(x0, x1), y1: Math.max(y0, y1) };
         }
         case "text": {
             const lines = edit.text.split("\n");
             const size = edit.size / 10;
             const longest = Math.max(...lines.map((line) => line.length));
-            return grow({ x0: edit.x / 10, y0: edit.y / 10, x1: edit.x / 10 + longest * size * LETTER, y1: edit.y / 10 + lines.length * size * LINE_HEIGHT }, 4);
+            return { x0: edit.x / 10, y0: edit.y / 10, x1: edit.x / 10 + longest * size * LETTER, y1: edit.y / 10 + lines.length * size * LINE_HEIGHT };
         }
     }
 }
 export function grow(box, by) {
     return { x0: box.x0 - by, y0: box.y0 - by, x1: box.x1 + by, y1: box.y1 + by };
-}
-export function shift(box, dx, dy) {
-    return { x0: box.x0 + dx, y0: box.y0 + dy, x1: box.x1 + dx, y1: box.y1 + dy };
 }
 export function overlaps(a, b) {
     return a.x0 <= b.x1 && a.x1 >= b.x0 && a.y0 <= b.y1 && a.y1 >= b.y0;
@@ -45,12 +50,16 @@ export function overlaps(a, b) {
 export function union(a, b) {
     return { x0: Math.min(a.x0, b.x0), y0: Math.min(a.y0, b.y0), x1: Math.max(a.x1, b.x1), y1: Math.max(a.y1, b.y1) };
 }
+/** The box around all boxes, or `null` if there are none. */
+export function around(boxes) {
+    return boxes.length === 0 ? null : boxes.reduce(union);
+}
 function toSegment(p, ax, ay, bx, by) {
     const length = (bx - ax) ** 2 + (by - ay) ** 2;
     const t = length === 0 ? 0 : Math.max(0, Math.min(1, ((p.x - ax) * (bx - ax) + (p.y - ay) * (by - ay)) / length));
     return Math.hypot(p.x - ax - t * (bx - ax), p.y - ay - t * (by - ay));
 }
-/** Whether a circle touches the thing (before it was moved). */
+/** Whether a circle touches the drawing. */
 export function touches(edit, at, radius) {
     switch (edit.kind) {
         case "stroke": {

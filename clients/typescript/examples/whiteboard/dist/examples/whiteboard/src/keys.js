@@ -3,7 +3,7 @@ const TOOLS = {
     v: "select", h: "hand", p: "pen", m: "marker", e: "eraser", l: "line", a: "arrow", r: "rect", o: "ellipse", t: "text",
 };
 const SIZES = [2, 4, 8, 16];
-function elsewhere(event) {
+export function elsewhere(event) {
     const { target } = event;
     if (document.querySelector("dialog[open]") !== null)
         return true;
@@ -38,6 +38,9 @@ function withControl(app, event) {
             return true;
         case "a":
             app.selectAll();
+            return true;
+        case "d":
+            app.editing.duplicate();
             return true;
         case "=":
         case "+":
@@ -87,7 +90,7 @@ function special(app, key, event) {
             return true;
         case "Delete":
         case "Backspace":
-            app.eraseSelection();
+            app.editing.erase();
             return true;
         case "Escape":
             app.pointers.cancel();
@@ -98,14 +101,20 @@ function special(app, key, event) {
             find("#help").showModal();
             return true;
         default:
-            return pan(app, key);
+            return arrow(app, event);
     }
 }
-function pan(app, key) {
+/** Arrow keys nudge the selection, or pan if there is none. */
+function arrow(app, { key, shiftKey }) {
     const steps = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
     const step = steps[key];
     if (step === undefined)
         return false;
+    if (app.pointers.selected.length > 0) {
+        const pixels = shiftKey ? 10 : 1;
+        app.editing.nudge(step[0] * pixels, step[1] * pixels);
+        return true;
+    }
     const { camera } = app.surface;
     app.surface.look({ ...camera, x: camera.x + (step[0] * 60) / camera.scale, y: camera.y + (step[1] * 60) / camera.scale });
     return true;

@@ -17,7 +17,7 @@ function ask(reason) {
 }
 function words(error) {
     if (error instanceof FelixError)
-        return `Signing in did not work: ${error.message}.`;
+        return `Sign-in failed: ${error.message}.`;
     return "The gateway or the sign-in provider could not be reached.";
 }
 function enter(came) {
@@ -45,7 +45,7 @@ find("#sign-out").addEventListener("click", () => {
     app.signOut();
     forgetUnsent();
     ask(null);
-    entrance.signOut().catch(() => ask("The gateway could not be told. You may still be signed in: try again, or clear this site's cookies."));
+    entrance.signOut().catch(() => ask("The gateway cannot be reached, so you may still be signed in. Try again, or clear this site's cookies."));
 });
 app.onSignedOut = ({ reason, message }) => {
     const pending = app.room?.outbox.pending ?? [];
@@ -54,7 +54,7 @@ app.onSignedOut = ({ reason, message }) => {
     entrance.forget(reason === "forbidden");
     const fate = kept ? "are kept in this tab and sent when you sign in again" : "had not been sent and are lost";
     const unsent = pending.length === 0 ? "" : ` ${pending.length} edits ${fate}.`;
-    ask(reason === "forbidden" ? `This board is not open to you: ${message}.` : `You were signed out: ${message}.${unsent}`);
+    ask(reason === "forbidden" ? `You do not have access to this board: ${message}.` : `You were signed out: ${message}.${unsent}`);
 };
 boardInAddress();
 entrance.resume().then(enter, (error) => ask(words(error)));

@@ -103,7 +103,7 @@ export function boardInAddress() {
 export async function share() {
     try {
         await navigator.clipboard.writeText(location.href);
-        toast("Link copied. Whoever may open this board can draw on it.");
+        toast("Link copied. Anyone with access to this board can draw on it.");
     }
     catch {
         toast(location.href, 10_000);

@@ -11,6 +11,7 @@ export const PAPER = {
     dark: { paper: "#15181e", dots: "#2b303a" },
 };
 export const FONT = '"Inter", system-ui, -apple-system, "Segoe UI", Roboto, "Noto Sans", sans-serif';
+export const MARKER_ALPHA = 0.35;
 const paths = new WeakMap();
 /** Draws in world pixels; the context's transform is the camera. `instead` is a colour in place of the edit's own. */
 export function paint(context, edit, theme, instead) {
@@ -26,10 +27,11 @@ export function paint(context, edit, theme, instead) {
     else
         text(context, edit);
 }
-function pathOf(edit, make) {
+function pathOf(edit, trace) {
     let path = paths.get(edit);
     if (path === undefined) {
-        path = make();
+        path = new Path2D();
+        trace(path);
         paths.set(edit, path);
     }
     return path;
@@ -44,41 +46,43 @@ function stroke(context, edit) {
     }
     if (edit.tool === "marker") {
         const { globalAlpha } = context;
-        context.globalAlpha = globalAlpha * 0.35;
+        context.globalAlpha = globalAlpha * MARKER_ALPHA;
         context.lineWidth = width * 2;
-        context.stroke(pathOf(edit, () => smooth(edit.points)));
+        context.stroke(pathOf(edit, (path) => traceStroke(path, edit.points)));
         context.globalAlpha = globalAlpha;
         return;
     }
     if (isFlat(edit.points)) {
         context.lineWidth = width;
-        context.stroke(pathOf(edit, () => smooth(edit.points)));
+        context.stroke(pathOf(edit, (path) => traceStroke(path, edit.points)));
     }
     else
         pressed(context, edit.points, width);
 }
-function isFlat(points) {
+export function isFlat(points) {
     for (let at = 2; at < points.length; at += 3)
         if (points[at] !== FLAT)
             return false;
     return true;
 }
 /** A curve through the middles between the points: corners of the sampling do not show. */
-export function smooth(points) {
-    const path = new Path2D();
+export function traceStroke(path, points) {
     const at = (i) => (points[i] ?? 0) / 10;
     path.moveTo(at(0), at(1));
     for (let i = 3; i + 4 < points.length; i += 3) {
         path.quadraticCurveTo(at(i), at(i + 1), (at(i) + at(i + 3)) / 2, (at(i + 1) + at(i + 4)) / 2);
     }
     path.lineTo(at(points.length - 3), at(points.length - 2));
-    return path;
+}
+/** The width of the piece that starts at index `i`. */
+export function pressedWidth(points, i, width) {
+    const pressure = ((points[i + 2] ?? FLAT) + (points[i + 5] ?? FLAT)) / 2 / FLAT;
+    return Math.max(0.4, width * (0.25 + 0.75 * pressure));
 }
 /** A pen's line: each piece as wide as it was pressed. */
 function pressed(context, points, width) {
     for (let i = 0; i + 5 < points.length; i += 3) {
-        const pressure = ((points[i + 2] ?? FLAT) + (points[i + 5] ?? FLAT)) / 2 / FLAT;
-        context.lineWidth = Math.max(0.4, width * (0.25 + 0.75 * pressure));
+        context.lineWidth = pressedWidth(points, i, width);
         context.beginPath();
         context.moveTo((points[i] ?? 0) / 10, (points[i + 1] ?? 0) / 10);
         context.lineTo((points[i + 3] ?? 0) / 10, (points[i + 4] ?? 0) / 10);
@@ -87,27 +91,30 @@ function pressed(context, points, width) {
 }
 function shape(context, edit) {
     context.lineWidth = edit.size / 10;
-    context.stroke(pathOf(edit, () => outline(edit)));
+    context.stroke(pathOf(edit, (path) => outline(path, edit)));
 }
-function outline(edit) {
-    const path = new Path2D();
+function outline(path, edit) {
     const [x0, y0, x1, y1] = [edit.x0 / 10, edit.y0 / 10, edit.x1 / 10, edit.y1 / 10];
     if (edit.form === "rect") {
-        const corner = Math.min(10, Math.abs(x1 - x0) / 4, Math.abs(y1 - y0) / 4);
+        const corner = cornerRadius(Math.abs(x1 - x0), Math.abs(y1 - y0));
         path.roundRect(Math.min(x0, x1), Math.min(y0, y1), Math.abs(x1 - x0), Math.abs(y1 - y0), corner);
     }
     else if (edit.form === "ellipse") {
         path.ellipse((x0 + x1) / 2, (y0 + y1) / 2, Math.abs(x1 - x0) / 2, Math.abs(y1 - y0) / 2, 0, 0, 2 * Math.PI);
     }
-    else {
-        path.moveTo(x0, y0);
-        path.lineTo(x1, y1);
-        if (edit.form === "arrow")
-            arrowHead(path, x0, y0, x1, y1, edit.size / 10);
-    }
-    return path;
+    else
+        traceLine(path, edit);
 }
-function arrowHead(path, x0, y0, x1, y1, width) {
+export function cornerRadius(width, height) {
+    return Math.min(10, width / 4, height / 4);
+}
+/** A line, or an arrow with its head. */
+export function traceLine(path, edit) {
+    const [x0, y0, x1, y1, width] = [edit.x0 / 10, edit.y0 / 10, edit.x1 / 10, edit.y1 / 10, edit.size / 10];
+    path.moveTo(x0, y0);
+    path.lineTo(x1, y1);
+    if (edit.form !== "arrow")
+        return;
     const angle = Math.atan2(y1 - y0, x1 - x0);
     const length = Math.min(8 + width * 3, Math.hypot(x1 - x0, y1 - y0));
     for (const side of [-0.5, 0.5]) {
@@ -115,9 +122,14 @@ function arrowHead(path, x0, y0, x1, y1, width) {
         path.lineTo(x1 - Math.cos(angle + side) * length, y1 - Math.sin(angle + side) * length);
     }
 }
-function text(context, edit) {
-    const size = edit.size / 10;
-    context.font = `500 ${size}px ${FONT}`;
+export function setFont(context, edit) {
+    context.font = `500 ${edit.size / 10}px ${FONT}`;
     context.textBaseline = "top";
-    edit.text.split("\n").forEach((line, at) => context.fillText(line, edit.x / 10, edit.y / 10 + (at + 0.1) * size * LINE_HEIGHT));
+}
+export function lineTop(edit, line) {
+    return (edit.y + (line + 0.1) * edit.size * LINE_HEIGHT) / 10;
+}
+function text(context, edit) {
+    setFont(context, edit);
+    edit.text.split("\n").forEach((line, at) => context.fillText(line, edit.x / 10, lineTop(edit, at)));
 }

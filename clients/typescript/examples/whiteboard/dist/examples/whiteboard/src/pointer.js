@@ -1,8 +1,8 @@
 /** Fingers, pens, mice and wheels: what they mean depends on the tool, and moving the paper is always possible. */
 import { FLAT, IDS_MAX } from "./edits.js";
-import { boxOf, overlaps, shift } from "./geometry.js";
 import { randomId } from "./room.js";
-import { placed } from "./scene.js";
+import { corners, forAll, frame, resize } from "./selection.js";
+import { UNCHANGED, adjusted, transformed } from "./transform.js";
 /** A longer line becomes several edits: each stays under 64 KiB, wherever on the paper it is. */
 const STROKE_POINTS = 2_000;
 const NOBODY = { by: "", n: 0 };
@@ -44,10 +44,19 @@ export class Pointers {
         const { from, to } = this.#gesture;
         return { x0: Math.min(from.x, to.x), y0: Math.min(from.y, to.y), x1: Math.max(from.x, to.x), y1: Math.max(from.y, to.y) };
     }
-    /** How far the selection is being dragged, and what an eraser has touched. */
-    get dragged() {
-        return this.#gesture?.kind === "move" ? { x: this.#gesture.to.x - this.#gesture.from.x, y: this.#gesture.to.y - this.#gesture.from.y } : null;
+    /** The selected drawings that are seen. */
+    get selected() {
+        return this.host.scene().drawings(this.selection);
     }
+    /** How the selection will look when the drag ends. */
+    get preview() {
+        const action = this.#dragged(this.#gesture);
+        if (action === null)
+            return null;
+        const transform = adjusted(UNCHANGED, { ...action, id: "", ids: [], ...NOBODY });
+        return this.selected.map((drawing) => transformed(drawing, transform));
+    }
+    /** What the eraser has touched. */
     get erasing() {
         return this.#gesture?.kind === "erase" ? this.#gesture.ids : null;
     }
@@ -120,15 +129,36 @@ export class Pointers {
                 return;
         }
     }
+    /** The move or resize that a gesture has made so far. */
+    #dragged(gesture) {
+        if (gesture?.kind !== "move" && gesture?.kind !== "resize")
+            return null;
+        const drag = { x: gesture.to.x - gesture.from.x, y: gesture.to.y - gesture.from.y };
+        if (Math.abs(drag.x) + Math.abs(drag.y) < 1)
+            return null;
+        if (gesture.kind === "move")
+            return { kind: "move", dx: tenths(drag.x), dy: tenths(drag.y) };
+        return resize(this.selected, gesture.corner, drag, gesture.even ? "keep" : "free");
+    }
+    /** The corner of the selection's frame under the pointer, or -1. */
+    #corner(event, at) {
+        const { scale } = this.surface.camera;
+        const box = frame(this.selected, scale);
+        const reach = (event.pointerType === "touch" ? 16 : 8) / scale;
+        return box === null ? -1 : corners(box).findIndex(({ x, y }) => Math.hypot(x - at.x, y - at.y) <= reach);
+    }
     #grab(event, at) {
+        const corner = this.#corner(event, at);
+        if (corner !== -1)
+            return this.#begin(event, { kind: "resize", from: at, to: at, corner, even: event.shiftKey });
         const [top] = this.host.scene().pick(at, 6 / this.surface.camera.scale);
         if (top === undefined) {
             if (!event.shiftKey)
                 this.select([]);
             return this.#begin(event, { kind: "marquee", from: at, to: at });
         }
-        if (!this.selection.has(top.edit.id))
-            this.select(event.shiftKey ? [...this.selection, top.edit.id] : [top.edit.id]);
+        if (!this.selection.has(top.id))
+            this.select(event.shiftKey ? [...this.selection, top.id] : [top.id]);
         this.#begin(event, { kind: "move", from: at, to: at });
     }
     #begin(event, gesture) {
@@ -150,6 +180,8 @@ export class Pointers {
                 this.#follow(gesture, one);
             this.surface.live();
         }
+        else
+            this.surface.host.dataset["corner"] = String(this.#corner(event, at));
         if (event.isPrimary)
             this.host.point(at, this.sketch);
     }
@@ -170,6 +202,10 @@ export class Pointers {
                 return;
             case "erase":
                 return this.#erase(at);
+            case "resize":
+                gesture.even = event.shiftKey;
+                gesture.to = at;
+                return;
             case "marquee":
             case "move":
                 gesture.to = at;
@@ -200,8 +236,8 @@ export class Pointers {
         for (let step = 1; step <= steps && gesture.ids.size < IDS_MAX; step += 1) {
             const t = step / steps;
             const middle = { x: gesture.last.x + (at.x - gesture.last.x) * t, y: gesture.last.y + (at.y - gesture.last.y) * t };
-            for (const item of this.host.scene().pick(middle, radius))
-                gesture.ids.add(item.edit.id);
+            for (const { id } of this.host.scene().pick(middle, radius))
+                gesture.ids.add(id);
         }
         gesture.last = at;
     }
@@ -246,18 +282,18 @@ export class Pointers {
                 return tiny ? undefined : void room?.do(intentOf(gesture.edit));
             }
             case "erase":
-                return gesture.ids.size === 0 ? undefined : void room?.do({ kind: "erase", id: randomId(), ids: [...gesture.ids] });
-            case "move": {
-                const [dx, dy] = [tenths(gesture.to.x - gesture.from.x), tenths(gesture.to.y - gesture.from.y)];
-                const ids = [...this.selection].slice(0, IDS_MAX);
-                return Math.abs(dx) + Math.abs(dy) < 10 ? undefined : void room?.do({ kind: "move", id: randomId(), ids, dx, dy });
+                return void room?.do(...forAll(gesture.ids, { kind: "erase" }));
+            case "move":
+            case "resize": {
+                const action = this.#dragged(gesture);
+                return action === null ? undefined : void room?.do(...forAll(this.selection, action));
             }
             case "marquee": {
                 const box = {
                     x0: Math.min(gesture.from.x, gesture.to.x), y0: Math.min(gesture.from.y, gesture.to.y),
                     x1: Math.max(gesture.from.x, gesture.to.x), y1: Math.max(gesture.from.y, gesture.to.y),
                 };
-                const inside = this.host.scene().find(box).filter((item) => overlaps(placed(item), box)).slice(0, IDS_MAX);
+                const inside = this.host.scene().find(box);
                 return this.select([...(event.shiftKey ? this.selection : []), ...inside.map((item) => item.edit.id)]);
             }
             case "pan":
@@ -316,17 +352,4 @@ function evened(form, from, to) {
 function intentOf(edit) {
     const { by: _by, n: _n, ...intent } = edit;
     return intent;
-}
-/** Around what is selected, in world pixels. */
-export function selectionBox(scene, ids) {
-    let around = null;
-    for (const id of ids) {
-        const item = scene.item(id);
-        if (item === undefined || !scene.isShown(item))
-            continue;
-        const { x, y } = scene.offsetOf(item);
-        const box = shift(boxOf(item.edit), x, y);
-        around = around === null ? box : { x0: Math.min(around.x0, box.x0), y0: Math.min(around.y0, box.y0), x1: Math.max(around.x1, box.x1), y1: Math.max(around.y1, box.y1) };
-    }
-    return around;
 }

@@ -114,7 +114,7 @@ export class Room {
     }
     #send(intent) {
         if (this.outbox.full) {
-            this.events.failed("Too much is waiting for the connection; nothing more can be drawn until it is back.");
+            this.events.failed("Too many edits are waiting to be sent. You can draw again when the connection is back.");
             return null;
         }
         const edit = { ...intent, by: this.me, n: this.#number() };
@@ -215,7 +215,7 @@ export class Room {
         this.board = board;
         this.events.board(board);
         this.#confirmFromSnapshot();
-        this.events.failed("Older edits were no longer there; the board was read from its snapshot.");
+        this.events.failed("The server has deleted older edits, so the board was loaded from its snapshot.");
     }
     /** Edits that a snapshot holds will not come back as records. */
     #confirmFromSnapshot() {

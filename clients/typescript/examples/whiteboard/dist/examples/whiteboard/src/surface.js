@@ -205,9 +205,7 @@ export class Surface {
     }
     #paintItem(picture, item) {
         this.#transform(picture);
-        const { x, y } = this.scene.offsetOf(item);
-        picture.context.translate(x, y);
-        paint(picture.context, item.edit, this.theme);
+        paint(picture.context, this.scene.drawing(item), this.theme);
     }
     #repaint(picture, box) {
         const view = this.#boxOf(picture.camera);
