@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use felix_process::units::bytes;
 use felix_process::{LoadRefused, flag, list};
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +53,7 @@ pub struct Config {
     pub connections_per_ip: usize,
     /// Bytes of requests that are read and not answered yet, over all connections; one tenant has half of it at most. Reading
     /// waits when it is spent.
+    #[serde(deserialize_with = "bytes")]
     pub inflight_bytes: usize,
 }
 

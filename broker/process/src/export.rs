@@ -1,6 +1,8 @@
-//! Metrics in the text form that Prometheus reads.
+//! Records metrics and renders them for Prometheus.
 
-use metrics::{Counter, Gauge, Histogram, Key, Level, Metadata, Recorder, SharedString, Unit};
+use metrics::{
+    Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder, SharedString, Unit,
+};
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
@@ -33,18 +35,36 @@ impl Export {
             .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), LATENCY_BUCKETS)
             .unwrap_or_else(|_| PrometheusBuilder::new());
         let recorder = builder.build_recorder();
-        for (kind, name, help) in catalogue {
-            let (name, help) = ((*name).into(), SharedString::const_str(help));
-            match *kind {
-                "counter" => recorder.describe_counter(name, None, help),
-                "gauge" => recorder.describe_gauge(name, None, help),
-                _ => recorder.describe_histogram(name, Some(Unit::Seconds), help),
-            }
-        }
-        Self {
+        let export = Self {
             handle: recorder.handle(),
             recorder,
+        };
+        for (kind, name, help) in catalogue {
+            export.describe(kind, name, help);
         }
+        export
+    }
+
+    /// Describes one more metric.
+    pub fn describe(&self, kind: &str, name: &'static str, help: &'static str) {
+        let recorder = &self.recorder;
+        let (name, help) = (name.into(), SharedString::const_str(help));
+        match kind {
+            "counter" => recorder.describe_counter(name, None, help),
+            "gauge" => recorder.describe_gauge(name, None, help),
+            _ => recorder.describe_histogram(name, Some(Unit::Seconds), help),
+        }
+    }
+
+    /// The counter with this name and these labels. Their values must come from a small fixed set.
+    pub fn counter_with(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
+        self.recorder
+            .register_counter(&key(name, labels), &METADATA)
+    }
+
+    /// The gauge with this name and these labels. Their values must come from a small fixed set.
+    pub fn gauge_with(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
+        self.recorder.register_gauge(&key(name, labels), &METADATA)
     }
 
     /// The counter of this name, at zero. A counter that was never touched would not be shown; alerts need the zero.
@@ -77,6 +97,11 @@ impl Export {
     pub fn upkeep(&self) {
         self.handle.run_upkeep();
     }
+}
+
+fn key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
+    let label = |(name, value): &(&'static str, &str)| Label::new(*name, (*value).to_owned());
+    Key::from_parts(name, labels.iter().map(label).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

@@ -1,24 +1,27 @@
-//! What every server process of ours needs and none should write again: reading its configuration, counting who is
-//! connected, exporting its metrics, logging, and hearing that it should stop.
+//! The jobs that every Felix program shares: configuration, text and TLS files, HTTP listeners, metrics, logs and signals.
 //!
-//! What lives here: the mechanism. What never does: a key, a metric or a limit; those belong to the process that has
-//! them, beside the sentence that explains them.
+//! This crate holds the mechanisms. Configuration keys and metric names belong to the program that has them.
 //!
 //! Begin with [`load`], which turns defaults, a file and the environment into a typed configuration.
 
 mod duration;
 mod export;
+pub mod http;
 mod lifecycle;
 mod private_file;
 mod settings;
 mod size;
 mod slots;
 pub mod text;
+mod time;
+pub mod tls;
+pub mod units;
 
 pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
-pub use lifecycle::{log_to_stderr, stop_signal};
+pub use lifecycle::{LogFormat, log_to_stderr, log_to_stderr_as, stop_signal};
 pub use private_file::write_private;
-pub use settings::{LoadRefused, flag, list, load, to_toml};
+pub use settings::{LoadRefused, defaults_and_file, flag, list, load, parse_toml, to_toml};
 pub use size::{BadSize, show_size, size};
-pub use slots::{Slot, Slots};
+pub use slots::{Slot, Slots, client_network};
+pub use time::{BadTime, show_time, time, zoned_time};

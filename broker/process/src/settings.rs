@@ -1,4 +1,4 @@
-//! A typed configuration from defaults, a TOML file and the environment.
+//! Loads a typed configuration from defaults, a TOML file and the environment.
 
 use std::path::{Path, PathBuf};
 
@@ -6,6 +6,8 @@ use figment::Figment;
 use figment::providers::{Env, Format, Serialized, Toml};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::text;
 
 /// Why a configuration could not be read. Nothing was started.
 #[derive(Debug, thiserror::Error)]
@@ -32,18 +34,7 @@ pub fn load<T: Default + Serialize + DeserializeOwned>(
     file: Option<&Path>,
     environment: &[(&'static str, &'static str)],
 ) -> Result<T, LoadRefused> {
-    let mut figment = Figment::from(Serialized::defaults(T::default()));
-    if let Some(path) = file {
-        let text = std::fs::read_to_string(path).map_err(|source| LoadRefused::File {
-            path: path.into(),
-            source,
-        })?;
-        // Parsing it as a whole first gives an error that names the line.
-        toml::from_str::<toml::Table>(&text).map_err(|error| {
-            Box::new(figment::Error::from(format!("{}: {error}", path.display())))
-        })?;
-        figment = figment.merge(Toml::string(&text));
-    }
+    let mut figment = defaults_and_file::<T>(file)?;
     for &(variable, key) in environment {
         if !is_set(variable) {
             continue;
@@ -52,6 +43,53 @@ pub fn load<T: Default + Serialize + DeserializeOwned>(
         figment = figment.merge(env.map(move |_| key.into()).split("."));
     }
     Ok(figment.extract().map_err(Box::new)?)
+}
+
+/// The first two layers of [`load`], for a program that adds others of its own.
+///
+/// # Errors
+/// [`LoadRefused`] names the line of the file.
+pub fn defaults_and_file<T: Default + Serialize + DeserializeOwned>(
+    file: Option<&Path>,
+) -> Result<Figment, LoadRefused> {
+    let defaults = Figment::from(Serialized::defaults(T::default()));
+    let Some(path) = file else {
+        return Ok(defaults);
+    };
+    let text = text::read(path, text::CONFIG_BYTES_MAX).map_err(|source| LoadRefused::File {
+        path: path.into(),
+        source,
+    })?;
+    let layers = defaults.merge(Toml::string(&text));
+    // figment does not know lines, and quotes values that may be secrets.
+    if layers.extract::<T>().is_err() {
+        parse_toml::<T>(&text).map_err(|error| {
+            Box::new(figment::Error::from(format!("{}: {error}", path.display())))
+        })?;
+    }
+    Ok(layers)
+}
+
+/// Parses TOML. An error names the line and column, and does not quote the line, which may hold a secret.
+pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| describe(&error, text))
+}
+
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    const KEY_BYTES_MAX: usize = 32;
+    let span = error.span().unwrap_or_default();
+    let before = text.get(..span.start).unwrap_or_default();
+    let line = before.split('\n').count();
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    let why = match error.message().rsplit_once(", expected ") {
+        Some((found, _)) if found.starts_with("unknown field") && span.len() <= KEY_BYTES_MAX => {
+            error.message().to_owned()
+        }
+        Some((found, expected)) if found.contains(['"', '`']) => format!("expected {expected}"),
+        _ => error.message().to_owned(),
+    };
+    let why = why.replace(char::is_control, " ");
+    format!("line {line}, column {column}: {why}")
 }
 
 #[expect(
@@ -115,7 +153,7 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default, Deserialize, Serialize, PartialEq)]
-    #[serde(deny_unknown_fields)]
+    #[serde(deny_unknown_fields, default)]
     struct Config {
         #[serde(deserialize_with = "flag")]
         on: bool,
@@ -145,11 +183,26 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_toml_is_named_with_its_line() {
-        let file = std::env::temp_dir().join(format!("felix-process-{}.toml", std::process::id()));
-        std::fs::write(&file, "on = 1\nbad bad\n").unwrap();
-        let error = load::<Config>(Some(&file), &[]).unwrap_err().to_string();
-        std::fs::remove_file(&file).unwrap();
-        assert!(error.contains("line 2"), "{error}");
+    fn a_mistake_is_located_without_quoting_the_line() {
+        for line in ["members = sesame", "membrs = 'sesame'", "on = 'sesame'"] {
+            let error = from_file(format!("\n{line}\n").as_bytes()).unwrap_err();
+            assert!(error.contains("line 2, column"), "{error}");
+            assert!(!error.contains("sesame"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_file_saved_on_windows_is_read() {
+        let saved = "\u{feff}on = true\r\n";
+        let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [saved.as_bytes(), &utf16] {
+            assert!(from_file(bytes).unwrap().on);
+        }
+    }
+
+    fn from_file(bytes: &[u8]) -> Result<Config, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        load(Some(file.path()), &[]).map_err(|error| error.to_string())
     }
 }

@@ -1,7 +1,8 @@
-//! How many connections or sessions there may be, in total and of one address or person.
+//! Limits open connections or sessions, in total and for each address or user.
 
 use std::collections::HashMap;
 use std::hash::Hash;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Counts what is open, in total and per key.
@@ -75,11 +76,28 @@ impl<K: Eq + Hash> Drop for Slot<K> {
     }
 }
 
+/// The key under which limits count a client. An IPv6 client counts as its /64, because it can use any address in it.
+#[must_use]
+pub fn client_network(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V6(v6) if !v6.is_loopback() => {
+            IpAddr::V6((v6.to_bits() & (u128::MAX << 64)).into())
+        }
+        ip @ (IpAddr::V4(_) | IpAddr::V6(_)) => ip,
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use super::*;
+
+    #[test]
+    fn the_addresses_of_one_ipv6_network_count_as_one_client() {
+        let network = |text: &str| client_network(text.parse().unwrap()).to_string();
+        assert_eq!(network("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
+        assert_eq!(network("::1"), "::1");
+        assert_eq!(network("::ffff:1.2.3.4"), "1.2.3.4");
+    }
 
     #[test]
     fn one_address_cannot_take_every_place() {

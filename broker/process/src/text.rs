@@ -11,6 +11,17 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 const UTF16_LE_MARK: &[u8] = b"\xff\xfe";
 const UTF16_BE_MARK: &[u8] = b"\xfe\xff";
 
+/// The limit for configuration files and others that people write by hand.
+pub const CONFIG_BYTES_MAX: u64 = 4 << 20;
+
+/// Four times the largest token.
+const SECRET_BYTES_MAX: u64 = 64 << 10;
+
+/// Reads a file that holds one token, password or URL, without the white space around it.
+pub fn read_secret(file: &Path) -> io::Result<String> {
+    Ok(read(file, SECRET_BYTES_MAX)?.trim().to_owned())
+}
+
 /// Reads a text file of at most `limit` bytes.
 pub fn read(file: &Path, limit: u64) -> io::Result<String> {
     decode(&read_bytes(File::open(file)?, limit)?)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use felix_process::units::{bytes, millis};
 use felix_process::{LoadRefused, flag};
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +33,10 @@ pub struct Config {
     /// This broker's failure domain. The replicas of a shard are spread over zones.
     pub zone: Option<String>,
     /// Milliseconds that a leader waits for a majority before it steps down. Raise it for slow disks or links.
+    #[serde(deserialize_with = "millis")]
     pub quorum_timeout_ms: u64,
     /// Milliseconds that requests wait for a shard's next leader before they are refused.
+    #[serde(deserialize_with = "millis")]
     pub failover_hold_ms: u64,
     /// Base URL of the control plane whose catalogue this broker follows.
     pub controlplane_url: String,
@@ -66,6 +69,7 @@ pub struct Config {
     /// Publish rates of tenants on this broker.
     pub publish_quota: PublishQuota,
     /// Bytes that may be accepted and not yet answered, over all tenants. Publishers wait when it is spent.
+    #[serde(deserialize_with = "bytes")]
     pub inflight_bytes: u64,
     /// Client connections in total; more are refused in the handshake.
     pub connections: usize,
@@ -78,6 +82,7 @@ pub struct Config {
 #[serde(deny_unknown_fields, default)]
 pub struct PublishQuota {
     /// Payload bytes a second of every tenant that has no line of its own.
+    #[serde(deserialize_with = "bytes")]
     pub bytes_per_second: u64,
     /// Messages a second of every tenant that has no line of its own.
     pub messages_per_second: u64,
@@ -90,6 +95,7 @@ pub struct PublishQuota {
 #[serde(deny_unknown_fields, default)]
 pub struct TenantRate {
     /// Payload bytes a second.
+    #[serde(deserialize_with = "bytes")]
     pub bytes_per_second: u64,
     /// Messages a second.
     pub messages_per_second: u64,

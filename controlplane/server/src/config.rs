@@ -1,4 +1,4 @@
-//! What an operator can decide about a control plane.
+//! The control plane's configuration.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use felix_auth::oidc::{AddressRules, Algorithms};
 use felix_meta::SyncMode;
 use felix_model::ClusterId;
-use figment::Figment;
-use figment::providers::{Env, Format, Serialized, Toml};
+use felix_process::units::{millis, seconds};
+use felix_process::{LoadRefused, LogFormat, text, tls};
+use figment::providers::{Env, Serialized};
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::ledger::Address;
@@ -88,11 +88,14 @@ pub struct Config {
     /// Whose certificates callers of the bootstrap listener must present, besides the token (PEM).
     pub bootstrap_tls_client_ca: Option<PathBuf>,
     /// Life of a token in seconds.
+    #[serde(deserialize_with = "seconds")]
     pub exchange_token_ttl_seconds: u64,
     /// Life of a session in seconds: how long its refresh tokens go on.
+    #[serde(deserialize_with = "seconds")]
     pub refresh_token_ttl_seconds: u64,
     /// How long a sign-in through an identity provider goes on by refreshing, in seconds; then the person signs in again,
     /// and his groups are what the provider says then. Lower it when leaving a group must count sooner.
+    #[serde(deserialize_with = "seconds")]
     pub sign_in_max_age_seconds: u64,
     /// Signature algorithms accepted from identity providers, with commas between. Widen it when a provider signs with
     /// something else.
@@ -108,6 +111,7 @@ pub struct Config {
     pub delegate_unbound_tokens: bool,
     /// How long to go on serving, marked not ready, before connections are closed at a shutdown, in ms. Raise it when
     /// balancers notice late.
+    #[serde(deserialize_with = "millis")]
     pub shutdown_predrain_ms: u64,
     /// The `sync` of streams and caches that are created without one: `on_commit`, `periodic` or `none`.
     /// Rooms follow their template.
@@ -150,19 +154,6 @@ pub enum RaftState {
     /// Waits to be taken in.
     #[default]
     Existing,
-}
-
-/// How logs are written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LogFormat {
-    /// Text on a terminal, JSON otherwise.
-    #[default]
-    Auto,
-    /// Text.
-    Text,
-    /// JSON.
-    Json,
 }
 
 /// A text that is never shown.
@@ -320,20 +311,19 @@ impl Config {
     /// # Errors
     /// [`ConfigRefused`], naming the line of the file or the variable.
     pub fn load(file: Option<&Path>, flags: &impl Serialize) -> Result<Self, ConfigRefused> {
-        let mut figment = Figment::from(Serialized::defaults(Self::default()));
-        if let Some(file) = file {
-            let text =
-                std::fs::read_to_string(file).map_err(|error| ConfigRefused::Unreadable {
-                    file: file.to_owned(),
-                    detail: error.to_string(),
-                })?;
-            // Read once by itself, because this reader knows lines.
-            toml::from_str::<Self>(&text).map_err(|error| ConfigRefused::Line {
-                file: file.to_owned(),
-                detail: detail(&text, &error),
-            })?;
-            figment = figment.merge(Toml::string(&text));
-        }
+        let figment = felix_process::defaults_and_file::<Self>(file).map_err(|refused| {
+            let file = file.map(PathBuf::from).unwrap_or_default();
+            match refused {
+                LoadRefused::File { source, .. } => unreadable(file, &source),
+                LoadRefused::Value(error) => {
+                    let detail =
+                        error
+                            .to_string()
+                            .replacen(&format!("{}: ", file.display()), "", 1);
+                    ConfigRefused::Line { file, detail }
+                }
+            }
+        })?;
         let known = Env::prefixed("FELIX_").only(KNOWN);
         let ours = Env::prefixed("FELIX_CONTROLPLANE_").ignore(FOREIGN);
         let mut config: Self = figment
@@ -350,7 +340,7 @@ impl Config {
     /// The configuration as it is in effect, in the form of a file, without secrets.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        toml::to_string_pretty(self).unwrap_or_default()
+        felix_process::to_toml(self)
     }
 
     /// The kind of ledger that keeps the catalogue.
@@ -371,12 +361,8 @@ impl Config {
         ];
         for (file, secret) in secrets {
             let Some(file) = file else { continue };
-            let text =
-                std::fs::read_to_string(file).map_err(|error| ConfigRefused::Unreadable {
-                    file: file.clone(),
-                    detail: error.to_string(),
-                })?;
-            *secret = Secret(text.trim().to_owned());
+            let read = text::read_secret(file).map_err(|error| unreadable(file.clone(), &error));
+            *secret = Secret(read?);
         }
         Ok(())
     }
@@ -399,16 +385,8 @@ impl Config {
         let Some(file) = &self.oidc_ca else {
             return Ok(Vec::new());
         };
-        let refused = |detail: String| {
-            ConfigRefused::Contradiction(format!("oidc_ca {}: {detail}", file.display()))
-        };
-        let roots: Vec<_> = CertificateDer::pem_file_iter(file)
-            .and_then(Iterator::collect)
-            .map_err(|error| refused(error.to_string()))?;
-        if roots.is_empty() {
-            return Err(refused("it holds no certificate".into()));
-        }
-        Ok(roots)
+        tls::read_certificates(file)
+            .map_err(|error| ConfigRefused::Contradiction(format!("oidc_ca {error}")))
     }
 
     /// Which addresses identity providers may have. An API that only this machine reaches may use a provider of this
@@ -504,11 +482,9 @@ impl Config {
     }
 }
 
-/// Where a file is not understood, and why. The line itself is not repeated: it may hold a secret.
-fn detail(text: &str, error: &toml::de::Error) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start));
-    let line = before.unwrap_or_default().matches('\n').count() + 1;
-    format!("line {line}: {}", error.message())
+fn unreadable(file: PathBuf, error: &std::io::Error) -> ConfigRefused {
+    let detail = error.to_string();
+    ConfigRefused::Unreadable { file, detail }
 }
 
 #[cfg(test)]

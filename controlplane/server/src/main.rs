@@ -1,14 +1,12 @@
-//! The control plane as a process.
+//! `felix-controlplane`: serves the catalogue, or backs it up, restores it or migrates it.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use felix_controlplane::{Config, ControlPlane, LogFormat, StorageBackend, transfer};
+use felix_controlplane::{Config, ControlPlane, StorageBackend, transfer};
+use felix_process::{log_to_stderr_as, stop_signal};
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// Keeps the catalogue of a Felix cluster: tenants, namespaces, streams, caches, keys and rules.
 #[derive(Debug, Parser, Serialize)]
@@ -75,7 +73,7 @@ fn main() -> ExitCode {
         println!("{}", config.to_toml());
         return ExitCode::SUCCESS;
     }
-    log(config.log_format);
+    log_to_stderr_as(config.log_format);
     if let Some(task) = &flags.task {
         return carry_out(task, &config);
     }
@@ -90,19 +88,10 @@ fn main() -> ExitCode {
 }
 
 async fn run(config: Config) -> Result<(), Box<dyn std::error::Error>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut first = Some(stop_signal());
     let control_plane = ControlPlane::start(config).await?;
-    let signals = tokio::sync::Notify::new();
-    tokio::select! {
-        () = control_plane.run_until(|| signals.notified()) => {}
-        () = async {
-            loop {
-                tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-                signals.notify_one();
-            }
-        } => {}
-    }
+    let signal = || first.take().unwrap_or_else(stop_signal);
+    control_plane.run_until(signal).await;
     Ok(())
 }
 
@@ -128,23 +117,6 @@ fn carry_out(task: &Task, config: &Config) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => refuse(&error),
-    }
-}
-
-fn log(format: LogFormat) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr);
-    let text = match format {
-        LogFormat::Auto => std::io::stderr().is_terminal(),
-        LogFormat::Text => true,
-        LogFormat::Json => false,
-    };
-    if text {
-        builder.init()
-    } else {
-        builder.json().init()
     }
 }
 

@@ -1,16 +1,13 @@
-//! Certificates and the QUIC server configuration.
+//! Builds the QUIC server configuration: certificate, client authentication and transport settings.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::path::Path;
+use std::sync::Arc;
 
+use felix_process::tls::{self, ClientAuth, Reloading};
+pub use felix_process::tls::{Identity, TlsRefused};
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::{EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt};
-use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
 
 use super::alpn::{CLIENT_PROTOCOL, EitherAlpn};
 use crate::limits::{
@@ -18,135 +15,23 @@ use crate::limits::{
     SEND_WINDOW_BYTES,
 };
 
-/// The chain and key that clients see.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The chain, leaf first.
-    pub chain: Vec<CertificateDer<'static>>,
-    /// The leaf's private key.
-    pub key: PrivateKeyDer<'static>,
-}
-
-impl Clone for Identity {
-    fn clone(&self) -> Self {
-        Self {
-            chain: self.chain.clone(),
-            key: self.key.clone_key(),
-        }
-    }
-}
-
-/// Why there is no usable certificate. The broker does not start without one.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsRefused {
-    /// A PEM file is missing, unreadable or holds something else.
-    #[error("{path}: {reason}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The certificate and the key do not fit each other or this TLS stack.
-    #[error("the certificate is not usable: {0}")]
-    Unusable(String),
-}
-
-impl Identity {
-    /// Reads a PEM chain and key.
-    ///
-    /// # Errors
-    /// [`TlsRefused::File`] names the file that is at fault.
-    pub fn read(cert: &Path, key: &Path) -> Result<Self, TlsRefused> {
-        let refused = |path: &Path, reason: String| TlsRefused::File {
-            path: path.into(),
-            reason,
-        };
-        let chain = CertificateDer::pem_file_iter(cert)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-            .map_err(|error| refused(cert, error.to_string()))?;
-        if chain.is_empty() {
-            return Err(refused(cert, "holds no certificate".into()));
-        }
-        let key =
-            PrivateKeyDer::from_pem_file(key).map_err(|error| refused(key, error.to_string()))?;
-        Ok(Self { chain, key })
-    }
-
-    /// Makes a self-signed certificate for `localhost` and the loopback addresses.
-    ///
-    /// # Errors
-    /// [`TlsRefused::Unusable`] when the system gives no randomness.
-    pub fn self_signed() -> Result<Self, TlsRefused> {
-        let names = ["localhost", "127.0.0.1", "::1"].map(String::from);
-        let made = rcgen::generate_simple_self_signed(names)
-            .map_err(|error| TlsRefused::Unusable(error.to_string()))?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
-            .map_err(|error| TlsRefused::Unusable(error.to_owned()))?;
-        Ok(Self {
-            chain: vec![made.cert.der().clone()],
-            key,
-        })
-    }
-}
-
-/// Whose certificates clients may, or must, present.
+/// The authorities whose certificates clients may, or must, present.
 #[derive(Clone, Debug)]
-pub(crate) struct ClientRoots {
-    roots: Arc<RootCertStore>,
-    required: bool,
-}
+pub(crate) struct ClientRoots(ClientAuth);
 
 impl ClientRoots {
-    /// Reads the roots.
-    ///
-    /// # Errors
-    /// [`TlsRefused::File`] names the file that is at fault.
     pub(crate) fn read(file: &Path, required: bool) -> Result<Self, TlsRefused> {
-        let refused = |reason: String| TlsRefused::File {
-            path: file.into(),
-            reason,
-        };
-        let mut roots = RootCertStore::empty();
-        let read =
-            CertificateDer::pem_file_iter(file).map_err(|error| refused(error.to_string()))?;
-        for root in read {
-            let root = root.map_err(|error| refused(error.to_string()))?;
-            roots
-                .add(root)
-                .map_err(|error| refused(error.to_string()))?;
-        }
-        if roots.is_empty() {
-            return Err(refused("holds no certificate".into()));
-        }
-        Ok(Self {
-            roots: Arc::new(roots),
-            required,
-        })
-    }
-
-    fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, TlsRefused> {
-        let provider = rustls::crypto::ring::default_provider().into();
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider);
-        let builder = if self.required {
-            builder
-        } else {
-            builder.allow_unauthenticated()
-        };
-        builder
-            .build()
-            .map_err(|error| TlsRefused::Unusable(error.to_string()))
+        let roots = Arc::new(tls::read_roots(file)?);
+        Ok(Self(match required {
+            true => ClientAuth::Required(roots),
+            false => ClientAuth::Optional(roots),
+        }))
     }
 }
 
-/// The server configurations of a listener, which may change while it runs: connections that are open keep the one
-/// they began with.
+/// The server configurations of a listener. Open connections keep the one they began with.
 #[derive(Debug)]
-pub(crate) struct ServerConfigs {
-    current: RwLock<Pair>,
-    clients: Option<ClientRoots>,
-}
+pub(crate) struct ServerConfigs(Reloading<Pair>);
 
 /// The two transport settings: loopback peers get large datagrams at once.
 #[derive(Clone, Debug)]
@@ -156,48 +41,38 @@ struct Pair {
 }
 
 impl ServerConfigs {
-    /// Builds both from one identity.
-    ///
-    /// # Errors
-    /// [`TlsRefused::Unusable`] when certificate and key do not go together.
+    /// Always presents this identity.
     pub(crate) fn new(
         identity: &Identity,
         clients: Option<ClientRoots>,
     ) -> Result<Self, TlsRefused> {
-        Ok(Self {
-            current: RwLock::new(Pair::new(identity, clients.as_ref())?),
-            clients,
-        })
+        let identity = identity.clone();
+        Reloading::new(Vec::new(), move || Pair::new(&identity, clients.as_ref())).map(Self)
+    }
+
+    /// Presents the identity in these files, and picks up a renewed one.
+    pub(crate) fn from_files(
+        cert: &Path,
+        key: &Path,
+        clients: Option<ClientRoots>,
+    ) -> Result<Self, TlsRefused> {
+        let (cert, key) = (cert.to_owned(), key.to_owned());
+        let files = vec![cert.clone(), key.clone()];
+        let build = move || Pair::new(&Identity::read(&cert, &key)?, clients.as_ref());
+        Reloading::new(files, build).map(Self)
     }
 
     /// The settings for a peer at `remote`.
     pub(crate) fn for_peer(&self, remote: IpAddr) -> Arc<ServerConfig> {
-        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(if remote.to_canonical().is_loopback() {
-            &current.loopback
-        } else {
-            &current.network
-        })
+        match remote.to_canonical().is_loopback() {
+            true => self.0.get().loopback,
+            false => self.0.get().network,
+        }
     }
 
-    /// What the endpoint itself is built with.
+    /// The settings that the endpoint itself is built with.
     pub(crate) fn default_config(&self) -> ServerConfig {
-        self.current
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .network
-            .as_ref()
-            .clone()
-    }
-
-    /// Shows another certificate from the next connection on.
-    ///
-    /// # Errors
-    /// [`TlsRefused::Unusable`]; the earlier one stays.
-    pub(crate) fn replace(&self, identity: &Identity) -> Result<(), TlsRefused> {
-        let pair = Pair::new(identity, self.clients.as_ref())?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = pair;
-        Ok(())
+        Arc::unwrap_or_clone(self.0.get().network)
     }
 }
 
@@ -224,18 +99,9 @@ fn quic_crypto(
     clients: Option<&ClientRoots>,
     protocols: &[&[u8]],
 ) -> Result<QuicServerConfig, TlsRefused> {
-    let unusable = |error: &dyn std::fmt::Display| TlsRefused::Unusable(error.to_string());
-    let clients = clients.map(ClientRoots::verifier).transpose()?;
-    let mut tls = rustls::ServerConfig::builder_with_provider(
-        rustls::crypto::ring::default_provider().into(),
-    )
-    .with_protocol_versions(&[&rustls::version::TLS13])
-    .map_err(|error| unusable(&error))?
-    .with_client_cert_verifier(clients.unwrap_or_else(WebPkiClientVerifier::no_client_auth))
-    .with_single_cert(identity.chain.clone(), identity.key.clone_key())
-    .map_err(|error| unusable(&error))?;
-    tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    QuicServerConfig::try_from(tls).map_err(|error| unusable(&error))
+    let clients = clients.map_or(&ClientAuth::None, |roots| &roots.0);
+    let config = tls::server_config(identity.clone(), clients, protocols)?;
+    QuicServerConfig::try_from(config).map_err(TlsRefused::unusable)
 }
 
 /// Largest datagram on loopback: ten of them fit the 64 KiB of one segmented send, which quinn fixes at ten.
@@ -279,31 +145,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_certificate_is_shown_from_the_next_connection_on() {
-        let configs = ServerConfigs::new(&Identity::self_signed().unwrap(), None).unwrap();
+    fn a_renewed_certificate_is_presented_only_once_its_key_is_there_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name));
+        let [old, new] = [(); 2].map(|()| Identity::self_signed().unwrap());
+        std::fs::write(&cert, &old.chain[0]).unwrap();
+        std::fs::write(&key, old.key.secret_der()).unwrap();
+        let configs = ServerConfigs::from_files(&cert, &key, None).unwrap();
         let peer = IpAddr::from([127, 0, 0, 1]);
         let before = configs.for_peer(peer);
-        configs.replace(&Identity::self_signed().unwrap()).unwrap();
-        assert!(!Arc::ptr_eq(&before, &configs.for_peer(peer)));
-    }
-
-    #[test]
-    fn a_certificate_that_does_not_fit_its_key_leaves_the_earlier_one() {
-        let configs = ServerConfigs::new(&Identity::self_signed().unwrap(), None).unwrap();
-        let peer = IpAddr::from([127, 0, 0, 1]);
-        let before = configs.for_peer(peer);
-        let (one, other) = (
-            Identity::self_signed().unwrap(),
-            Identity::self_signed().unwrap(),
-        );
-        let mixed = Identity {
-            chain: one.chain,
-            key: other.key,
-        };
-        assert!(matches!(
-            configs.replace(&mixed),
-            Err(TlsRefused::Unusable(_))
-        ));
+        std::fs::write(&cert, &new.chain[0]).unwrap();
+        configs.0.reload();
         assert!(Arc::ptr_eq(&before, &configs.for_peer(peer)));
+        std::fs::write(&key, new.key.secret_der()).unwrap();
+        configs.0.reload();
+        assert!(!Arc::ptr_eq(&before, &configs.for_peer(peer)));
     }
 }

@@ -4,11 +4,11 @@ mod lines;
 mod read_from;
 mod setting;
 mod start;
-mod time;
 
-pub use felix_process::{BadDuration, BadSize, duration, show_duration, show_size, size};
+pub use felix_process::{
+    BadDuration, BadSize, BadTime, duration, show_duration, show_size, show_time, size, time,
+};
 pub use lines::LineSet;
 pub use read_from::ReadFrom;
 pub use setting::{name, record_size, retention_age};
 pub use start::{BadStart, Start};
-pub use time::{BadTime, show_time, time};

@@ -53,7 +53,10 @@ fn the_printed_configuration_reads_back_and_shows_no_secret() {
     };
     let printed = config.to_toml();
     assert!(!printed.contains("hush"));
-    assert!(toml::from_str::<Config>(&printed).is_ok(), "{printed}");
+    assert!(
+        felix_process::parse_toml::<Config>(&printed).is_ok(),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -100,12 +103,20 @@ fn the_ledger_is_a_raft_ledger_unless_a_database_or_another_kind_is_named() {
 fn a_bootstrap_token_can_come_from_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
-    std::fs::write(&token, "s3cret\n").unwrap();
+    std::fs::write(&token, "\u{feff}s3cret\r\n").unwrap();
     let text = format!("bootstrap_enabled = true\nbootstrap_token_file = {token:?}");
     assert_eq!(
         load(&text).unwrap().bootstrap_token,
         Secret("s3cret".into())
     );
+}
+
+#[test]
+fn a_duration_may_have_a_unit() {
+    let text = "\u{feff}exchange_token_ttl_seconds = '15m'\r\nshutdown_predrain_ms = '2s'";
+    let config = load(text).unwrap();
+    assert_eq!(config.exchange_token_ttl_seconds, 900);
+    assert_eq!(config.shutdown_predrain_ms, 2000);
 }
 
 fn load(text: &str) -> Result<Config, ConfigRefused> {

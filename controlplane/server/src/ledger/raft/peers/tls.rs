@@ -1,20 +1,17 @@
-//! Certificates of members. Each names its member, whatever host it runs on.
+//! Mutual TLS between raft members. A certificate names its member, whatever host it runs on.
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
+use felix_process::http::ALPN;
+use felix_process::tls::{self, ClientAuth, Identity, Reloading};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
 };
-
-use super::Named;
 
 /// The name that a member's certificate bears, as a DNS name.
 #[must_use]
@@ -59,183 +56,67 @@ pub enum TlsRefused {
     },
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "errors are handed over as they come"
-)]
-fn unusable(named: &Named, detail: impl ToString) -> TlsRefused {
-    TlsRefused::File {
-        what: named.0,
-        file: named.1.clone(),
-        detail: detail.to_string(),
-    }
-}
-
-fn certificates(named: &Named) -> Result<Vec<CertificateDer<'static>>, TlsRefused> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_file_iter(&named.1)
-        .map_err(|error| unusable(named, error))?
-        .collect();
-    let found = found.map_err(|error| unusable(named, error))?;
-    match found.is_empty() {
-        true => Err(unusable(named, "it holds no certificate")),
-        false => Ok(found),
-    }
-}
-
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "errors are handed over as they come"
-)]
-fn together(error: impl ToString) -> TlsRefused {
-    TlsRefused::Together(error.to_string())
-}
-
-/// What is read of the files.
-#[derive(Debug)]
-struct Read {
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    roots: Arc<RootCertStore>,
+fn together(error: impl std::fmt::Display) -> TlsRefused {
+    TlsRefused::Together(format!("{error}"))
 }
 
 impl TlsFiles {
-    fn changed_at(&self) -> Vec<Option<SystemTime>> {
-        let changed = |file: &PathBuf| std::fs::metadata(file).ok()?.modified().ok();
-        [&self.cert, &self.key, &self.ca]
-            .into_iter()
-            .map(changed)
-            .collect()
+    fn read(&self) -> Result<(Identity, Arc<RootCertStore>), TlsRefused> {
+        let refused = |refused| match refused {
+            tls::TlsRefused::File { path, reason } => TlsRefused::File {
+                what: match &path {
+                    path if *path == self.ca => "raft_tls_ca",
+                    path if *path == self.cert => "raft_tls_cert",
+                    _ => "raft_tls_key",
+                },
+                file: path,
+                detail: reason,
+            },
+            tls::TlsRefused::Unusable(detail) => TlsRefused::Together(detail),
+        };
+        let roots = tls::read_roots(&self.ca).map_err(refused)?;
+        let identity = Identity::read(&self.cert, &self.key).map_err(refused)?;
+        Ok((identity, Arc::new(roots)))
     }
 
-    fn read(&self) -> Result<Read, TlsRefused> {
-        let named = |what, file: &Path| Named(what, file.to_path_buf());
-        let key = named("raft_tls_key", &self.key);
-        let ca = named("raft_tls_ca", &self.ca);
-        let mut roots = RootCertStore::empty();
-        for root in certificates(&ca)? {
-            roots.add(root).map_err(|error| unusable(&ca, error))?;
-        }
-        Ok(Read {
-            chain: certificates(&named("raft_tls_cert", &self.cert))?,
-            key: PrivateKeyDer::from_pem_file(&key.1).map_err(|error| unusable(&key, error))?,
-            roots: Arc::new(roots),
-        })
+    /// Builds a value from the files now, and again whenever they change.
+    pub(crate) fn reloading<T: Clone + Send + Sync + 'static>(
+        &self,
+        build: impl Fn(&Self) -> Result<T, TlsRefused> + Send + Sync + 'static,
+    ) -> Result<Reloading<T>, TlsRefused> {
+        let watched = vec![self.cert.clone(), self.key.clone(), self.ca.clone()];
+        let files = self.clone();
+        Reloading::new(watched, move || build(&files))
     }
 
-    /// How a member's listener meets others: they must show a certificate too.
-    ///
-    /// # Errors
-    /// [`TlsRefused`], also when the certificate does not name `member`.
+    /// The configuration of `member`'s listener. Callers must present a certificate too.
     pub(crate) fn server(&self, member: u64) -> Result<Arc<ServerConfig>, TlsRefused> {
-        let Read { chain, key, roots } = self.read()?;
-        if let Some(own) = chain.first() {
+        let (identity, roots) = self.read()?;
+        if let Some(own) = identity.chain.first() {
             names(own, member).map_err(|detail| TlsRefused::Name {
                 expected: certificate_name(member),
                 detail,
             })?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
-            .build()
-            .map_err(together)?;
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(together)?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key)
-            .map_err(together)?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
+        let config = tls::server_config(identity, &ClientAuth::Required(roots), ALPN);
+        config.map(Arc::new).map_err(together)
     }
 
-    /// How a member calls another: it must be the one that is meant, on whichever host.
-    ///
-    /// # Errors
-    /// [`TlsRefused`].
+    /// The configuration for calling `member`, whose certificate must name it.
     pub(crate) fn client(&self, member: u64) -> Result<ClientConfig, TlsRefused> {
-        let Read { chain, key, roots } = self.read()?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let inner = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
-            .build()
-            .map_err(together)?;
-        let name = ServerName::try_from(certificate_name(member)).map_err(together)?;
-        ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(together)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(MemberVerifier { inner, name }))
-            .with_client_auth_cert(chain, key)
-            .map_err(together)
-    }
-}
-
-/// What is made of the files, and made again when they change: certificates are renewed while members run.
-pub(crate) struct Renewed<T> {
-    files: TlsFiles,
-    /// How often the files are looked at.
-    pause: Duration,
-    held: Mutex<Held<T>>,
-}
-
-struct Held<T> {
-    made: T,
-    changed_at: Vec<Option<SystemTime>>,
-    looked_at: Instant,
-}
-
-impl<T> std::fmt::Debug for Renewed<T> {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Renewed")
-            .field("files", &self.files)
-            .finish_non_exhaustive()
-    }
-}
-
-impl<T: Clone> Renewed<T> {
-    /// Makes it for the first time.
-    ///
-    /// # Errors
-    /// [`TlsRefused`].
-    pub(crate) fn new(
-        files: TlsFiles,
-        pause: Duration,
-        make: impl FnOnce(&TlsFiles) -> Result<T, TlsRefused>,
-    ) -> Result<Self, TlsRefused> {
-        let changed_at = files.changed_at();
-        let held = Held {
-            made: make(&files)?,
-            changed_at,
-            looked_at: Instant::now(),
+        let (identity, roots) = self.read()?;
+        let mut config =
+            tls::client_config(RootCertStore::empty(), Some(identity)).map_err(together)?;
+        let provider = Arc::clone(config.crypto_provider());
+        let inner = WebPkiServerVerifier::builder_with_provider(roots, provider);
+        let verifier = MemberVerifier {
+            inner: inner.build().map_err(together)?,
+            name: ServerName::try_from(certificate_name(member)).map_err(together)?,
         };
-        Ok(Self {
-            files,
-            pause,
-            held: Mutex::new(held),
-        })
-    }
-
-    /// What it is now. Files that cannot be used leave what was, and are tried again: a certificate and its key are seldom
-    /// replaced in one moment.
-    pub(crate) fn get(&self, make: impl FnOnce(&TlsFiles) -> Result<T, TlsRefused>) -> T {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        if held.looked_at.elapsed() < self.pause {
-            return held.made.clone();
-        }
-        held.looked_at = Instant::now();
-        let changed_at = self.files.changed_at();
-        if changed_at != held.changed_at {
-            match make(&self.files) {
-                Ok(made) => {
-                    tracing::info!(file = %self.files.cert.display(), "took a new certificate of this raft member");
-                    held.made = made;
-                    held.changed_at = changed_at;
-                }
-                Err(error) => {
-                    tracing::error!(%error, "the certificate of this raft member stays as it was");
-                }
-            }
-        }
-        held.made.clone()
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+        Ok(config)
     }
 }
 
@@ -297,39 +178,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_taken_when_its_files_change_and_kept_when_they_are_of_no_use() {
+    fn a_renewed_certificate_is_used_only_if_it_names_this_member() {
         let dir = tempfile::tempdir().unwrap();
-        let file = |name: &str| dir.path().join(name);
-        let files = TlsFiles {
-            cert: file("cert.pem"),
-            key: file("key.pem"),
-            ca: file("ca.pem"),
-        };
-        let write = |second: u64, cert: &str, key: &str| {
-            for (name, text) in [("cert.pem", cert), ("key.pem", key), ("ca.pem", cert)] {
-                std::fs::write(file(name), text).unwrap();
-                let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
-                let file = std::fs::File::options().write(true).open(file(name));
-                file.unwrap().set_modified(changed).unwrap();
-            }
-        };
+        let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name));
+        let ca = cert.clone();
+        let files = TlsFiles { cert, key, ca };
         let issue = |member| {
             let made = rcgen::generate_simple_self_signed([certificate_name(member)]).unwrap();
-            (made.cert.pem(), made.signing_key.serialize_pem())
+            std::fs::write(&files.cert, made.cert.pem()).unwrap();
+            std::fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
         };
-        let (cert, key) = issue(1);
-        write(1, &cert, &key);
-        let make = |files: &TlsFiles| files.server(1);
-        let renewed = Renewed::new(files, Duration::ZERO, make).unwrap();
-        let first = renewed.get(make);
-        assert!(Arc::ptr_eq(&first, &renewed.get(make)), "nothing changed");
-        write(2, "nonsense", &key);
-        assert!(Arc::ptr_eq(&first, &renewed.get(make)), "of no use");
-        let (cert, key) = issue(2);
-        write(3, &cert, &key);
-        assert!(Arc::ptr_eq(&first, &renewed.get(make)), "another member's");
-        let (cert, key) = issue(1);
-        write(4, &cert, &key);
-        assert!(!Arc::ptr_eq(&first, &renewed.get(make)));
+        issue(1);
+        let config = files.reloading(|files| files.server(1)).unwrap();
+        let first = config.get();
+        for (member, kept) in [(2, true), (1, false)] {
+            issue(member);
+            config.reload();
+            assert_eq!(Arc::ptr_eq(&first, &config.get()), kept);
+        }
     }
 }

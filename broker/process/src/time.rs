@@ -1,10 +1,12 @@
 //! Reads points in time as people write them, and prints them as RFC 3339 in UTC.
 
+use std::time::SystemTime;
+
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 
-use super::duration;
+use crate::duration;
 
 /// Why a text is not a time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,19 +31,24 @@ pub fn time(text: &str) -> Result<i64, BadTime> {
         })
 }
 
-fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
+/// Reads a time that names its zone. A server uses this, because it does not know its user's zone.
+#[must_use]
+pub fn zoned_time(text: &str) -> Option<SystemTime> {
+    with_zone(text.trim()).map(SystemTime::from)
+}
+
+fn with_zone(text: &str) -> Option<Timestamp> {
     // `date` and git put a space before the offset.
-    if let Ok(exact) = text
-        .replace(" +", "+")
-        .replace(" -", "-")
-        .replace(" UTC", "Z")
-        .parse()
-    {
-        return Some(exact);
-    }
-    // jiff would drop the zone of `09:00[Europe/Paris]` from a local time.
-    if text.contains('[') {
-        return text.parse().ok().map(|zoned: Zoned| zoned.timestamp());
+    let joined = text.replace(" +", "+").replace(" -", "-");
+    let exact = joined.replace(" UTC", "Z").parse().ok();
+    exact.or_else(|| text.parse().ok().map(|zoned: Zoned| zoned.timestamp()))
+}
+
+fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
+    let zoned = with_zone(text);
+    // jiff would drop an unknown zone, as in `09:00[Europe/Pariss]`, from a local time.
+    if zoned.is_some() || text.contains('[') {
+        return zoned;
     }
     let text = text.to_lowercase();
     if let Some(ago) = text.strip_suffix(" ago") {
@@ -126,7 +133,10 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::seeded())]
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..Default::default()
+        })]
 
         #[test]
         fn every_moment_reads_back(ms in -60_000_000_000_000_i64..250_000_000_000_000) {

@@ -1,0 +1,154 @@
+//! Tells request handlers about their connection: the client's certificate and the bytes that have passed.
+
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::Slot;
+
+/// A byte stream that HTTP can be served on.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// An accepted connection. It counts against its listener's limits until it is dropped, so an upgrade does not free its slot.
+#[derive(Debug)]
+pub struct Connection {
+    pub(super) peer: SocketAddr,
+    pub(super) certificate: Option<CertificateDer<'static>>,
+    read: AtomicU64,
+    written: AtomicU64,
+    _slot: Option<Slot<IpAddr>>,
+}
+
+impl Connection {
+    pub(super) fn new(peer: SocketAddr, slot: Slot<IpAddr>) -> Self {
+        Self {
+            peer,
+            _slot: Some(slot),
+            ..Self::local()
+        }
+    }
+
+    /// A connection from inside the process, which no listener counts.
+    #[must_use]
+    pub fn local() -> Self {
+        Self {
+            peer: SocketAddr::from(([127, 0, 0, 1], 0)),
+            certificate: None,
+            read: AtomicU64::new(0),
+            written: AtomicU64::new(0),
+            _slot: None,
+        }
+    }
+
+    /// The certificate that the client presented and the listener verified.
+    pub const fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.certificate.as_ref()
+    }
+
+    /// Bytes received so far.
+    pub fn read(&self) -> u64 {
+        self.read.load(Ordering::Relaxed)
+    }
+
+    /// Bytes handed to the system so far. Once its buffer is full, this grows only when the client reads.
+    pub fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+}
+
+/// A stream whose bytes are counted.
+pub(super) struct Counted<S> {
+    stream: S,
+    connection: Arc<Connection>,
+}
+
+impl<S> Counted<S> {
+    pub(super) const fn new(stream: S, connection: Arc<Connection>) -> Self {
+        Self { stream, connection }
+    }
+
+    fn wrote(&self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = &polled {
+            self.connection
+                .written
+                .fetch_add(*bytes as u64, Ordering::Relaxed);
+        }
+        polled
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        let came = buffer.filled().len().saturating_sub(before);
+        self.connection
+            .read
+            .fetch_add(came as u64, Ordering::Relaxed);
+        polled
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.wrote(polled)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
+        self.wrote(polled)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn bytes_are_counted_in_both_directions_and_a_partial_write_counts_its_part() {
+        let (near, mut far) = tokio::io::duplex(4);
+        let connection = Arc::new(Connection::local());
+        let mut counted = Counted::new(near, Arc::clone(&connection));
+        far.write_all(b"abc").await.unwrap();
+        counted.read_exact(&mut [0; 3]).await.unwrap();
+        assert_eq!((connection.read(), connection.written()), (3, 0));
+        let wrote = counted.write(b"sixsix").await.unwrap();
+        assert_eq!((connection.read(), connection.written()), (3, 4));
+        assert_eq!(wrote, 4);
+    }
+}
