@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use axum::http::header::HOST;
 use axum::http::{HeaderMap, HeaderName};
+use felix_process::client_network;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -24,7 +25,7 @@ const HEADER_BYTES_MAX: usize = 8 * 1024;
 /// A request's surroundings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// The client, as limits count it ([`counted`]).
+    /// The client, as limits count it ([`client_network`]).
     pub(crate) ip: IpAddr,
     /// Whether the browser speaks TLS to whoever is in front.
     pub(crate) secure: bool,
@@ -43,7 +44,7 @@ impl Seen {
         let relayed = RELAYED.iter().any(|name| headers.contains_key(name));
         let ip = named.unwrap_or(peer).to_canonical();
         Self {
-            ip: counted(ip),
+            ip: client_network(ip),
             secure,
             host: host(headers, secure),
             is_from_here: ip.is_loopback() && (named.is_some() || !relayed),
@@ -64,16 +65,6 @@ impl Seen {
             None => host.split(':').next().unwrap_or_default(),
         };
         name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    }
-}
-
-/// What stands for an address where limits count addresses: whoever has one of IPv6 has a whole network of them.
-pub(crate) fn counted(ip: IpAddr) -> IpAddr {
-    match ip.to_canonical() {
-        IpAddr::V6(v6) if !v6.is_loopback() => {
-            IpAddr::V6((v6.to_bits() & (u128::MAX << 64)).into())
-        }
-        ip @ (IpAddr::V4(_) | IpAddr::V6(_)) => ip,
     }
 }
 
@@ -185,17 +176,6 @@ mod tests {
             let seen = Seen::read(&headers(pairs), peer.parse().unwrap(), proxies);
             assert_eq!(seen.is_from_here, expected, "{peer} {pairs:?} {proxies}");
         }
-    }
-
-    #[test]
-    fn a_network_of_ipv6_counts_as_one_address() {
-        let counted = |text: &str| counted(text.parse().unwrap()).to_string();
-        assert_eq!(counted("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
-        assert_eq!(counted("2001:db8:1:2:ffff::"), counted("2001:db8:1:2::1"));
-        assert_ne!(counted("2001:db8:1:3::1"), counted("2001:db8:1:2::1"));
-        assert_eq!(counted("::1"), "::1");
-        assert_eq!(counted("::ffff:1.2.3.4"), "1.2.3.4");
-        assert_eq!(counted("1.2.3.4"), "1.2.3.4");
     }
 
     #[test]

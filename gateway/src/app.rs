@@ -9,9 +9,9 @@ use felix_process::Slots;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::auth::Auth;
 use crate::config::Config;
 use crate::console::Console;
-use crate::door::Door;
 use crate::metrics::Metrics;
 use crate::rooms::Rooms;
 use crate::scope::buckets::People;
@@ -50,8 +50,8 @@ pub(crate) struct Shared {
     pub(crate) beacons: Arc<Slots<IpAddr>>,
     /// When this gateway started: what its own times count from.
     pub(crate) started: Instant,
-    /// Who lets people in.
-    pub(crate) door: Door,
+    /// Authenticates browsers.
+    pub(crate) auth: Auth,
     /// Who looks at the console.
     pub(crate) console: Console,
     /// Cancelled when the gateway drains: sessions say goodbye.

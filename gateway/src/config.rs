@@ -243,9 +243,9 @@ mod tests {
 
     #[test]
     fn what_is_printed_can_be_read_back() {
-        let config: Config = toml::from_str(&minimal().to_toml()).unwrap();
+        let config: Config = felix_process::parse_toml(&minimal().to_toml()).unwrap();
         assert_eq!(config, minimal());
-        assert!(toml::from_str::<Config>("listn = '127.0.0.1:1'").is_err());
+        assert!(felix_process::parse_toml::<Config>("listn = '127.0.0.1:1'").is_err());
     }
 
     #[test]

@@ -6,21 +6,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use felix_process::http::{Event, Limits, Listener};
+use felix_process::text;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::app::{App, Shared};
+use crate::auth::{Auth, AuthRefused};
 use crate::config::{Config, ConfigRefused};
-use crate::door::{Door, DoorRefused};
-use crate::limits::{DRAIN_TIMEOUT, SWEEP_INTERVAL, UPKEEP_INTERVAL};
+use crate::http;
+use crate::limits::{
+    CONNECTIONS_MAX, CONNECTIONS_PER_SESSION, DRAIN_TIMEOUT, HEADERS_MAX, SWEEP_INTERVAL,
+    UPKEEP_INTERVAL,
+};
 use crate::metrics::Metrics;
 use crate::pages::Pages;
 use crate::rooms::Rooms;
 use crate::scope::buckets::People;
 use crate::scope::{Scope, ScopeRefused, SharedStreams};
 use crate::upstream::reach::{Reach, RootsRefused};
-use crate::{http, listen};
 
 /// What a gateway is started with beside its configuration, by a process that embeds it.
 #[derive(Debug, Default)]
@@ -39,7 +44,7 @@ pub enum StartRefused {
     Config(#[from] ConfigRefused),
     /// What the configuration says of who lets people in.
     #[error(transparent)]
-    Door(#[from] DoorRefused),
+    Door(#[from] AuthRefused),
     /// The scope file cannot be read.
     #[error("scope_file: {}: {source}", path.display())]
     ScopeFile {
@@ -94,10 +99,10 @@ fn start_boxed(
 async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check(embedding.scope.is_some())?;
     let scope = Arc::new(read_scope(&config, embedding.scope)?);
-    let door = Door::open(&config, scope.limits.trusted_proxies)?;
-    let reach = Reach::read(&config, &door.identity)?;
+    let auth = Auth::open(&config, scope.limits.trusted_proxies)?;
+    let reach = Reach::read(&config, &auth.identity)?;
     let (listener, address) = bind(config.listen).await?;
-    let console = door.console(&config)?;
+    let console = auth.console(&config)?;
     let shared = Shared {
         metrics: Metrics::new(),
         people: People::new(&scope.limits),
@@ -110,7 +115,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         started: Instant::now(),
         reach,
         shared_streams: std::sync::OnceLock::new(),
-        door,
+        auth,
         console,
         draining: CancellationToken::new(),
         sessions: TaskTracker::new(),
@@ -125,8 +130,9 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         app: app.clone(),
     };
     let router = http::router(app.clone(), embedding.pages);
-    let accepting = listen::accept(listener, app.clone(), router, running.connections.clone());
-    running.tasks.spawn(accepting);
+    running
+        .connections
+        .spawn(serve(listener, app.clone(), router));
     running.tasks.spawn(upkeep(app, running.stop.clone()));
     tracing::info!(%address, "the gateway is ready");
     Ok(running)
@@ -162,6 +168,33 @@ impl Running {
     }
 }
 
+/// Serves browsers until the gateway drains.
+async fn serve(tcp: TcpListener, app: App, router: axum::Router) {
+    // Behind a proxy, all connections come from one address.
+    let per_address = match (
+        app.scope.limits.trusted_proxies,
+        app.scope.limits.sessions_per_ip,
+    ) {
+        (0, sessions @ 1..) => sessions.saturating_mul(CONNECTIONS_PER_SESSION),
+        _ => CONNECTIONS_MAX,
+    };
+    let limits = Limits {
+        connections: CONNECTIONS_MAX,
+        per_address,
+        per_loopback_address: per_address,
+        headers: HEADERS_MAX,
+    };
+    let (tls, stop) = (None, app.draining.clone());
+    let count = move |event| match event {
+        Event::Accepted => app.metrics.connections.increment(1),
+        Event::Refused(_) => app.metrics.connections_refused.increment(1),
+        Event::Closed(_) => {}
+    };
+    Listener { tcp, tls, limits }
+        .serve(router, stop, count)
+        .await;
+}
+
 async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartRefused> {
     let refused = |source| StartRefused::Listen { address, source };
     let listener = TcpListener::bind(address).await.map_err(refused)?;
@@ -173,7 +206,7 @@ fn read_scope(config: &Config, embedded: Option<String>) -> Result<Scope, StartR
     let text = match (embedded, &config.scope_file) {
         (Some(text), _) => text,
         (None, Some(path)) => {
-            let read = std::fs::read_to_string(path);
+            let read = text::read(path, text::CONFIG_BYTES_MAX);
             read.map_err(|source| StartRefused::ScopeFile {
                 path: path.clone(),
                 source,

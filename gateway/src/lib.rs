@@ -17,15 +17,14 @@
 
 mod address;
 mod app;
+mod auth;
 mod config;
 mod console;
-mod door;
 mod gateway;
 mod headers;
 mod http;
 mod identity;
 mod limits;
-mod listen;
 mod metrics;
 mod origin;
 mod pages;
@@ -38,10 +37,14 @@ mod socket;
 mod stub;
 mod upstream;
 
+pub use auth::AuthRefused;
 pub use config::{Config, ConfigRefused, ENVIRONMENT};
-pub use door::DoorRefused;
 pub use gateway::{Embedding, Running, StartRefused, start};
 pub use metrics::CATALOGUE as METRICS;
 pub use pages::{Page, Pages};
 pub use scope::{ScopeRefused, SharedStreams};
 pub use upstream::reach::RootsRefused;
+
+/// The former name of [`AuthRefused`].
+#[deprecated(note = "use `AuthRefused`")]
+pub type DoorRefused = AuthRefused;

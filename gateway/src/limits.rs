@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-/// A browser's first message must be there after this long, and so must the head of a connection's first request.
+/// A browser's first message must be there after this long.
 pub(crate) const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a connection may be idle between requests. A load balancer answers 502 when the server closes first, and common
-/// ones keep connections for 60 to 600 seconds.
-pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(620);
 
 /// How long a first message may take to be judged, with everybody asked who has a say: then the browser is told to come
 /// back later.
@@ -23,8 +19,8 @@ pub(crate) const QUOTED_CHARS_MAX: usize = 64;
 /// Characters of an error's message, where others have a say in it: parsers repeat what they read.
 pub(crate) const FAULT_CHARS_MAX: usize = 256;
 
-/// Bytes of a request's head. Cookies and an ID token in a header fit.
-pub(crate) const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Headers of a request. Browsers and the proxies before us add many.
+pub(crate) const HEADERS_MAX: usize = 100;
 
 /// How long a gateway that stops waits for sessions to end after it told them to go.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,9 +51,6 @@ pub(crate) const BEGINS_BURST: u64 = 256;
 
 /// And then so many a second.
 pub(crate) const BEGINS_PER_SECOND: u64 = 16;
-
-/// How long is waited after the system had no room for a connection.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// How often histograms are folded and rates that have filled up again are forgotten.
 pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);

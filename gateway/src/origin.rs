@@ -5,7 +5,7 @@
 
 use axum::http::HeaderMap;
 use axum::http::header::ORIGIN;
-use openidconnect::url::Url;
+use felix_login::url::Url;
 
 use crate::address::Seen;
 

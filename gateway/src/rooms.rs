@@ -81,7 +81,7 @@ fn is_unknown(failed: &CallFailed) -> bool {
 /// Asks the control plane for the room, with everything that the person may do there.
 async fn make(app: &App, room: Room<'_>, name: &str, presented: Presented) -> Result<bool, String> {
     let ask = Ask::Everything(Audience::ControlPlane);
-    let granted = app.door.identity.admit(presented, ask).await;
+    let granted = app.auth.identity.admit(presented, ask).await;
     let granted = granted.map_err(|refused| refused.to_string())?;
     let token = token(&granted.tokens).await?;
     let api = app.console.api().with_token(ControlToken::fixed(&token));

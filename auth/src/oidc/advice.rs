@@ -43,6 +43,10 @@ const ADVICE: &[(&str, &str)] = &[
         "invalid_client",
         "check the client id; register a public (native) client, or give its client secret",
     ),
+    (
+        "unexpected issuer URI",
+        "give the issuer exactly as the provider spells it: Auth0's ends in a slash, and Entra ID's has the tenant's id, not `common`",
+    ),
     ("unauthorized_client", GRANT),
     ("unsupported_grant_type", GRANT),
     (

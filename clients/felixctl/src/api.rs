@@ -1,11 +1,13 @@
-//! The control plane over HTTP: requests with the token in force, its refusals as [`Failure`]s.
+//! Calls the control plane for commands that print its JSON, and turns its errors into messages and exit codes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_controlplane_client::http::{self, HttpFailed};
+use felix_controlplane_client::limits::{ANSWER_BYTES_MAX, PAGE_ITEMS};
+use felix_meta::http::ErrorBody;
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Client, Method, StatusCode};
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::credentials::Source;
@@ -13,13 +15,8 @@ use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 use crate::trust::{self, Tls};
 
-/// Items asked for in one page of a listing.
-const PAGE_ITEMS: u32 = 1000;
 /// Pages of one listing at most: a server that never stops saying "there is more" is ended here.
 const PAGES_MAX: u32 = 10_000;
-/// Bytes of one answer that are read: a page of a thousand sessions of 64 KiB each. What answers with more is none of our
-/// listeners.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A server that says `busy` has not tried, so it is asked again after these waits.
 const BUSY_WAITS: [Duration; 3] = [
     Duration::from_millis(250),
@@ -47,16 +44,6 @@ pub enum Created {
     Unchanged,
 }
 
-/// The one shape of every refusal.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Refusal {
-    code: String,
-    message: String,
-    /// The principal that a token exchange found no permissions for.
-    principal_id: Option<String>,
-}
-
 impl Api {
     /// Speaks to the listener at `url`, which `who` names in messages. An `https` listener is
     /// trusted as `tls` says. Nothing is connected yet.
@@ -75,11 +62,9 @@ impl Api {
                 "{url:?} is not a valid address for {who}; write it as http://127.0.0.1:8443"
             )));
         }
-        let http = Client::builder()
+        let http = http::client(trust::client_config(url, tls)?)
             .connect_timeout(timeout.min(Duration::from_secs(5)))
             .timeout(timeout)
-            .redirect(reqwest::redirect::Policy::none())
-            .tls_backend_preconfigured(trust::client_config(url, tls)?)
             .build()
             .map_err(|error| Failure::failed(format!("no HTTP client: {error}")))?;
         Ok(Self {
@@ -270,111 +255,65 @@ impl Api {
         if let Some(body) = body {
             request = request.json(body);
         }
-        let answer = request
-            .send()
-            .await
-            .map_err(|error| self.unreachable(&error, writes))?;
-        let status = answer.status();
-        let bytes = self.read(answer, writes).await?;
-        if status.is_success() {
-            let value = if bytes.is_empty() {
-                Value::Null
-            } else {
-                serde_json::from_slice(&bytes).map_err(|error| {
-                    Failure::failed(format!("{} answered with invalid JSON: {error}", self.who))
-                })?
-            };
-            return Ok((status, value));
+        let sent = http::send(request, ANSWER_BYTES_MAX).await;
+        let (status, bytes) = sent.map_err(|failed| self.failure(failed, writes))?;
+        if bytes.is_empty() {
+            return Ok((status, Value::Null));
         }
-        let refusal: Refusal = serde_json::from_slice(&bytes).unwrap_or_default();
-        Err(self.refused(status, &refusal, writes))
+        let value = serde_json::from_slice(&bytes).map_err(|error| {
+            Failure::failed(format!("{} answered with invalid JSON: {error}", self.who))
+        })?;
+        Ok((status, value))
     }
 
-    /// Reads a body as it comes, so that no more is held than any answer of ours has.
-    async fn read(&self, mut answer: reqwest::Response, writes: bool) -> Result<Vec<u8>, Failure> {
-        let mut bytes = Vec::new();
-        loop {
-            let chunk = answer.chunk().await;
-            let Some(chunk) = chunk.map_err(|error| self.unreachable(&error, writes))? else {
-                return Ok(bytes);
-            };
-            if bytes.len().saturating_add(chunk.len()) > ANSWER_BYTES_MAX {
-                return Err(Failure::failed(format!(
-                    "{} answered with more than {ANSWER_BYTES_MAX} bytes; check its address",
-                    self.who
-                )));
+    /// Only a write that may have arrived has an unknown outcome.
+    fn failure(&self, failed: HttpFailed, writes: bool) -> Failure {
+        let Self { who, url, .. } = self;
+        match failed {
+            HttpFailed::Refused(status, body) => self.refused(status, body, writes),
+            HttpFailed::Certificate { code, detail } => {
+                let message = format!("{who} refuses this client in the handshake: {detail}");
+                let failure = Failure::new(Exit::Refused, message);
+                failure.with_code(code).with_hint(CERTIFICATE_HINT)
             }
-            bytes.extend_from_slice(&chunk);
+            HttpFailed::Unreachable(why) => {
+                let message = format!("{who} at {url} cannot be reached: {why}");
+                Failure::new(Exit::Unavailable, message).with_hint(UNREACHABLE_HINT)
+            }
+            HttpFailed::Invalid(why) => {
+                Failure::usage(format!("cannot send a request to {who} at {url}: {why}"))
+            }
+            HttpFailed::NoAnswer(why) if writes => {
+                let message = format!("{who} did not answer; the change may have been made: {why}");
+                Failure::new(Exit::OutcomeUnknown, message)
+            }
+            HttpFailed::NoAnswer(why) => {
+                Failure::new(Exit::Unavailable, format!("{who} did not answer: {why}"))
+            }
+            HttpFailed::TooLarge => Failure::failed(format!(
+                "{who} answered with more than {ANSWER_BYTES_MAX} bytes; check its address"
+            )),
         }
     }
 
-    /// A request that never got an answer. Only a write that may have arrived is of unknown
-    /// outcome; a connection that was never made did nothing.
-    fn unreachable(&self, error: &reqwest::Error, writes: bool) -> Failure {
-        let why = innermost(error);
-        if let Some(code) = about_certificate(&why) {
-            // Nobody read the request: a server looks at the certificate first.
-            return Failure::new(
-                Exit::Refused,
-                format!("{} refuses this client in the handshake: {why}", self.who),
-            )
-            .with_code(code)
-            .with_hint(CERTIFICATE_HINT);
-        }
-        if error.is_connect() {
-            return Failure::new(
-                Exit::Unavailable,
-                format!("{} at {} cannot be reached: {why}", self.who, self.url),
-            )
-            .with_hint(UNREACHABLE_HINT);
-        }
-        if error.is_builder() {
-            return Failure::usage(format!(
-                "cannot send a request to {} at {}: {why}",
-                self.who, self.url
-            ));
-        }
-        if writes {
-            return Failure::new(
-                Exit::OutcomeUnknown,
-                format!(
-                    "{} did not answer; the change may have been made: {why}",
-                    self.who
-                ),
-            );
-        }
-        let why = if error.is_timeout() {
-            "it took too long".to_owned()
-        } else {
-            why
-        };
-        Failure::new(
-            Exit::Unavailable,
-            format!("{} did not answer: {why}", self.who),
-        )
-    }
-
-    fn refused(&self, status: StatusCode, refusal: &Refusal, writes: bool) -> Failure {
-        let exit = match (status.as_u16(), refusal.code.as_str()) {
-            (503, "unavailable") if writes => Exit::OutcomeUnknown,
-            (400 | 422, _) => Exit::Usage,
-            (401 | 403, _) => Exit::Refused,
-            (404, _) => Exit::NotFound,
-            (409, _) => Exit::Conflict,
-            (408 | 429 | 502..=504, _) => Exit::Unavailable,
+    fn refused(&self, status: StatusCode, body: Option<ErrorBody>, writes: bool) -> Failure {
+        let unavailable = body.as_ref().is_some_and(|body| body.code == "unavailable");
+        let exit = match status.as_u16() {
+            503 if unavailable && writes => Exit::OutcomeUnknown,
+            400 | 422 => Exit::Usage,
+            401 | 403 => Exit::Refused,
+            404 => Exit::NotFound,
+            409 => Exit::Conflict,
+            408 | 429 | 502..=504 => Exit::Unavailable,
             _ => Exit::Failed,
         };
-        let message = if refusal.message.is_empty() {
-            format!("{} answered {status}", self.who)
-        } else {
-            format!("{} says: {}", self.who, refusal.message)
-        };
-        let mut failure = Failure::new(exit, message);
-        if !refusal.code.is_empty() {
-            failure = failure.with_code(refusal.code.clone());
-        }
-        if let Some(principal) = &refusal.principal_id {
-            failure = failure.with_detail("principal_id", principal.as_str());
+        let mut failure = Failure::new(exit, format!("{} answered {status}", self.who));
+        if let Some(body) = body {
+            let message = format!("{} says: {}", self.who, body.message);
+            failure = Failure::new(exit, message).with_code(body.code);
+            if let Some(principal) = &body.principal_id {
+                failure = failure.with_detail("principal_id", principal.as_str());
+            }
         }
         if status == StatusCode::UNAUTHORIZED {
             // The control plane looks at the credential before it looks for the tenant, so a
@@ -394,33 +333,6 @@ pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts 
 /// What to do when a server wants another certificate.
 pub(crate) const CERTIFICATE_HINT: &str =
     "give --client-cert-file and --client-key-file, signed by an authority that the server trusts";
-
-/// The code for an alert with which a server refuses a client's certificate, or the lack of one, by the words that rustls
-/// has for alerts it received.
-fn about_certificate(why: &str) -> Option<&'static str> {
-    let alert = why.strip_prefix("received fatal alert: ")?;
-    let alert: String = alert.chars().filter(char::is_ascii_alphabetic).collect();
-    match alert.to_ascii_lowercase().as_str() {
-        "certificaterequired" => Some("certificate_required"),
-        "badcertificate"
-        | "unsupportedcertificate"
-        | "certificaterevoked"
-        | "certificateexpired"
-        | "certificateunknown"
-        | "unknownca"
-        | "accessdenied" => Some("certificate_refused"),
-        _ => None,
-    }
-}
-
-/// The last sentence of a chain of errors: the cause, without the layers that only passed it on.
-fn innermost(error: &dyn std::error::Error) -> String {
-    let mut inner = error;
-    while let Some(source) = inner.source() {
-        inner = source;
-    }
-    inner.to_string()
-}
 
 /// Makes a text safe as one part of a path or as a value of a query.
 #[must_use]
@@ -468,13 +380,14 @@ mod tests {
             (503, "upgrade_in_progress", true, Exit::Unavailable),
         ];
         for (status, code, writes, exit) in table {
-            let refusal = Refusal {
+            let refusal = ErrorBody {
                 code: code.into(),
                 message: "no".into(),
+                request_id: None,
                 principal_id: None,
             };
             let status = StatusCode::from_u16(status).expect("a status");
-            let failure = api().refused(status, &refusal, writes);
+            let failure = api().refused(status, Some(refusal), writes);
             assert_eq!(failure.exit, exit, "{status} {code}");
             assert_eq!(failure.code.as_deref(), Some(code));
         }
@@ -482,7 +395,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_no_refusal_of_ours_is_still_understood() {
-        let failure = api().refused(StatusCode::BAD_GATEWAY, &Refusal::default(), true);
+        let failure = api().refused(StatusCode::BAD_GATEWAY, None, true);
         assert_eq!(failure.exit, Exit::Unavailable);
         assert_eq!(
             failure.message,
@@ -509,26 +422,6 @@ mod tests {
             .await
             .expect_err("nobody listens");
         assert_eq!(failure.exit, Exit::Unavailable);
-    }
-
-    #[test]
-    fn alerts_about_certificates_are_told_from_others() {
-        use rustls::AlertDescription as Alert;
-        let code = |alert| about_certificate(&rustls::Error::AlertReceived(alert).to_string());
-        assert_eq!(
-            code(Alert::CertificateRequired),
-            Some("certificate_required")
-        );
-        for alert in [
-            Alert::BadCertificate,
-            Alert::CertificateExpired,
-            Alert::UnknownCA,
-            Alert::AccessDenied,
-        ] {
-            assert_eq!(code(alert), Some("certificate_refused"), "{alert:?}");
-        }
-        assert_eq!(code(Alert::InternalError), None);
-        assert_eq!(about_certificate("connection reset"), None);
     }
 
     #[test]

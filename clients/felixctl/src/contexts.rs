@@ -12,9 +12,6 @@ use crate::cli::Connection;
 use crate::exit::{Exit, Failure};
 use crate::suggest::close_matches;
 
-/// Room for a hundred contexts with two of the largest tokens each.
-const FILE_BYTES_MAX: u64 = 4 << 20;
-
 /// All contexts, and which one is selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -92,7 +89,7 @@ impl Contexts {
     /// # Errors
     /// When the file cannot be read or understood.
     pub fn load(file: &Path) -> Result<Self, ContextsRefused> {
-        let text = match crate::text::read(file, FILE_BYTES_MAX) {
+        let text = match crate::text::read(file, crate::text::CONFIG_BYTES_MAX) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(source) => {
@@ -102,9 +99,9 @@ impl Contexts {
                 });
             }
         };
-        toml::from_str(&text).map_err(|error| ContextsRefused::Malformed {
+        felix_process::parse_toml(&text).map_err(|why| ContextsRefused::Malformed {
             file: file.to_owned(),
-            why: describe(&error, &text),
+            why,
         })
     }
 
@@ -217,23 +214,6 @@ impl Contexts {
         }
         Ok(())
     }
-}
-
-/// Says where a file is wrong without quoting its values, which may be tokens.
-fn describe(error: &toml::de::Error, text: &str) -> String {
-    const KEY_BYTES_MAX: usize = 32;
-    let span = error.span().unwrap_or_default();
-    let before = text.get(..span.start).unwrap_or_default();
-    let line = before.split('\n').count();
-    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-    let why = match error.message().rsplit_once(", expected ") {
-        Some((found, _)) if found.starts_with("unknown field") && span.len() <= KEY_BYTES_MAX => {
-            error.message().to_owned()
-        }
-        Some((found, expected)) if found.contains(['"', '`']) => format!("expected {expected}"),
-        _ => error.message().to_owned(),
-    };
-    format!("line {line}, column {column}: {why}")
 }
 
 /// What to do when a name is taken.

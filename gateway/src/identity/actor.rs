@@ -7,10 +7,10 @@ use felix_meta::http::ExchangeSpec;
 use felix_model::TimeMs;
 use tokio::sync::Mutex;
 
+use super::Secret;
 use super::ask::Minted;
 use super::now;
 use super::refused::Failed;
-use super::secret::Secret;
 
 /// A token is used until this long before it runs out, so that it cannot run out on its way.
 const SPARE_MS: u64 = 60_000;
@@ -78,13 +78,19 @@ impl Actor {
     async fn exchange(&self, spec: &ExchangeSpec, at: TimeMs) -> Result<Minted, Failed> {
         let undecided = |why: String| Failed::Undecided(why);
         let path = &self.credential;
-        let credential = tokio::fs::read_to_string(path).await.map_err(|error| {
-            undecided(format!(
-                "the credential file {} cannot be read: {error}",
-                path.display()
-            ))
-        })?;
-        let credential = Secret::new(credential.trim());
+        let file = path.clone();
+        let read = tokio::task::spawn_blocking(move || felix_process::text::read_secret(&file));
+        let credential = read
+            .await
+            .map_err(std::io::Error::other)
+            .flatten()
+            .map_err(|error| {
+                undecided(format!(
+                    "the credential file {} cannot be read: {error}",
+                    path.display()
+                ))
+            })?;
+        let credential = Secret::new(credential);
         let answer = self.exchanger.exchange(credential.reveal(), spec).await;
         let answer = answer.map_err(|failed| {
             tracing::warn!(%failed, "the gateway itself cannot sign in");

@@ -10,7 +10,7 @@ use felix_model::TimeMs;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::secret::Secret;
+use super::Secret;
 
 /// What a token shall be good for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use std::time::Duration;
 use felix_model::TimeMs;
 use tokio::sync::Notify;
 
+use super::Secret;
 use super::desk::Desk;
 use super::now;
-use super::secret::Secret;
 
 /// Sessions that wait for their end. Of more, those that have the longest to wait are left to run out by themselves, so
 /// that closed tabs never take the place of somebody who signed out.

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
+use super::Secret;
 use super::now;
 use super::refused::Refused;
-use super::secret::Secret;
 use crate::sign_in::Session;
 
 /// Whose failures count together at the control plane ([`super::failures`]).

@@ -5,13 +5,13 @@ use felix_controlplane_client::Exchanger;
 use felix_meta::http::{DelegateSpec, GRANT_TYPE_EXCHANGE, Hidden, TOKEN_TYPE_JWT, TokenAnswer};
 use felix_model::TimeMs;
 
+use super::Secret;
 use super::actor::Actor;
 use super::ask::{Ask, Minted};
 use super::credential::Shown;
 use super::failures::Failures;
 use super::now;
 use super::refused::Failed;
-use super::secret::Secret;
 
 /// Asks the control plane.
 #[derive(Debug)]

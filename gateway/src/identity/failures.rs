@@ -140,7 +140,7 @@ impl Account {
 
 #[cfg(test)]
 mod tests {
-    use super::super::secret::Secret;
+    use super::super::Secret;
     use super::*;
 
     fn shown(subject: &str, number: usize) -> Shown {

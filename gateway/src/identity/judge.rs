@@ -15,9 +15,9 @@ use felix_auth::oidc::{
 use felix_model::TimeMs;
 use rustls::pki_types::CertificateDer;
 
+use super::Secret;
 use super::credential::{Payer, Shown, subject};
 use super::refused::Refused;
-use super::secret::Secret;
 
 /// Whoever looks.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use felix_client::TokenSource;
 use felix_model::TimeMs;
 use tokio::sync::watch;
 
+use super::Secret;
 use super::ask::{Ask, Minted};
 use super::closer::Closer;
 use super::credential::{Credential, Shown};
@@ -20,7 +21,6 @@ use super::desk::{Desk, Issued};
 use super::now;
 use super::refused::{Ended, Failed, Refused};
 use super::reuse::Reuse;
-use super::secret::Secret;
 
 /// Pause before the next attempt when a token that is due could not be had.
 const AGAIN: Duration = Duration::from_secs(1);

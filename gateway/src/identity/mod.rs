@@ -13,7 +13,6 @@ mod judge;
 mod membership;
 mod refused;
 mod reuse;
-mod secret;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -32,8 +31,8 @@ use tokio::task::JoinHandle;
 
 pub(crate) use ask::Ask;
 pub(crate) use credential::expiry;
+pub(crate) use felix_login::Secret;
 pub(crate) use refused::{Ended, Refused};
-pub(crate) use secret::Secret;
 pub(crate) use slots::{Attached, Place, Slots};
 
 use actor::Actor;

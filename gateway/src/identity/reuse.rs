@@ -68,7 +68,7 @@ impl Reuse {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::secret::Secret;
+    use super::super::Secret;
     use super::*;
 
     fn minted(until: u64) -> Minted {

@@ -499,7 +499,7 @@ async fn whoever_was_disabled_at_the_provider_is_out_when_his_token_is_renewed()
     let granted = signed_in_for_a_moment(&bench).await;
     let held = granted.tokens.token().await.unwrap();
     let provider = &bench.provider.provider;
-    provider.behave(|manners| manners.refuses_refresh = true);
+    provider.behave(|manners| manners.refuses_refresh = Some("invalid_grant"));
     granted.tokens.invalidate(&held);
     assert!(granted.tokens.token().await.is_err());
     assert_eq!(ended(&granted).await, Ended::SignedOut);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use felix_process::units;
 use serde::Deserialize;
 
 use super::buckets::{Rate, Rates};
@@ -60,7 +61,9 @@ struct ResourcePart {
     #[serde(default)]
     shared: bool,
     stamp_sender: Option<bool>,
+    #[serde(default, deserialize_with = "units::seconds")]
     ttl_s: Option<u64>,
+    #[serde(default, deserialize_with = "units::bytes")]
     max_payload_bytes: Option<usize>,
     writes_per_s: Option<u64>,
     write_burst: Option<u64>,
@@ -69,6 +72,7 @@ struct ResourcePart {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LimitsPart {
+    #[serde(deserialize_with = "units::bytes")]
     max_payload_bytes: usize,
     sessions_per_principal: usize,
     sessions_per_ip: usize,
@@ -82,7 +86,9 @@ struct LimitsPart {
 struct RatesPart {
     writes_per_s: Option<u64>,
     write_burst: Option<u64>,
+    #[serde(deserialize_with = "units::bytes")]
     bytes_per_s: Option<u64>,
+    #[serde(deserialize_with = "units::bytes")]
     byte_burst: Option<u64>,
 }
 
@@ -122,7 +128,7 @@ const TAKEN: [&str; 5] = ["type", "token", "protocol", "features", "namespace"];
 const PAYLOAD_BYTES_CEILING: usize = 8 * 1024 * 1024;
 
 pub(super) fn parse(text: &str) -> Result<Scope, ScopeRefused> {
-    let file: File = toml::from_str(text).map_err(|error| ScopeRefused::Toml(error.to_string()))?;
+    let file: File = felix_process::parse_toml(text).map_err(ScopeRefused::Toml)?;
     let field = file.scope.field;
     require(
         is_plain(&field) && !TAKEN.contains(&field.as_str()),

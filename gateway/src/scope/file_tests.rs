@@ -28,6 +28,14 @@ fn refused(from: &str, to: &str) -> String {
 }
 
 #[test]
+fn durations_and_sizes_may_have_units() {
+    let text = BOARD.replacen("ttl_s = 15", "ttl_s = '2m'\nmax_payload_bytes = '1KiB'", 1);
+    let cache = &Scope::parse(&text).unwrap().caches[0];
+    assert_eq!(cache.ttl, Some(Duration::from_secs(120)));
+    assert_eq!(cache.payload_bytes_max, 1024);
+}
+
+#[test]
 fn a_whole_file_is_taken_with_its_defaults() {
     let scope = Scope::parse(BOARD).unwrap();
     assert_eq!(scope.streams[0].resource.name_in("b7"), "board-b7-edits");

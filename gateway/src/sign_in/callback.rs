@@ -7,11 +7,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
+use felix_login::ProviderFailed;
 
 use super::login::{no_randomness, refusal};
-use super::provider::ProviderFailed;
 use super::store::LIFE;
-use super::{SignIn, answer, cookie, field, go, session_of, words};
+use super::{SignIn, answer, cookie, field, go, session_of};
 use crate::identity::Secret;
 
 /// Bytes of a code or a state that are looked at.
@@ -43,29 +43,30 @@ impl SignIn {
         };
         let issuer = field(request, "iss")?;
         self.provider
-            .vouches(issuer.as_deref())
+            .check_issuer(issuer.as_deref())
             .await
             .map_err(failed)?;
         if let Some(error) = field(request, "error")? {
-            let refusal = match field(request, "error_description")? {
-                Some(description) => format!("{error}: {description}"),
-                None => error,
-            };
-            return Err(failed(ProviderFailed::Refused(words(&refusal))));
+            let description = field(request, "error_description")?;
+            return Err(failed(ProviderFailed::refused(
+                &error,
+                description.as_deref(),
+            )));
         }
         let code =
             secret_field(request, "code")?.ok_or_else(|| bad("the answer holds no code\n"))?;
-        let signed_in = self
-            .provider
-            .redeem(&code, &login.words)
-            .await
-            .map_err(failed)?;
+        let redeemed = self.provider.redeem(code.reveal(), &login.proof).await;
+        let tokens = redeemed.map_err(failed)?;
+        let no_id_token = || failed(ProviderFailed::Invalid("it holds no ID token".into()));
+        let user = tokens.user.ok_or_else(no_id_token)?;
         tracing::info!("somebody signed in");
         // Always under a new name: whatever this browser held before is worth nothing now.
         if let Some(before) = session_of(&request.headers) {
             self.sessions.end(&before);
         }
-        let opened = self.sessions.open(signed_in, Arc::clone(&self.provider));
+        let opened = self
+            .sessions
+            .open(user, tokens.refresh_token, Arc::clone(&self.provider));
         let id = opened.map_err(|error| no_randomness(&error))?;
         let cookie = cookie::set(cookie::SESSION, &id, LIFE.as_secs());
         Ok(go(&login.return_to, &[cookie]))

@@ -7,9 +7,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
+use felix_login::ProviderFailed;
 
 use super::pending::{LOGIN_TIME, Login};
-use super::provider::ProviderFailed;
 use super::{SignIn, answer, cookie, field, go, return_to};
 use crate::address::Seen;
 
@@ -26,7 +26,7 @@ impl SignIn {
         let prompt = prompt(field(request, "prompt")?.as_deref())?;
         let seen = self.seen(request);
         let redirect_uri = self.own_url(&seen, "/auth/callback")?;
-        let asked = self.provider.ask(&redirect_uri, prompt).await;
+        let asked = self.provider.begin(&redirect_uri, prompt).await;
         let asked = asked.map_err(|failed| refusal(&failed))?;
         // Two tabs that sign in at the same time share the cookie, so that neither ends the other's login.
         let browser = match cookie::read(&request.headers, cookie::LOGIN) {
@@ -35,7 +35,7 @@ impl SignIn {
         };
         let login = Login {
             browser: browser.digest(),
-            words: asked.words,
+            proof: asked.proof,
             return_to: back,
             from: seen.ip,
             began_at: Instant::now(),
@@ -75,12 +75,12 @@ fn prompt(text: Option<&str>) -> Result<Option<&'static str>, Response> {
     }
 }
 
-/// What a person reads when the provider gave nothing.
+/// The page that explains a failed sign-in.
 pub(super) fn refusal(failed: &ProviderFailed) -> Response {
     let status = match failed {
-        ProviderFailed::Away => StatusCode::SERVICE_UNAVAILABLE,
-        ProviderFailed::Refused(_) => StatusCode::FORBIDDEN,
-        ProviderFailed::Unbelieved(_) => StatusCode::BAD_GATEWAY,
+        ProviderFailed::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        ProviderFailed::Refused(_) | ProviderFailed::Expired => StatusCode::FORBIDDEN,
+        ProviderFailed::Invalid(_) | ProviderFailed::Malformed(_) => StatusCode::BAD_GATEWAY,
     };
     let reason = failed.to_string();
     let fix = felix_auth::oidc::advice(&reason).map(|fix| format!("To fix it: {fix}.\n"));

@@ -6,12 +6,10 @@
 
 mod callback;
 mod cookie;
-mod http;
 mod leaving;
 mod login;
 mod logout;
 mod pending;
-mod provider;
 mod return_to;
 mod session;
 mod store;
@@ -20,6 +18,7 @@ mod tests;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, FromRef};
@@ -28,18 +27,20 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use felix_login::Provider;
 use rustls::pki_types::CertificateDer;
 
 use crate::address::Seen;
 use crate::identity::Secret;
 use crate::origin::Origins;
 
-use self::http::Http;
 use leaving::Leaving;
 use pending::Pending;
-use provider::Provider;
 
 pub(crate) use store::{Session, SessionId, Sessions};
+
+/// The time limit for one call to the provider.
+const CALL_TIME: Duration = Duration::from_secs(5);
 
 /// What signing in needs to know.
 #[derive(Clone, Debug)]
@@ -72,13 +73,19 @@ impl SignIn {
     /// # Errors
     /// When no HTTP client can be made.
     pub(crate) fn new(settings: Settings) -> Result<Self, reqwest::Error> {
-        let provider = Provider::new(
-            &settings.issuer,
-            &settings.client_id,
-            settings.client_secret,
-            &settings.scopes,
-            Http::new(&settings.provider_roots)?,
-        );
+        let others = settings
+            .scopes
+            .split_whitespace()
+            .filter(|scope| *scope != "openid");
+        let client = felix_login::Settings {
+            issuer: settings.issuer,
+            client_id: settings.client_id,
+            client_secret: settings.client_secret,
+            scopes: others.fold("openid".to_owned(), |all, scope| all + " " + scope),
+            audience: None,
+            native: false,
+        };
+        let provider = Provider::new(client, http_client(settings.provider_roots)?);
         Ok(Self {
             provider: Arc::new(provider),
             pending: Mutex::default(),
@@ -109,7 +116,22 @@ impl SignIn {
     }
 }
 
-/// The routes of this room.
+/// A client that trusts the machine's authorities and `roots`, and follows no redirect or proxy.
+fn http_client(roots: Vec<CertificateDer<'static>>) -> Result<reqwest::Client, reqwest::Error> {
+    let mut store = rustls::RootCertStore::empty();
+    store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    store.add_parsable_certificates(roots);
+    let mut builder = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .no_proxy()
+        .timeout(CALL_TIME);
+    if let Ok(tls) = felix_process::tls::client_config(store, None) {
+        builder = builder.tls_backend_preconfigured(tls);
+    }
+    builder.build()
+}
+
+/// The routes under `/auth`.
 pub(crate) fn routes<S>() -> Router<S>
 where
     S: Clone + Send + Sync + 'static,
@@ -139,18 +161,28 @@ pub(crate) fn opened(
     id_token: Secret,
     refresh_token: Option<Secret>,
 ) -> SessionId {
-    let http = Http::new(&[]).unwrap();
-    let provider = Provider::new(issuer, crate::stub::provider::CLIENT, None, "openid", http);
-    let signed_in = provider::SignedIn {
+    let client = felix_login::Settings {
+        issuer: issuer.to_owned(),
+        client_id: crate::stub::provider::CLIENT.to_owned(),
+        client_secret: None,
+        scopes: "openid".to_owned(),
+        audience: None,
+        native: false,
+    };
+    let provider = Provider::new(client, http_client(Vec::new()).unwrap());
+    let user = felix_login::User {
         id_token,
-        refresh_token,
         subject: subject.to_owned(),
         name: None,
     };
-    SessionId::new(sessions.open(signed_in, Arc::new(provider)).unwrap())
+    SessionId::new(
+        sessions
+            .open(user, refresh_token, Arc::new(provider))
+            .unwrap(),
+    )
 }
 
-/// An answer of this room: kept nowhere, and no page is told where the browser was before.
+/// A plain-text answer that is not cached and sends no referrer.
 fn answer(status: StatusCode, text: &str) -> Response {
     let mut response = (status, text.to_owned()).into_response();
     let headers = response.headers_mut();
@@ -185,19 +217,10 @@ fn guard(headers: &mut HeaderMap) {
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
 }
 
-/// What somebody else said, fit to be shown: short, printable, and of characters that mean nothing anywhere.
-fn words(said: &str) -> String {
-    let plain = |c: char| match c {
-        'a'..='z' | 'A'..='Z' | '0'..='9' | ' ' | '_' | '-' | '.' | ',' | ':' | '(' | ')' => c,
-        _ => ' ',
-    };
-    said.chars().take(200).map(plain).collect()
-}
-
 /// The single value of a query's field; [`Err`] when the field comes twice.
 fn field(request: &Parts, name: &str) -> Result<Option<String>, Response> {
     let query = request.uri.query().unwrap_or_default();
-    let pairs = openidconnect::url::form_urlencoded::parse(query.as_bytes());
+    let pairs = felix_login::url::form_urlencoded::parse(query.as_bytes());
     let mut found = pairs.filter(|(key, _)| key == name);
     match (found.next(), found.next()) {
         (None, _) => Ok(None),

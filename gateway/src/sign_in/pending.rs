@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::provider::Words;
+use felix_login::Proof;
+
 use crate::identity::Secret;
 
 /// How long a person may take at the provider.
@@ -18,7 +19,7 @@ const LOGINS_PER_ADDRESS_MAX: usize = 200;
 pub(super) struct Login {
     /// Hash of the cookie of the browser that began it.
     pub(super) browser: [u8; 32],
-    pub(super) words: Words,
+    pub(super) proof: Proof,
     /// Where the browser goes afterwards, on this origin.
     pub(super) return_to: String,
     pub(super) from: IpAddr,
@@ -99,7 +100,7 @@ mod tests {
     fn login(browser: &Secret, from: u8, began_at: Instant) -> Login {
         Login {
             browser: browser.digest(),
-            words: Words {
+            proof: Proof {
                 nonce: Secret::new("n"),
                 verifier: Secret::new("v"),
                 redirect_uri: String::new(),

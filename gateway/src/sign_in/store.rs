@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use felix_login::{Provider, ProviderFailed, User};
 use felix_model::TimeMs;
 use tokio::sync::watch;
 
 use super::cookie;
-use super::provider::{Provider, ProviderFailed, SignedIn};
 use crate::identity::{Refused, Secret, now};
 
 /// A sign-in that nothing was done with for this long is over.
@@ -81,13 +81,13 @@ impl Session {
         let Some(refresh) = refresh else {
             return stands.then_some(held).ok_or_else(over);
         };
-        match self.provider.renew(&refresh, &self.subject).await {
+        match self.provider.refresh(&refresh, &self.subject).await {
             Ok(renewed) => {
                 let mut state = self.state();
                 if let Some(token) = renewed.refresh_token {
                     state.refresh_token = Some(token);
                 }
-                if let Some(token) = renewed.id_token {
+                if let Some(token) = renewed.user.map(|user| user.id_token) {
                     state.until = crate::identity::expiry(&token);
                     state.id_token = token;
                 }
@@ -200,23 +200,24 @@ impl Sessions {
     /// When the machine has no randomness to give.
     pub(super) fn open(
         &self,
-        signed_in: SignedIn,
+        user: User,
+        refresh_token: Option<Secret>,
         provider: Arc<Provider>,
     ) -> Result<Secret, getrandom::Error> {
         let text = cookie::random()?;
         let at = now();
         let life_ms = u64::try_from(LIFE.as_millis()).unwrap_or(u64::MAX);
-        let until = signed_in.until();
+        let until = crate::identity::expiry(&user.id_token);
         let session = Session {
             digest: text.digest(),
-            subject: signed_in.subject,
-            name: signed_in.name,
+            subject: user.subject,
+            name: user.name,
             ends_at: TimeMs(at.0.saturating_add(life_ms)),
             provider,
             state: Mutex::new(State {
                 until,
-                id_token: signed_in.id_token,
-                refresh_token: signed_in.refresh_token,
+                id_token: user.id_token,
+                refresh_token,
                 used_at: at,
             }),
             turn: tokio::sync::Mutex::new(()),

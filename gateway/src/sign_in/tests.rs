@@ -397,16 +397,29 @@ async fn a_sign_in_is_renewed_at_the_provider_once_for_all_who_ask_and_ends_when
         .provider
         .provider
         .behave(|manners| manners.life_s = Some(30));
-    let mut other = Browser::default();
-    bench.signs_in(&mut other).await;
-    bench
-        .provider
-        .provider
-        .behave(|manners| manners.refuses_refresh = true);
-    let session = bench.found(&other).unwrap();
-    assert!(session.id_token().await.is_err());
-    timeout(PATIENCE, session.over()).await.unwrap();
-    assert_eq!(other.session(&bench).await, json!({"signed_in": false}));
+    for error in ["invalid_grant", "interaction_required"] {
+        let mut other = Browser::default();
+        bench.signs_in(&mut other).await;
+        let provider = &bench.provider.provider;
+        provider.behave(|manners| manners.refuses_refresh = Some(error));
+        let session = bench.found(&other).unwrap();
+        assert!(session.id_token().await.is_err());
+        timeout(PATIENCE, session.over()).await.unwrap();
+        assert_eq!(other.session(&bench).await, json!({"signed_in": false}));
+    }
+}
+
+#[tokio::test]
+async fn google_is_asked_for_a_refresh_token_in_its_own_way() {
+    let manners = Manners {
+        lacks_offline_scope: true,
+        ..Manners::default()
+    };
+    let bench = Bench::new(manners).await;
+    let asked = bench.begin(&mut Browser::default(), "").await;
+    assert_eq!(asked["scope"], "openid profile");
+    assert_eq!(asked["access_type"], "offline");
+    assert_eq!(asked["prompt"], "consent");
 }
 
 #[tokio::test]

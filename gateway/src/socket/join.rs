@@ -116,7 +116,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let at_ip = place(ip_max, |most| app.at_ip.take(caller.ip, usize::MAX, most))
         .ok_or_else(|| crowded(app, Limited::IpSessions, features))?;
     let presented = presented(caller, join.token)?;
-    let admitted = app.door.identity.admit(presented.clone(), asks.ask()).await;
+    let admitted = app.auth.identity.admit(presented.clone(), asks.ask()).await;
     let granted = admitted.map_err(refused)?;
     let granted = Arc::new(granted);
     let principal = Arc::clone(&granted.principal);

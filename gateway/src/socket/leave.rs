@@ -24,8 +24,8 @@ pub(super) async fn leave(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let seen = Seen::read(&headers, peer.ip(), app.door.trusted_proxies);
-    let page = match app.door.origins.check(&headers, &seen) {
+    let seen = Seen::read(&headers, peer.ip(), app.auth.trusted_proxies);
+    let page = match app.auth.origins.check(&headers, &seen) {
         Ok(page) => page,
         Err(refused) => return answer(&Fault::new(Code::Forbidden, refused.to_string())),
     };
@@ -84,7 +84,7 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
     })?;
     let presented = presented(caller, word("token").map(str::to_owned))?;
     let granted = app
-        .door
+        .auth
         .identity
         .admit(presented, ask)
         .await

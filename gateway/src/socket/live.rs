@@ -203,7 +203,7 @@ impl Live {
         let (app, granted) = (self.app.clone(), Arc::clone(&self.granted));
         self.asked.push(Box::pin(async move {
             let renewed = granted
-                .renew_with(&app.door.identity, Secret::new(token.0))
+                .renew_with(&app.auth.identity, Secret::new(token.0))
                 .await;
             let text = match renewed {
                 Ok(until) => {

@@ -16,6 +16,7 @@ use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use felix_process::http::Connection;
 use felix_process::{Slot, Slots};
 use futures_util::{Sink, SinkExt as _};
 
@@ -24,7 +25,6 @@ use crate::app::App;
 use crate::limits::{
     BEACON_BYTES_MAX, GOODBYE_TIMEOUT, SESSIONS_WAIT, SOCKET_READ_BYTES, SOCKET_WRITE_BYTES,
 };
-use crate::listen::Seat;
 use crate::metrics::Limited;
 use crate::origin::OriginRefused;
 
@@ -99,8 +99,8 @@ fn admit(
     unjoined: &Unjoined,
     headers: &HeaderMap,
 ) -> Result<(join::Caller, Option<Slot<IpAddr>>), UpgradeRefused> {
-    let seen = Seen::read(headers, peer.ip(), app.door.trusted_proxies);
-    let page = app.door.origins.check(headers, &seen);
+    let seen = Seen::read(headers, peer.ip(), app.auth.trusted_proxies);
+    let page = app.auth.origins.check(headers, &seen);
     let caller = join::Caller {
         ip: seen.ip,
         page: page.map_err(UpgradeRefused::Origin)?,
@@ -125,7 +125,7 @@ async fn check(
 async fn upgrade(
     State(app): State<App>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
-    Extension(seat): Extension<Arc<Seat>>,
+    Extension(connection): Extension<Arc<Connection>>,
     Extension(unjoined): Extension<Unjoined>,
     headers: HeaderMap,
     upgrade: WebSocketUpgrade,
@@ -148,19 +148,19 @@ async fn upgrade(
         .read_buffer_size(SOCKET_READ_BYTES)
         .write_buffer_size(SOCKET_WRITE_BYTES)
         .on_upgrade(move |socket| async move {
-            talk(app.for_session(), (seat, waiting), caller, socket).await;
+            talk(app.for_session(), (connection, waiting), caller, socket).await;
             drop(session);
         })
 }
 
 /// Where a socket is counted: for as long as it stands, and until it has joined.
-type Held = (Arc<Seat>, Option<Slot<IpAddr>>);
+type Held = (Arc<Connection>, Option<Slot<IpAddr>>);
 
 /// A browser's whole visit.
-async fn talk(app: App, (seat, waiting): Held, caller: join::Caller, mut socket: WebSocket) {
+async fn talk(app: App, (connection, waiting): Held, caller: join::Caller, mut socket: WebSocket) {
     // Each stage in a place of its own: an idle browser takes no memory for what letting it in needed.
     let goodbye = match Box::pin(join::join(&app, caller, waiting, &mut socket)).await {
-        Ok(joined) => Box::pin(serve::serve(&app, joined, &seat, &mut socket)).await,
+        Ok(joined) => Box::pin(serve::serve(&app, joined, &connection, &mut socket)).await,
         Err(goodbye) => goodbye,
     };
     if goodbye == Goodbye::DeadPeer {
@@ -176,7 +176,7 @@ async fn talk(app: App, (seat, waiting): Held, caller: join::Caller, mut socket:
         let _ = tokio::time::timeout(GOODBYE_TIMEOUT, closing).await;
     }
     drop(socket);
-    drop(seat);
+    drop(connection);
 }
 
 /// Answers a first message. Whoever does not take the answer is not waited for.

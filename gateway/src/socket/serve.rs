@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use axum::extract::ws::{Message as Frame, Utf8Bytes, WebSocket};
+use felix_process::http::Connection;
 use futures_util::SinkExt as _;
 use tokio::sync::watch;
 use tokio::task::unconstrained;
@@ -23,7 +24,6 @@ use crate::limits::{
     GOODBYE_TIMEOUT, LAST_WRITES_TIMEOUT, RECONNECT_AFTER, RECONNECT_SPREAD, RIGHTS_INTERVAL,
     TICK_INTERVAL,
 };
-use crate::listen::Seat;
 use crate::session::answer::Answer;
 use crate::session::fault::{Code, Fault};
 use crate::session::features::Feature;
@@ -37,7 +37,7 @@ use crate::upstream::reading::Step;
 pub(super) async fn serve(
     app: &App,
     joined: Joined,
-    seat: &Arc<Seat>,
+    connection: &Arc<Connection>,
     socket: &mut WebSocket,
 ) -> Goodbye {
     let at = (app.config.tenant.as_str(), joined.namespace.as_str());
@@ -46,7 +46,7 @@ pub(super) async fn serve(
         return Goodbye::Gone;
     };
     app.metrics.sessions.increment(1.0);
-    let mut talk = Talk::new(Live::new(app.clone(), joined, asks), Arc::clone(seat));
+    let mut talk = Talk::new(Live::new(app.clone(), joined, asks), Arc::clone(connection));
     let goodbye = talk.run(socket).await.err().unwrap_or(Goodbye::Gone);
     app.metrics.sessions.decrement(1.0);
     talk.live.places = (None, None, None);
@@ -60,7 +60,7 @@ pub(super) async fn serve(
 struct Talk {
     live: Live,
     beat: Beat,
-    seat: Arc<Seat>,
+    connection: Arc<Connection>,
     /// Bytes that had come when it was looked last.
     read: u64,
     /// Tells why the session must end.
@@ -101,13 +101,13 @@ enum Happened {
 }
 
 impl Talk {
-    fn new(live: Live, seat: Arc<Seat>) -> Self {
+    fn new(live: Live, connection: Arc<Connection>) -> Self {
         let now = live.app.uptime();
         let config = &live.app.config;
         Self {
             beat: Beat::new(config.ping_interval_s, config.ping_timeout_s, now),
-            read: seat.read(),
-            seat,
+            read: connection.read(),
+            connection,
             ended: live.granted.ended(),
             outbox: VecDeque::new(),
             outbox_of: 0,
@@ -297,7 +297,7 @@ impl Talk {
     ) -> Going {
         let app = self.live.app.clone();
         let patience = self.beat.patience();
-        let mut taking = Taking::new(patience, self.seat.written(), app.uptime());
+        let mut taking = Taking::new(patience, self.connection.written(), app.uptime());
         let mut ticks = interval(TICK_INTERVAL);
         let mut stopped = pin!(async {
             app.draining.cancelled().await;
@@ -310,7 +310,7 @@ impl Talk {
                 () = &mut stopped => return Err(Goodbye::GoingAway),
                 _ = ticks.tick() => None,
             };
-            let (written, now) = (self.seat.written(), app.uptime());
+            let (written, now) = (self.connection.written(), app.uptime());
             match sent {
                 Some(sent) => {
                     if taking.has_moved(written, now) {
@@ -326,7 +326,7 @@ impl Talk {
 
     async fn tick(&mut self, socket: &mut WebSocket) -> Going {
         let now = self.live.app.uptime();
-        let read = self.seat.read();
+        let read = self.connection.read();
         let is_talking = std::mem::replace(&mut self.read, read) != read;
         if is_talking || self.live.session.is_full() {
             // A large message may be on its way, or it is this side that does not listen.

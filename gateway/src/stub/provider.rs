@@ -27,8 +27,10 @@ pub(crate) struct Manners {
     pub(crate) away: Option<StatusCode>,
     /// It hands out refresh tokens.
     pub(crate) refreshes: bool,
-    /// It refuses refresh tokens.
-    pub(crate) refuses_refresh: bool,
+    /// It refuses refresh tokens with this error.
+    pub(crate) refuses_refresh: Option<&'static str>,
+    /// Like Google, it lists its scopes and `offline_access` is not among them.
+    pub(crate) lacks_offline_scope: bool,
     /// It says `iss` beside codes (RFC 9207).
     pub(crate) names_itself: bool,
     /// It can be signed out of.
@@ -150,6 +152,9 @@ async fn discovery(State(provider): State<Provider>) -> (StatusCode, Json<Value>
         "id_token_signing_alg_values_supported": ["EdDSA"],
         "authorization_response_iss_parameter_supported": book.manners.names_itself,
     });
+    if book.manners.lacks_offline_scope {
+        body["scopes_supported"] = json!(["openid", "profile"]);
+    }
     if book.manners.signs_out {
         let own = || format!("{issuer}/end");
         body["end_session_endpoint"] = json!(book.manners.ends_at.clone().unwrap_or_else(own));
@@ -196,8 +201,10 @@ async fn token(
                 claims["nonce"] = json!(asked["nonce"]);
             }
         }
-        "refresh_token" if book.manners.refuses_refresh => return refused("invalid_grant"),
-        "refresh_token" => book.refreshed += 1,
+        "refresh_token" => match book.manners.refuses_refresh {
+            Some(error) => return refused(error),
+            None => book.refreshed += 1,
+        },
         _ => return refused("unsupported_grant_type"),
     }
     let life = book.manners.life_s.unwrap_or(600);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use felix_client::{Builder, Client, ConnectFailed, TokenSource};
+use felix_process::tls;
 
 use crate::config::Config;
 use crate::identity::{Attached, Identity, Slots};
@@ -33,7 +34,7 @@ impl Reach {
     /// [`RootsRefused`] names the file.
     pub(crate) fn read(config: &Config, identity: &Identity) -> Result<Self, RootsRefused> {
         let roots = config.broker_ca.as_ref().map(|path| {
-            std::fs::read(path).map_err(|source| RootsRefused {
+            tls::read_pem(path).map_err(|source| RootsRefused {
                 path: path.clone(),
                 source,
             })
@@ -50,7 +51,10 @@ impl Reach {
             &config.client_cert,
             &config.client_key,
         ) {
-            let builder = reach.builder().client_identity_files(chain, key);
+            let builder = match tls::converted_identity(chain, key) {
+                Some((chain, key)) => reach.builder().client_identity_pem(chain, key),
+                None => reach.builder().client_identity_files(chain, key),
+            };
             let builder = builder.token_source(tokens);
             reach.slots = Some(Slots::new(config.shared_connections, move || {
                 Box::pin(builder.clone().connect())

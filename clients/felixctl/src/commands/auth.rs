@@ -1,11 +1,10 @@
 //! `auth explain`: why a token may or may not do something.
 
-use std::io::Read as _;
-
 use felix_auth::{
     Action, Audience, Lacks, Object, Permission, Permissions, Resource, TOKEN_BYTES_MAX, Verdict,
     explain,
 };
+use felix_process::text;
 use serde_json::json;
 
 use super::App;
@@ -74,9 +73,10 @@ async fn own_token(app: &App, action: Action) -> Result<Secret, Failure> {
 }
 
 fn from_stdin() -> Result<Secret, Failure> {
-    let mut text = String::new();
-    let limit = TOKEN_BYTES_MAX as u64 + 1;
-    std::io::stdin().take(limit).read_to_string(&mut text)?;
+    let bytes = text::read_bytes(std::io::stdin(), TOKEN_BYTES_MAX as u64);
+    let text = bytes.and_then(|bytes| text::decode(&bytes));
+    let text =
+        text.map_err(|error| Failure::usage(format!("the input is not a token: {error}")))?;
     crate::settings::trimmed(&text)
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use felix_auth::Audience;
 use felix_client::{CacheFailed, Client, CommitFailed, Error, PublishFailed, ReadFailed, Retry};
-use rustls::RootCertStore;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::{Instant, sleep};
 
@@ -83,8 +82,7 @@ pub(crate) async fn builder(
         .request_timeout(app.timeout());
     let invalid = |failure: Failure| failure.with_code("invalid_config");
     if let Some(file) = settings.ca_file() {
-        builder =
-            builder.ca_pem(read_authorities(file, &mut RootCertStore::empty()).map_err(invalid)?);
+        builder = builder.ca_pem(read_authorities(file).map_err(invalid)?);
     }
     if let Some(identity) = settings.client_identity()? {
         builder = identity.present(builder).map_err(invalid)?;

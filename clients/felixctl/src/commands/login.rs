@@ -1,6 +1,6 @@
-//! `login` and `logout`.
+//! Runs `login` and `logout`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use felix_auth::Audience;
 
@@ -10,7 +10,7 @@ use crate::contexts::{Contexts, Taken};
 use crate::credentials::{Credentials, Person, Store};
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
-use crate::sign_in::{Chosen, CodeFlow, DeviceFlow, Provider, SignIn, open_browser};
+use crate::sign_in::{self, Chosen, Flow, SignIn};
 
 /// Name of the context that a first sign-in makes when nobody names one.
 const FIRST_CONTEXT: &str = "default";
@@ -42,7 +42,7 @@ pub(super) async fn login(app: &App, args: Login) -> Result<(), Failure> {
     for audience in AUDIENCES {
         match exchange.exchange(&chosen.token, audience).await {
             Ok(issued) => kept.keep(audience, issued),
-            // A person with rights at one of the two doors is signed in.
+            // Rights at either the brokers or the control plane are enough.
             Err(failure) if failure.exit == Exit::Refused => refused = Some(failure),
             Err(failure) => return Err(failure),
         }
@@ -179,43 +179,13 @@ fn remember(connection: &mut Connection, flags: Connection) {
 }
 
 async fn ask_provider(app: &App, sign_in: &SignIn, args: &Login) -> Result<Chosen, Failure> {
-    let secret: Option<&Path> = sign_in.client_secret_file.as_deref();
-    let provider =
-        Provider::discover(&sign_in.issuer, &sign_in.client_id, secret, app.timeout()).await?;
-    let tokens = if args.device {
-        let flow = DeviceFlow::begin(&provider, sign_in).await?;
-        let device = &flow.device;
-        match device.complete_page() {
-            Some(page) => eprintln!(
-                "Open this page on any machine, and compare the code {}:\n\n  {page}\n",
-                device.user_code()
-            ),
-            None => eprintln!(
-                "Open this page on any machine and type the code {}:\n\n  {}\n",
-                device.user_code(),
-                device.page()
-            ),
-        }
-        let tokens = flow.tokens(sign_in).await?;
-        tokens.check(&provider, None)?;
-        tokens
-    } else {
-        let flow = CodeFlow::begin(&provider, sign_in).await?;
-        if !args.no_browser && open_browser(flow.url()) {
-            eprintln!("Opening this page in your browser:\n\n  {}\n", flow.url());
-        } else {
-            eprintln!(
-                "Open this page in the browser of this machine:\n\n  {}\n",
-                flow.url()
-            );
-        }
-        eprintln!(
-            "If the provider rejects the redirect address, register {} there.",
-            flow.redirect_uri()
-        );
-        flow.tokens(sign_in).await?
+    let flow = match (args.device, args.no_browser) {
+        (true, _) => Flow::Device,
+        (_, true) => Flow::PrintAddress,
+        _ => Flow::OpenBrowser,
     };
-    tokens.choose(sign_in.upstream())
+    let tokens = sign_in::run(sign_in, flow, app.timeout()).await?;
+    Chosen::among(tokens, sign_in.upstream())
 }
 
 /// A first sign-in is mostly refused because nobody has given the person any right yet; whoever

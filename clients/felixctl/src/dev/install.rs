@@ -34,9 +34,9 @@ const TOKEN_SECONDS: u64 = 600;
 pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
     let settings = app.settings()?;
     let url = settings.controlplane_url()?.to_owned();
-    let secret = fs::read_to_string(&args.bootstrap_token_file)
+    let secret = crate::text::read_secret(&args.bootstrap_token_file)
         .map_err(|error| failed(&args.bootstrap_token_file, &error))?;
-    let token = first_token(&args.bootstrap_url, secret.trim()).await?;
+    let token = first_token(&args.bootstrap_url, &secret).await?;
     let typed = Api::new(&url, TokenSource::fixed(&token))
         .map_err(|error| Failure::usage(error.to_string()))?;
     if !args.credentials_only {

@@ -8,12 +8,12 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use felix_login::is_loopback;
 use reqwest::Url;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::provider::is_loopback;
 use crate::exit::Failure;
 use crate::secret::Secret;
 
@@ -132,7 +132,7 @@ impl Listener {
             match self.understand(&target, state) {
                 Ok(returned) => {
                     let to = format!("{}{DONE}", self.redirect.path.trim_end_matches('/'));
-                    respond(&mut browser, "303 See Other", Some(&to), "Go on.").await;
+                    respond(&mut browser, "303 See Other", Some(&to), "Signing you in.").await;
                     return Ok(returned);
                 }
                 Err(why) => {

@@ -1,25 +1,15 @@
-//! Signing in with an OIDC identity provider: the authorization code flow with PKCE through the
-//! browser, or the device flow where there is none.
+//! Signs the user in at an identity provider, and picks the token to exchange at the control plane.
 //!
-//! What lives here ends with the provider's token in hand. It is shown to the control plane once
-//! and forgotten; what is kept is what the control plane gave for it (see [`crate::credentials`]).
-//! Whether the token is genuine is the control plane's to judge: here only that it is an answer to
-//! this very request.
+//! The provider's token is used once and forgotten. [`crate::credentials`] keeps what the control plane gives for it.
 
 mod browser;
-mod code;
-mod device;
 mod listener;
-mod pkce;
 mod provider;
 mod tokens;
 
-pub use browser::open as open_browser;
-pub use code::{CodeFlow, RESPONSE_WAIT};
-pub use device::{Device, DeviceFlow};
 pub use listener::Redirect;
-pub use provider::Provider;
-pub use tokens::{Chosen, Claimed, Tokens};
+pub use provider::{Flow, run};
+pub use tokens::{Chosen, Claimed};
 
 use std::path::PathBuf;
 

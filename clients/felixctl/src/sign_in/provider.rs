@@ -1,395 +1,138 @@
-//! The identity provider over HTTP: its description, its token endpoint, its device endpoint.
-//!
-//! https only, but for a provider on this machine; no redirects; every answer is bounded in size
-//! and time.
+//! Runs a sign-in from the terminal: tells the user where to go, and waits for the provider's tokens.
 
 use std::path::Path;
 use std::time::Duration;
 
 use felix_auth::oidc::{advice, needs_sign_in};
-use reqwest::{Client, Url};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use felix_controlplane_client::http;
+use felix_login::{Provider, ProviderFailed, Secret, Settings, Tokens, is_secure};
 
-use crate::api::quote;
+use super::listener::{Listener, Redirect};
+use super::{SignIn, browser};
 use crate::exit::{Exit, Failure};
 use crate::output::escape_line;
-use crate::secret::Secret;
 use crate::trust::{self, Tls};
 
-/// Largest answer that is read.
-const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// Longest sentence of a provider that is passed on.
-const SAID_CHARS_MAX: usize = 300;
+/// How long the user may take in the browser.
+const RESPONSE_WAIT: Duration = Duration::from_secs(300);
+/// Characters of a provider's code or page address that are shown.
+const SHOWN_CHARS_MAX: usize = 300;
 
-/// An identity provider that described itself.
-#[derive(Clone, Debug)]
-pub struct Provider {
-    http: Client,
-    metadata: Metadata,
-    client_id: String,
-    client_secret: Option<Secret>,
+/// How the user reaches the provider's page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    /// We open the browser of this machine.
+    OpenBrowser,
+    /// The user opens it.
+    PrintAddress,
+    /// The user types a code on any machine.
+    Device,
 }
 
-/// The part of OpenID Connect Discovery 1.0 that matters here.
-#[derive(Clone, Debug, Deserialize)]
-struct Metadata {
-    issuer: String,
-    authorization_endpoint: Option<String>,
-    token_endpoint: Option<String>,
-    device_authorization_endpoint: Option<String>,
-    #[serde(default)]
-    authorization_response_iss_parameter_supported: bool,
-    token_endpoint_auth_methods_supported: Option<Vec<String>>,
-    code_challenge_methods_supported: Option<Vec<String>>,
-    scopes_supported: Option<Vec<String>>,
+/// Signs in at the provider.
+///
+/// # Errors
+/// When the provider cannot be reached, refuses, or gives an answer that is not for this request.
+pub async fn run(sign_in: &SignIn, flow: Flow, timeout: Duration) -> Result<Tokens, Failure> {
+    if !sign_in.issuer.parse().is_ok_and(|url| is_secure(&url)) {
+        let message = "the issuer must be an https URL without a password or a #";
+        return Err(Failure::usage(message));
+    }
+    let secret = sign_in.client_secret_file.as_deref();
+    let settings = Settings {
+        issuer: sign_in.issuer.clone(),
+        client_id: sign_in.client_id.clone(),
+        client_secret: secret.map(read_secret).transpose()?,
+        scopes: sign_in.scope().to_owned(),
+        audience: sign_in.audience.clone(),
+        native: true,
+    };
+    let client = http::client(trust::client_config(&sign_in.issuer, &Tls::default())?)
+        .timeout(timeout)
+        .build()
+        .map_err(|error| Failure::failed(format!("no HTTP client: {error}")))?;
+    let provider = Provider::new(settings, client);
+    match flow {
+        Flow::Device => Ok(device_flow(&provider).await?),
+        Flow::OpenBrowser | Flow::PrintAddress => code_flow(&provider, sign_in, flow).await,
+    }
 }
 
-/// Where a request carries the client's id and secret. Okta refuses one that uses both places.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ClientAuth {
-    Header,
-    Body,
+async fn device_flow(provider: &Provider) -> Result<Tokens, ProviderFailed> {
+    let device = provider.begin_device().await?;
+    let code = shown(&device.user_code);
+    match device.verification_uri_complete.as_deref().map(shown) {
+        Some(page) => {
+            eprintln!("Open this page on any machine, and compare the code {code}:\n\n  {page}\n");
+        }
+        None => eprintln!(
+            "Open this page on any machine and type the code {code}:\n\n  {}\n",
+            shown(device.page())
+        ),
+    }
+    provider.poll_device(&device).await
 }
 
-/// A refusal as RFC 6749 section 5.2 writes it.
-#[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct Refused {
-    #[serde(default)]
-    pub error: String,
-    #[serde(default)]
-    error_description: String,
+async fn code_flow(provider: &Provider, sign_in: &SignIn, flow: Flow) -> Result<Tokens, Failure> {
+    let mut listener = Listener::bind(Redirect::parse(sign_in.redirect.as_deref())?).await?;
+    let redirect_uri = listener.redirect_uri();
+    let begun = provider.begin(&redirect_uri, None).await?;
+    let url = &begun.url;
+    if flow == Flow::OpenBrowser && browser::open(url) {
+        eprintln!("Opening this page in your browser:\n\n  {url}\n");
+    } else {
+        eprintln!("Open this page in the browser of this machine:\n\n  {url}\n");
+    }
+    eprintln!("If the provider rejects the redirect address, register {redirect_uri} there.");
+    let state = begun.state.reveal().into();
+    let returned = tokio::time::timeout(RESPONSE_WAIT, listener.returned(&state)).await;
+    let returned = returned.map_err(|_| {
+        let seconds = RESPONSE_WAIT.as_secs();
+        let message = format!("the sign-in was not completed within {seconds} s");
+        Failure::new(Exit::Unavailable, message)
+            .with_hint("--device signs in with the browser of another machine")
+    })??;
+    let redeem = async {
+        provider.check_issuer(returned.issuer.as_deref()).await?;
+        match &returned.outcome {
+            Ok(code) => provider.redeem(code.reveal(), &begun.proof).await,
+            Err((error, description)) => Err(ProviderFailed::refused(error, Some(description))),
+        }
+    };
+    let tokens = redeem.await.map_err(Failure::from);
+    listener.finish(&tokens).await;
+    tokens
 }
 
-/// What the provider answered.
-pub(super) enum Answer<T> {
-    Yes(T),
-    No(Refused),
-}
-
-impl Provider {
-    /// Asks a provider to describe itself.
-    ///
-    /// # Errors
-    /// When its address is none that is trusted, it cannot be reached, or it calls itself
-    /// something else.
-    pub async fn discover(
-        issuer: &str,
-        client_id: &str,
-        client_secret_file: Option<&Path>,
-        timeout: Duration,
-    ) -> Result<Self, Failure> {
-        trusted("the issuer", issuer)?;
-        let client_secret = client_secret_file.map(read_secret).transpose()?;
-        let http = Client::builder()
-            .connect_timeout(timeout.min(Duration::from_secs(5)))
-            .timeout(timeout)
-            .redirect(reqwest::redirect::Policy::none())
-            .tls_backend_preconfigured(trust::client_config(issuer, &Tls::default())?)
-            .build()
-            .map_err(|error| Failure::failed(format!("no HTTP client: {error}")))?;
-        let url = format!(
-            "{}/.well-known/openid-configuration",
-            issuer.trim_end_matches('/')
-        );
-        let metadata: Metadata = match read(http.get(&url)).await? {
-            Answer::Yes(metadata) => metadata,
-            Answer::No(_) => {
-                return Err(Failure::new(
-                    Exit::Unavailable,
-                    format!("the identity provider has no discovery document at {url}"),
-                )
-                .with_hint("check that --issuer is the provider's exact issuer URL"));
+impl From<ProviderFailed> for Failure {
+    fn from(failed: ProviderFailed) -> Self {
+        let message = failed.to_string();
+        let again = "sign in again with `felixctl login`, and complete every step in the browser";
+        let hint = advice(&message);
+        let (failure, hint) = match failed {
+            ProviderFailed::Unreachable(cause) => {
+                let message = format!("the identity provider cannot be reached: {cause}");
+                (Self::new(Exit::Unavailable, message), None)
             }
+            ProviderFailed::Expired => (Self::new(Exit::Unavailable, message), None),
+            ProviderFailed::Malformed(_) => (Self::failed(message), None),
+            ProviderFailed::Invalid(_) => (Self::new(Exit::Refused, message), hint),
+            ProviderFailed::Refused(refusal) => (
+                Self::new(Exit::Refused, message),
+                hint.or_else(|| needs_sign_in(&refusal).then_some(again)),
+            ),
         };
-        let provider = Self {
-            http,
-            metadata,
-            client_id: client_id.to_owned(),
-            client_secret,
-        };
-        provider.check(issuer)?;
-        Ok(provider)
-    }
-
-    fn check(&self, issuer: &str) -> Result<(), Failure> {
-        if self.metadata.issuer != issuer {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!(
-                    "the identity provider's issuer is {}, not {issuer}",
-                    said(&self.metadata.issuer)
-                ),
-            )
-            .with_hint("give --issuer exactly as the provider spells it, with or without a slash at its end"));
-        }
-        if let Some(methods) = &self.metadata.code_challenge_methods_supported
-            && !methods.iter().any(|method| method == "S256")
-        {
-            return Err(Failure::new(
-                Exit::Refused,
-                "the identity provider does not offer PKCE with S256",
-            ));
-        }
-        Ok(())
-    }
-
-    /// The issuer.
-    #[must_use]
-    pub fn issuer(&self) -> &str {
-        &self.metadata.issuer
-    }
-
-    /// This program's name at the provider.
-    #[must_use]
-    pub fn client_id(&self) -> &str {
-        &self.client_id
-    }
-
-    /// The scopes to ask for, without `offline_access` where it is not offered: Google refuses it,
-    /// and a Felix session is renewed without the provider.
-    pub(super) fn scope(&self, wanted: &str) -> String {
-        const OFFLINE: &str = "offline_access";
-        let offered = self.metadata.scopes_supported.as_ref();
-        let offline = offered.is_none_or(|scopes| scopes.iter().any(|it| it == OFFLINE));
-        let scopes = wanted
-            .split_whitespace()
-            .filter(|it| offline || *it != OFFLINE);
-        scopes.collect::<Vec<_>>().join(" ")
-    }
-
-    /// Whether an answer without `iss` must be refused (RFC 9207).
-    pub(super) fn names_itself_in_answers(&self) -> bool {
-        self.metadata.authorization_response_iss_parameter_supported
-    }
-
-    /// Where the person's browser is sent.
-    pub(super) fn authorization_endpoint(&self) -> Result<Url, Failure> {
-        endpoint(
-            "authorization endpoint",
-            self.metadata.authorization_endpoint.as_deref(),
-        )
-    }
-
-    /// Asks the device endpoint.
-    pub(super) async fn ask_device<T: DeserializeOwned>(
-        &self,
-        fields: &[(&str, &str)],
-    ) -> Result<Answer<T>, Failure> {
-        let named = self.metadata.device_authorization_endpoint.as_deref();
-        let url = endpoint("device authorization endpoint", named)?;
-        let auth = self.client_auth();
-        let answer = self.post(url.clone(), fields, auth).await?;
-        // Google documents its device endpoint with the client's id in the body only.
-        if matches!(answer, Answer::No(_))
-            && auth == ClientAuth::Header
-            && let Ok(Answer::Yes(device)) = self.post(url, fields, ClientAuth::Body).await
-        {
-            return Ok(Answer::Yes(device));
-        }
-        Ok(answer)
-    }
-
-    /// Asks the token endpoint.
-    pub(super) async fn ask_token<T: DeserializeOwned>(
-        &self,
-        fields: &[(&str, &str)],
-    ) -> Result<Answer<T>, Failure> {
-        let url = endpoint("token endpoint", self.metadata.token_endpoint.as_deref())?;
-        self.post(url, fields, self.client_auth()).await
-    }
-
-    async fn post<T: DeserializeOwned>(
-        &self,
-        url: Url,
-        fields: &[(&str, &str)],
-        auth: ClientAuth,
-    ) -> Result<Answer<T>, Failure> {
-        let mut fields = fields.to_vec();
-        let mut request = self.http.post(url);
-        let secret = self.client_secret.as_ref().map(Secret::reveal);
-        if auth == ClientAuth::Header {
-            // RFC 6749 section 2.3.1: both halves are form-encoded before they are joined.
-            request = request.basic_auth(quote(&self.client_id), secret.map(quote));
-        } else {
-            fields.push(("client_id", &self.client_id));
-            fields.extend(secret.map(|secret| ("client_secret", secret)));
-        }
-        let request = request
-            .header("content-type", "application/x-www-form-urlencoded")
-            .header("accept", "application/json")
-            .body(encode(&fields));
-        read(request).await
-    }
-
-    /// The header is what every provider must understand unless it says otherwise (OpenID Connect
-    /// Discovery 1.0 section 3).
-    fn client_auth(&self) -> ClientAuth {
-        let methods = self.metadata.token_endpoint_auth_methods_supported.as_ref();
-        let basic =
-            methods.is_none_or(|methods| methods.iter().any(|it| it == "client_secret_basic"));
-        if basic && self.client_secret.is_some() {
-            ClientAuth::Header
-        } else {
-            ClientAuth::Body
-        }
+        hint.into_iter().fold(failure, Self::with_hint)
     }
 }
 
-impl Refused {
-    /// The failure that is shown.
-    pub(super) fn failure(&self) -> Failure {
-        let mut message = format!("the identity provider says: {}", said(&self.error));
-        if !self.error_description.is_empty() {
-            message.push_str(&format!(" ({})", said(&self.error_description)));
-        }
-        let failure = Failure::new(Exit::Refused, message);
-        let again = needs_sign_in(&self.error).then_some(
-            "sign in again with `felixctl login`, and complete every step in the browser",
-        );
-        match advice(&failure.message).or(again) {
-            Some(hint) => failure.with_hint(hint),
-            None => failure,
-        }
-    }
-
-    pub(super) fn new(error: &str, description: &str) -> Self {
-        Self {
-            error: error.to_owned(),
-            error_description: description.to_owned(),
-        }
-    }
-}
-
-/// Text from outside, made safe for a terminal and short.
-pub(super) fn said(text: &str) -> String {
-    let short: String = text.chars().take(SAID_CHARS_MAX).collect();
+fn shown(text: &str) -> String {
+    let short: String = text.chars().take(SHOWN_CHARS_MAX).collect();
     escape_line(short.as_bytes())
 }
 
-/// Fields as a form or a query carries them.
-pub(super) fn encode(fields: &[(&str, &str)]) -> String {
-    let pair = |(name, value): &(&str, &str)| format!("{}={}", quote(name), quote(value));
-    fields.iter().map(pair).collect::<Vec<_>>().join("&")
-}
-
-/// Only https is trusted, and http where nothing leaves the machine.
-fn trusted(what: &str, text: &str) -> Result<Url, Failure> {
-    let refused = |why: &str| Failure::usage(format!("{what} {} {why}", said(text)));
-    let url: Url = text.parse().map_err(|_| refused("is not a valid URL"))?;
-    if !url.username().is_empty() || url.password().is_some() {
-        return Err(Failure::usage(format!("{what} must not hold a password")));
-    }
-    if url.fragment().is_some() {
-        return Err(refused("must not hold a #"));
-    }
-    let local = url.host_str().is_some_and(is_loopback);
-    match url.scheme() {
-        "https" => Ok(url),
-        "http" if local => Ok(url),
-        _ => Err(refused("must be https")),
-    }
-}
-
-/// Whether a host of an address is this machine.
-pub(super) fn is_loopback(host: &str) -> bool {
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    bare == "localhost"
-        || bare
-            .parse::<std::net::IpAddr>()
-            .is_ok_and(|address| address.is_loopback())
-}
-
-fn endpoint(what: &str, named: Option<&str>) -> Result<Url, Failure> {
-    let named = named.ok_or_else(|| {
-        Failure::new(
-            Exit::Refused,
-            format!("the identity provider has no {what}"),
-        )
-    })?;
-    trusted(&format!("the provider's {what}"), named)
-}
-
 fn read_secret(file: &Path) -> Result<Secret, Failure> {
-    let text = crate::text::read(file, crate::settings::TOKEN_BYTES_MAX)
-        .map_err(|error| Failure::usage(format!("{} cannot be read: {error}", file.display())))?;
-    Ok(text.trim().into())
-}
-
-async fn read<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<Answer<T>, Failure> {
-    // An error of the HTTP client may show the address, never a body; addresses asked here hold
-    // no secret.
-    let unreachable = |error: reqwest::Error| {
-        Failure::new(
-            Exit::Unavailable,
-            format!("the identity provider cannot be reached: {error}"),
-        )
-    };
-    let mut answer = request.send().await.map_err(unreachable)?;
-    let status = answer.status();
-    let mut bytes = Vec::new();
-    while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
-        if bytes.len() + chunk.len() > ANSWER_BYTES_MAX {
-            return Err(Failure::failed(format!(
-                "the identity provider's answer is over {ANSWER_BYTES_MAX} bytes"
-            )));
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    if status.is_success() {
-        // The parser's own words may quote a token.
-        return serde_json::from_slice(&bytes)
-            .map(Answer::Yes)
-            .map_err(|_| {
-                Failure::failed("the identity provider's answer is not valid OpenID Connect")
-            });
-    }
-    if status.is_server_error() {
-        return Err(Failure::new(
-            Exit::Unavailable,
-            format!("the identity provider answered {status}"),
-        ));
-    }
-    let refused = serde_json::from_slice(&bytes).unwrap_or_else(|_| Refused {
-        error: status.to_string(),
-        error_description: String::new(),
-    });
-    Ok(Answer::No(refused))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_https_and_this_machine_are_trusted() {
-        for good in [
-            "https://login.example.com/realms/x",
-            "http://127.0.0.1:9000",
-            "http://[::1]:9000/",
-            "http://localhost/",
-        ] {
-            assert!(trusted("the issuer", good).is_ok(), "{good}");
-        }
-        for bad in [
-            "http://login.example.com",
-            "http://127.0.0.1.example.com/",
-            "ftp://127.0.0.1/",
-            "https://user:sesame@example.com",
-            "https://example.com/#x",
-            "login.example.com",
-        ] {
-            let refused = trusted("the issuer", bad).expect_err(bad);
-            assert!(!refused.message.contains("sesame"), "{}", refused.message);
-        }
-    }
-
-    #[test]
-    fn what_a_provider_says_cannot_write_on_the_terminal() {
-        let long = "x".repeat(10_000);
-        let shown = Refused::new("access_denied\u{1b}[2J", &long)
-            .failure()
-            .message;
-        assert!(!shown.contains('\u{1b}') && shown.len() < 1_000, "{shown}");
-    }
+    crate::text::read_secret(file)
+        .map(Secret::new)
+        .map_err(|error| Failure::usage(format!("{} cannot be read: {error}", file.display())))
 }

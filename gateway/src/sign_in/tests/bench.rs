@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
-use openidconnect::url::Url;
+use felix_login::url::Url;
 use reqwest::header::{COOKIE, LOCATION, SET_COOKIE};
 use reqwest::{Method, Response};
 use serde_json::Value;
@@ -37,7 +37,7 @@ impl Bench {
             issuer: provider.served.url(),
             client_id: CLIENT.into(),
             client_secret: None,
-            scopes: "openid profile".into(),
+            scopes: "openid profile offline_access".into(),
             provider_roots: Vec::new(),
             origins: Origins::new(None, &[]).unwrap(),
             trusted_proxies: 0,

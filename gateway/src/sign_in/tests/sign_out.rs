@@ -1,7 +1,7 @@
 //! Signing out, here and at the provider.
 
 use axum::http::StatusCode;
-use openidconnect::url::Url;
+use felix_login::url::Url;
 use reqwest::Method;
 use reqwest::header::ORIGIN;
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
-//! Who lets people in, made from the configuration: whose pages may ask, how people sign in here, and what their
-//! sign-ins are exchanged for.
+//! Sets up authentication from the configuration: allowed origins, the gateway's own sign-in, and the token exchange.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +6,8 @@ use std::sync::Arc;
 use axum::extract::FromRef;
 use felix_controlplane_client::BadEndpoint;
 use felix_model::TenantId;
+use felix_process::{text, tls};
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use crate::app::App;
 use crate::config::Config;
@@ -17,16 +16,16 @@ use crate::identity::{self, Identity, Secret};
 use crate::origin::{BadOrigin, Origins};
 use crate::sign_in::{self, SignIn};
 
-/// Bytes of a file with a secret that are read.
+/// The longest client secret.
 const SECRET_BYTES_MAX: usize = 4_096;
 
-/// Why nobody could be let in. Nothing was started.
+/// Why authentication could not be set up. Nothing was started.
 #[derive(Debug, thiserror::Error)]
-pub enum DoorRefused {
+pub enum AuthRefused {
     /// The tenant cannot exist.
     #[error("tenant: {0}")]
     Tenant(felix_model::BadName),
-    /// An origin is none.
+    /// An origin is not valid.
     #[error("public_url or origins: {0}")]
     Origin(#[from] BadOrigin),
     /// The control plane's address.
@@ -47,9 +46,9 @@ pub enum DoorRefused {
     Client(#[from] reqwest::Error),
 }
 
-/// The people's side of a gateway.
+/// Everything that authenticates a browser.
 #[derive(Debug)]
-pub(crate) struct Door {
+pub(crate) struct Auth {
     pub(crate) origins: Origins,
     pub(crate) trusted_proxies: usize,
     pub(crate) sign_in: Arc<SignIn>,
@@ -59,13 +58,13 @@ pub(crate) struct Door {
     roots: Option<Vec<u8>>,
 }
 
-impl Door {
-    /// Reads what the configuration names; nothing is asked of anybody yet. Must be called where tasks can be started.
+impl Auth {
+    /// Reads the files that the configuration names, and makes no request yet. Must be called on a runtime.
     ///
     /// # Errors
-    /// [`DoorRefused`] says what to change.
-    pub(crate) fn open(config: &Config, trusted_proxies: usize) -> Result<Self, DoorRefused> {
-        let tenant = TenantId::new(&config.tenant).map_err(DoorRefused::Tenant)?;
+    /// [`AuthRefused`] says what to change.
+    pub(crate) fn open(config: &Config, trusted_proxies: usize) -> Result<Self, AuthRefused> {
+        let tenant = TenantId::new(&config.tenant).map_err(AuthRefused::Tenant)?;
         let roots = config.broker_ca.as_deref().map(read_roots).transpose()?;
         let (pem, provider_roots) = roots.unzip();
         let client_secret = config.oidc_client_secret_file.as_deref();
@@ -99,11 +98,11 @@ impl Door {
         })
     }
 
-    /// Prepares what the console asks with; it comes in by this door.
+    /// Sets up the console's client for the control plane.
     ///
     /// # Errors
     /// When the control plane's address cannot be used.
-    pub(crate) fn console(&self, config: &Config) -> Result<Console, DoorRefused> {
+    pub(crate) fn console(&self, config: &Config) -> Result<Console, AuthRefused> {
         let roots = self.roots.as_deref();
         Ok(Console::new(config, self.tenant.clone(), roots)?)
     }
@@ -111,30 +110,29 @@ impl Door {
 
 impl FromRef<App> for Arc<SignIn> {
     fn from_ref(app: &App) -> Self {
-        Self::clone(&app.door.sign_in)
+        Self::clone(&app.auth.sign_in)
     }
 }
 
-fn read_roots(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), DoorRefused> {
-    let unusable = |why: String| DoorRefused::File {
+fn read_roots(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), AuthRefused> {
+    let unusable = |why: String| AuthRefused::File {
         key: "broker_ca",
         path: path.to_owned(),
         why,
     };
-    let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
-    let roots = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-    let roots = roots.map_err(|error| unusable(error.to_string()))?;
+    let pem = tls::read_pem(path).map_err(|error| unusable(error.to_string()))?;
+    let roots = tls::parse_certificates(&pem).map_err(unusable)?;
     Ok((pem, roots))
 }
 
-fn read_secret(path: &Path) -> Result<Secret, DoorRefused> {
-    let unusable = |why: String| DoorRefused::File {
+fn read_secret(path: &Path) -> Result<Secret, AuthRefused> {
+    let unusable = |why: String| AuthRefused::File {
         key: "oidc_client_secret_file",
         path: path.to_owned(),
         why,
     };
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-    match text.trim() {
+    let text = text::read_secret(path).map_err(|error| unusable(error.to_string()))?;
+    match text.as_str() {
         "" => Err(unusable("it is empty".into())),
         secret if secret.len() > SECRET_BYTES_MAX => Err(unusable("it is too large".into())),
         secret => Ok(Secret::new(secret)),

@@ -1,0 +1,109 @@
+//! Fetches and caches a provider's discovery document and signing keys.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use openidconnect::core::{
+    CoreAuthDisplay, CoreClaimName, CoreClaimType, CoreClientAuthMethod, CoreGrantType,
+    CoreJsonWebKey, CoreJweContentEncryptionAlgorithm, CoreJweKeyManagementAlgorithm,
+    CoreResponseMode, CoreResponseType, CoreSubjectIdentifierType,
+};
+use openidconnect::{AdditionalProviderMetadata, DiscoveryError, IssuerUrl, ProviderMetadata};
+use serde::{Deserialize, Serialize};
+
+use crate::ProviderFailed;
+use crate::http::Http;
+
+/// After a failed fetch, callers get the same failure for this long instead of waiting for another.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+/// The fields that other standards add to the document.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Extra {
+    pub(crate) authorization_response_iss_parameter_supported: bool,
+    pub(crate) code_challenge_methods_supported: Option<Vec<String>>,
+    pub(crate) device_authorization_endpoint: Option<String>,
+    pub(crate) end_session_endpoint: Option<String>,
+}
+
+impl AdditionalProviderMetadata for Extra {}
+
+pub(crate) type Metadata = ProviderMetadata<
+    Extra,
+    CoreAuthDisplay,
+    CoreClientAuthMethod,
+    CoreClaimName,
+    CoreClaimType,
+    CoreGrantType,
+    CoreJweContentEncryptionAlgorithm,
+    CoreJweKeyManagementAlgorithm,
+    CoreJsonWebKey,
+    CoreResponseMode,
+    CoreResponseType,
+    CoreSubjectIdentifierType,
+>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    cached: Mutex<Option<(Instant, Arc<Metadata>)>>,
+    /// Locked during a fetch, so that concurrent sign-ins share one.
+    last_failure: tokio::sync::Mutex<Option<(Instant, ProviderFailed)>>,
+}
+
+impl Discovery {
+    /// The metadata, fetched again if it is older than `age_max`. If that fails, the old copy is still used.
+    pub(crate) async fn get(
+        &self,
+        issuer: &str,
+        http: &Http,
+        age_max: Duration,
+    ) -> Result<Arc<Metadata>, ProviderFailed> {
+        if let Some(metadata) = self.cached(age_max) {
+            return Ok(metadata);
+        }
+        let mut last_failure = self.last_failure.lock().await;
+        if let Some(metadata) = self.cached(age_max) {
+            return Ok(metadata);
+        }
+        let recent = last_failure.clone();
+        if let Some((_, failed)) = recent.filter(|(at, _)| at.elapsed() < RETRY_PAUSE) {
+            return self.cached(Duration::MAX).ok_or(failed);
+        }
+        let url = IssuerUrl::new(issuer.to_owned()).map_err(ProviderFailed::invalid)?;
+        match Metadata::discover_async(url, http).await.map_err(failure) {
+            Ok(metadata) => {
+                let metadata = Arc::new(metadata);
+                let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+                *cached = Some((Instant::now(), Arc::clone(&metadata)));
+                Ok(metadata)
+            }
+            Err(failed) => {
+                tracing::warn!(issuer, ?failed, "cannot fetch the provider's metadata");
+                *last_failure = Some((Instant::now(), failed.clone()));
+                self.cached(Duration::MAX).ok_or(failed)
+            }
+        }
+    }
+
+    pub(crate) fn cached(&self, age_max: Duration) -> Option<Arc<Metadata>> {
+        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let fresh = cached.as_ref().filter(|(at, _)| at.elapsed() < age_max);
+        fresh.map(|(_, metadata)| Arc::clone(metadata))
+    }
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the library may add more, and they come to the same"
+)]
+fn failure(failed: DiscoveryError<ProviderFailed>) -> ProviderFailed {
+    match failed {
+        DiscoveryError::Request(failed) => failed,
+        DiscoveryError::Response(status, ..) => ProviderFailed::Unreachable(format!(
+            "its discovery document or its keys are missing ({status}); check the issuer URL"
+        )),
+        DiscoveryError::Validation(mismatch) => ProviderFailed::invalid(mismatch.replace('`', "")),
+        _ => ProviderFailed::Malformed("its discovery document or its keys are not valid"),
+    }
+}

@@ -1,0 +1,75 @@
+//! Why a sign-in failed, in text that is safe for a page, a terminal and a log.
+
+use openidconnect::{ErrorResponse, RequestTokenError};
+
+/// Characters of a provider's text that are passed on.
+const TEXT_CHARS_MAX: usize = 200;
+
+/// Why the provider gave no tokens.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProviderFailed {
+    /// It did not answer, or cannot at the moment. The cause is for logs and terminals, not for strangers.
+    #[error("the provider cannot be reached at the moment")]
+    Unreachable(String),
+    /// It refused. The text begins with its error code.
+    #[error("the provider refused: {0}")]
+    Refused(String),
+    /// Its answer failed a check.
+    #[error("the provider's answer is not accepted: {0}")]
+    Invalid(String),
+    /// Its answer is too large or is not OpenID Connect.
+    #[error("the provider's answer cannot be read: {0}")]
+    Malformed(&'static str),
+    /// The user did not enter the device code in time.
+    #[error("the code expired before the sign-in was completed")]
+    Expired,
+}
+
+impl ProviderFailed {
+    /// A refusal from its `error` and `error_description`.
+    #[must_use]
+    pub fn refused(error: &str, description: Option<&str>) -> Self {
+        Self::Refused(match description.filter(|text| !text.is_empty()) {
+            Some(description) => printable(&format!("{error}: {description}")),
+            None => printable(error),
+        })
+    }
+
+    pub(crate) fn invalid(why: impl std::fmt::Display) -> Self {
+        Self::Invalid(printable(&format!("{why}")))
+    }
+}
+
+/// The parser's own error is dropped, because it may quote a token.
+pub(crate) const NOT_OIDC: ProviderFailed = ProviderFailed::Malformed("it is not OpenID Connect");
+
+impl<T: ErrorResponse + 'static> From<RequestTokenError<Self, T>> for ProviderFailed {
+    fn from(failed: RequestTokenError<Self, T>) -> Self {
+        match failed {
+            RequestTokenError::ServerResponse(refusal) => Self::refused(&refusal.to_string(), None),
+            RequestTokenError::Request(failed) => failed,
+            RequestTokenError::Parse(..) | RequestTokenError::Other(_) => NOT_OIDC,
+        }
+    }
+}
+
+fn printable(text: &str) -> String {
+    let safe = |c: char| c.is_ascii_alphanumeric() || "_-.,:()/".contains(c);
+    let chars = text.chars().take(TEXT_CHARS_MAX);
+    chars.map(|c| if safe(c) { c } else { ' ' }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_providers_text_cannot_write_on_a_terminal_or_a_page() {
+        let long = "x".repeat(10_000);
+        let shown = ProviderFailed::refused("denied\u{1b}[2J<b>", Some(&long)).to_string();
+        assert!(
+            !shown.contains(['\u{1b}', '<']) && shown.len() < 300,
+            "{shown}"
+        );
+    }
+}

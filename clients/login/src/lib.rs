@@ -1,0 +1,21 @@
+//! Signs a user in at an OpenID Connect provider, for the gateway and `felixctl`: discovery, the code flow with PKCE,
+//! the device flow, refresh and sign-out.
+//!
+//! It ends with the provider's tokens. The control plane decides what they are worth, and the caller receives the
+//! browser's redirect.
+//!
+//! Begin with [`Provider::begin`].
+
+mod device;
+mod discovery;
+mod failure;
+mod http;
+mod provider;
+mod secret;
+
+pub use device::Device;
+pub use failure::ProviderFailed;
+pub use http::{is_loopback, is_secure};
+pub use openidconnect::url;
+pub use provider::{Authorization, Proof, Provider, Settings, Tokens, User};
+pub use secret::Secret;
