@@ -126,6 +126,19 @@ fn a_template_has_the_defaults_and_spellings_of_stream_create() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_control_plane_reads_a_body_with_a_byte_order_mark() {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let node = Node::ephemeral();
+    let ready = node.ready();
+    let [url, token] = ["controlplane_url", "controlplane_token"].map(|key| ready[key].as_str());
+    let request = reqwest::Client::new()
+        .post(format!("{}/v1/tenants/dev/namespaces", url.unwrap()))
+        .bearer_auth(token.unwrap())
+        .body("\u{feff}{\"namespace\": \"marked\", \"display_name\": \"m\"}\r\n");
+    assert_eq!(request.send().await.unwrap().status(), 201);
+}
+
 pub(super) fn write(node: &Node, name: &str, bytes: impl AsRef<[u8]>) {
     let file = node.home.path().join(name);
     std::fs::write(&file, bytes).expect("written");
