@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use felix_process::http::Listener;
 use serde::Deserialize;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     shared: Arc<Shared>,
     stop: CancellationToken,
-) -> std::io::Result<()> {
+) {
     let app = Router::new()
         .route("/live", get(|| async { "ok\n" }))
         .route("/ready", get(ready))
@@ -29,11 +30,8 @@ pub(crate) async fn serve(
         .route("/groups", get(groups))
         .route("/quotas", get(quotas))
         .route("/backup", post(backup))
-        .with_state(shared)
-        .into_make_service_with_connect_info::<SocketAddr>();
-    axum::serve(listener, app)
-        .with_graceful_shutdown(stop.cancelled_owned())
-        .await
+        .with_state(shared);
+    Listener::plain(listener).serve(app, stop, drop).await;
 }
 
 async fn ready(State(shared): State<Arc<Shared>>) -> Response {

@@ -26,7 +26,8 @@ pub(crate) async fn follow(
 ) -> Result<(Api, Follower, Option<Credential>), StartRefused> {
     let refused = |error: &dyn std::fmt::Display| StartRefused::Endpoint(error.to_string());
     let read = |file: &Path| {
-        std::fs::read(file).map_err(|error| refused(&format!("{}: {error}", file.display())))
+        felix_process::tls::read_pem(file)
+            .map_err(|error| refused(&format!("{}: {error}", file.display())))
     };
     let roots = config.controlplane_ca.as_deref().map(read).transpose()?;
     let trust = Trust::roots(roots.as_deref());

@@ -56,9 +56,6 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often caches are looked at for the slower chores.
 const CACHES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often a certificate on disk is looked at.
-const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
-
 /// How often held appends time out and histograms are folded.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -155,10 +152,7 @@ fn start_boxed(
 
 async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check()?;
-    let identity = identity(&config, embedding.identity)?;
-    let clients = config.tls_client_ca.as_deref();
-    let clients = clients.map(|file| ClientRoots::read(file, config.tls_require_cert));
-    let configs = Arc::new(ServerConfigs::new(&identity, clients.transpose()?)?);
+    let configs = Arc::new(server_configs(&config, embedding.identity)?);
     let metrics = Arc::new(Metrics::new());
     let (api, follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
     let names = Names::new(follower);
@@ -227,7 +221,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         shared,
         _data_dir: data_dir,
     };
-    running.spawn(Arc::clone(&configs), admin);
+    running.spawn(configs, admin);
     if let Some(member) = member {
         let membership = member.run(Arc::clone(&running.shared));
         running
@@ -235,7 +229,6 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
             .spawn(running.leave.clone().run_until_cancelled_owned(membership));
         running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
     }
-    running.watch_certificate(configs, identity);
     if let Some(credential) = credential {
         let metrics = Arc::clone(&running.shared.metrics);
         running
@@ -245,15 +238,18 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     Ok(running)
 }
 
-fn identity(config: &Config, given: Option<Identity>) -> Result<Identity, TlsRefused> {
+fn server_configs(config: &Config, given: Option<Identity>) -> Result<ServerConfigs, TlsRefused> {
+    let clients = config.tls_client_ca.as_deref();
+    let clients = clients.map(|file| ClientRoots::read(file, config.tls_require_cert));
+    let clients = clients.transpose()?;
     match (given, &config.tls_cert, &config.tls_key) {
-        (Some(identity), _, _) => Ok(identity),
-        (None, Some(cert), Some(key)) => Identity::read(cert, key),
+        (Some(identity), _, _) => ServerConfigs::new(&identity, clients),
+        (None, Some(cert), Some(key)) => ServerConfigs::from_files(cert, key, clients),
         (None, _, _) => {
             tracing::warn!(
                 "no certificate is configured; clients must trust one made for this run"
             );
-            Identity::self_signed()
+            ServerConfigs::new(&Identity::self_signed()?, clients)
         }
     }
 }
@@ -346,11 +342,7 @@ impl Running {
         );
         self.tasks.spawn(accepting);
         let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
-        self.tasks.spawn(async move {
-            if let Err(error) = admin::serve(admin, shared, stop).await {
-                tracing::error!(%error, "the metrics listener ended");
-            }
-        });
+        self.tasks.spawn(admin::serve(admin, shared, stop));
         self.every(UPKEEP_INTERVAL, |shared| {
             shared.shards.time_out();
             shared.metrics.upkeep();
@@ -395,40 +387,6 @@ impl Running {
     fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(task));
-    }
-
-    /// Shows a certificate that was renewed on disk, without a restart.
-    fn watch_certificate(&self, configs: Arc<ServerConfigs>, mut shown: Identity) {
-        let config = &self.shared.config;
-        let (Some(cert), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
-            return;
-        };
-        let stop = self.stop.clone();
-        self.tasks.spawn(async move {
-            let mut ticks = tokio::time::interval(CERTIFICATE_INTERVAL);
-            loop {
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    _ = ticks.tick() => {}
-                }
-                let paths = (cert.clone(), key.clone());
-                let reading =
-                    tokio::task::spawn_blocking(move || Identity::read(&paths.0, &paths.1));
-                let Ok(read) = reading.await else { return };
-                match read {
-                    Ok(identity) if identity == shown => {}
-                    Ok(identity) => match configs.replace(&identity) {
-                        Ok(()) => {
-                            tracing::info!("the certificate was renewed");
-                            shown = identity;
-                        }
-                        Err(error) => tracing::warn!(%error, "the new certificate is not shown"),
-                    },
-                    // Half-written files are read again at the next look.
-                    Err(error) => tracing::warn!(%error, "the certificate cannot be read anew"),
-                }
-            }
-        });
     }
 
     /// Runs a blocking chore over and over until the broker stops.
