@@ -117,9 +117,6 @@ pub(crate) const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// Longest life of a login before it must be renewed, whatever its token says.
 pub(crate) const LOGIN_LIFE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// How often a certificate on disk is looked at.
-pub(crate) const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
-
 /// Partitions of a topic that is made without saying how many.
 pub(crate) const PARTITIONS_DEFAULT: u32 = 1;
 

@@ -11,7 +11,9 @@ use felix_controlplane_client::{
 };
 use felix_model::TimeMs;
 use felix_process::Slots;
+use felix_process::tls::{Reloading, TlsRefused, reloading_server_config};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -19,12 +21,11 @@ use crate::anonymous::{Anonymous, Nameless};
 use crate::api::fetch::FetchSessions;
 use crate::config::{Config, ConfigRefused};
 use crate::conn::{self, Rooms};
-use crate::limits::{AUTHENTICATION_TIMEOUT, CERTIFICATE_INTERVAL, CONNECTIONS_MAX, DRAIN_TIMEOUT};
+use crate::limits::{AUTHENTICATION_TIMEOUT, CONNECTIONS_MAX, DRAIN_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::names::Names;
 use crate::ops;
 use crate::routes::Node;
-use crate::tls::{Tls, TlsRefused};
 use crate::upstream::{RootsRefused, Upstream};
 use crate::who::{Logins, Who};
 
@@ -33,6 +34,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long is waited after the system had no room for a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+type Tls = Reloading<Arc<rustls::ServerConfig>>;
 
 /// First byte of a TLS greeting.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -138,7 +141,7 @@ fn start_boxed(
 async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check()?;
     let tls = match (&config.tls_cert, &config.tls_key) {
-        (Some(cert), Some(key)) => Some(Arc::new(Tls::read(cert, key)?)),
+        (Some(cert), Some(key)) => Some(Arc::new(reloading_server_config(cert, key, None, &[])?)),
         _ => None,
     };
     let upstream = Upstream::read(&config, embedding.near)?;
@@ -215,23 +218,15 @@ impl Running {
         let stop = &self.stop;
         let accepting = accept(
             clients,
-            tls.clone(),
+            tls,
             Arc::clone(&self.shared),
             self.connections.clone(),
         );
         self.tasks.spawn(until(stop.clone(), accepting));
         let (shared, stopped) = (Arc::clone(&self.shared), stop.clone());
-        self.tasks.spawn(async move {
-            if let Err(error) = ops::serve(operators, shared, stopped).await {
-                tracing::error!(%error, "the operator's listener ended");
-            }
-        });
+        self.tasks.spawn(ops::serve(operators, shared, stopped));
         self.tasks
             .spawn(until(stop.clone(), upkeep(Arc::clone(&self.shared))));
-        if let Some(tls) = tls {
-            self.tasks
-                .spawn(until(stop.clone(), watch_certificate(tls)));
-        }
     }
 }
 
@@ -368,7 +363,10 @@ async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<Arc<Tls>>, share
         conn::serve(stream, peer, shared).await;
         return;
     };
-    let shaken = tokio::time::timeout(AUTHENTICATION_TIMEOUT, tls.acceptor().accept(stream));
+    let shaken = tokio::time::timeout(
+        AUTHENTICATION_TIMEOUT,
+        TlsAcceptor::from(tls.get()).accept(stream),
+    );
     let Some(shaken) = shared.draining.run_until_cancelled(shaken).await else {
         return;
     };
@@ -394,21 +392,6 @@ async fn upkeep(shared: Arc<Shared>) {
     loop {
         ticks.tick().await;
         shared.metrics.upkeep();
-    }
-}
-
-async fn watch_certificate(tls: Arc<Tls>) {
-    let mut ticks = tokio::time::interval(CERTIFICATE_INTERVAL);
-    ticks.tick().await;
-    loop {
-        ticks.tick().await;
-        match tls.reload() {
-            Ok(true) => tracing::info!("another certificate is shown from now on"),
-            Ok(false) => {}
-            Err(error) => {
-                tracing::warn!(%error, "the certificate on disk cannot be used; the earlier one stays")
-            }
-        }
     }
 }
 

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use felix_process::http::Listener;
 use tokio_util::sync::CancellationToken;
 
 use crate::listener::Shared;
@@ -16,15 +17,13 @@ pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     shared: Arc<Shared>,
     stop: CancellationToken,
-) -> std::io::Result<()> {
+) {
     let app = Router::new()
         .route("/live", get(|| async { "ok\n" }))
         .route("/ready", get(ready))
         .route("/metrics", get(metrics))
         .with_state(shared);
-    axum::serve(listener, app)
-        .with_graceful_shutdown(stop.cancelled_owned())
-        .await
+    Listener::plain(listener).serve(app, stop, drop).await;
 }
 
 async fn ready(State(shared): State<Arc<Shared>>) -> Response {

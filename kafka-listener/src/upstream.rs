@@ -9,6 +9,7 @@ use felix_controlplane_client::{
     Api as ControlPlane, BadEndpoint, Credential, Given, NoCredential, TokenSource, Trust,
 };
 use felix_model::TenantId;
+use felix_process::tls::{converted_identity, read_pem};
 
 use crate::config::Config;
 
@@ -44,7 +45,7 @@ impl Upstream {
     /// [`RootsRefused`] names the file.
     pub(crate) fn read(config: &Config, near: Option<Arc<dyn Near>>) -> Result<Self, RootsRefused> {
         let read = |path: &Path| {
-            std::fs::read(path).map_err(|source| RootsRefused {
+            read_pem(path).map_err(|source| RootsRefused {
                 path: path.display().to_string(),
                 source,
             })
@@ -95,7 +96,10 @@ impl Upstream {
             builder = builder.server_name(name.clone());
         }
         if let Some((chain, key)) = &self.identity {
-            builder = builder.client_identity_files(chain, key);
+            builder = match converted_identity(chain, key) {
+                Some((chain, key)) => builder.client_identity_pem(chain, key),
+                None => builder.client_identity_files(chain, key),
+            };
         }
         if let Some(near) = &self.near {
             builder = builder.near(Arc::clone(near));
