@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use felix_meta::http::ErrorBody;
 use reqwest::{Method, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::limits::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CONNECT_TIMEOUT, ERROR_BYTES_MAX, IDLE_TIME};
+use crate::http::{self, HttpFailed};
+use crate::limits::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CONNECT_TIMEOUT};
 use crate::token::TokenSource;
-use crate::trust::{Trust, is_about_certificate};
+use crate::trust::Trust;
 
 /// Why an address cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -216,16 +216,12 @@ impl Caller {
         if !base.username().is_empty() || base.password().is_some() {
             return Err(BadEndpoint::Credentials);
         }
-        let client = reqwest::Client::builder()
+        let client = http::client(trust.config()?)
             .connect_timeout(CONNECT_TIMEOUT)
-            // The control plane closes what is idle a little later; whoever closes first cuts off no request.
-            .pool_idle_timeout(IDLE_TIME)
-            .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
-            .tls_backend_preconfigured(trust.config()?)
             .build()
             .map_err(|error| BadEndpoint::Client {
-                detail: chain(&error),
+                detail: http::cause(&error),
             })?;
         Ok(Self {
             base,
@@ -293,104 +289,53 @@ impl Caller {
         if let Some(body) = request.body {
             builder = builder.json(&body);
         }
-        let response = builder
-            .send()
-            .await
-            .map_err(|error| self.transport(&error))?;
-        let status = response.status();
-        if status.is_success() {
-            let limit = request.answer_bytes_max;
-            let read = self.read(response, limit).await?;
-            let bytes = read
-                .map_err(|_| self.malformed(format!("the answer has more than {limit} bytes")))?;
-            return Ok((status, bytes));
-        }
-        if let (StatusCode::UNAUTHORIZED, TokenSource::Held(held), Some(token)) =
-            (status, &self.token, &token)
+        let sent = http::send(builder, request.answer_bytes_max).await;
+        if let Err(HttpFailed::Refused(StatusCode::UNAUTHORIZED, _)) = &sent
+            && let (TokenSource::Held(held), Some(token)) = (&self.token, &token)
         {
             held.refused(token);
         }
-        let (Ok(body) | Err(body)) = self.read(response, ERROR_BYTES_MAX).await?;
-        Err(self.refusal(status, &body))
+        sent.map_err(|failed| self.failure(failed, request.answer_bytes_max))
     }
 
-    /// Reads a body as it comes, so that no more is held than is allowed: of one that is longer only its beginning, as an
-    /// error.
-    async fn read(
-        &self,
-        mut response: reqwest::Response,
-        limit: usize,
-    ) -> Result<Result<Vec<u8>, Vec<u8>>, CallFailed> {
-        let mut body = Vec::new();
-        loop {
-            let chunk = response.chunk().await;
-            let Some(chunk) = chunk.map_err(|error| self.transport(&error))? else {
-                return Ok(Ok(body));
-            };
-            let room = limit.saturating_sub(body.len());
-            body.extend_from_slice(chunk.get(..room).unwrap_or(&chunk));
-            if chunk.len() > room {
-                return Ok(Err(body));
+    fn failure(&self, failed: HttpFailed, limit: usize) -> CallFailed {
+        let url = self.base.to_string();
+        match failed {
+            HttpFailed::Invalid(detail) | HttpFailed::Unreachable(detail) => {
+                CallFailed::Unreachable { url, detail }
             }
-        }
-    }
-
-    fn refusal(&self, status: StatusCode, body: &[u8]) -> CallFailed {
-        match serde_json::from_slice::<ErrorBody>(body) {
-            Ok(body) => CallFailed::Refused {
+            HttpFailed::Certificate { detail, .. } => {
+                let detail = format!(
+                    "{detail}; it demands a client certificate of an authority that it trusts"
+                );
+                CallFailed::Unreachable { url, detail }
+            }
+            HttpFailed::NoAnswer(detail) => CallFailed::NoAnswer { url, detail },
+            HttpFailed::TooLarge => {
+                self.malformed(format!("the answer has more than {limit} bytes"))
+            }
+            HttpFailed::Refused(status, Some(body)) => CallFailed::Refused {
                 status: status.as_u16(),
                 code: body.code,
                 message: body.message,
             },
-            // Said by a proxy for a control plane that it cannot reach.
-            Err(_) if matches!(status.as_u16(), 502..=504) => CallFailed::Refused {
-                status: status.as_u16(),
-                code: "unavailable".to_owned(),
-                message: format!("status {status} from before the control plane"),
-            },
-            Err(_) => CallFailed::Malformed {
-                url: self.base.to_string(),
-                detail: format!("status {status} without an error body"),
-            },
+            HttpFailed::Refused(status, None) if matches!(status.as_u16(), 502..=504) => {
+                CallFailed::Refused {
+                    status: status.as_u16(),
+                    code: "unavailable".to_owned(),
+                    message: format!("a proxy in front of the control plane answered {status}"),
+                }
+            }
+            HttpFailed::Refused(status, None) => {
+                self.malformed(format!("status {status} without an error body"))
+            }
         }
-    }
-
-    fn transport(&self, error: &reqwest::Error) -> CallFailed {
-        let (url, detail) = (self.base.to_string(), chain(error));
-        if is_about_certificate(&detail) {
-            // In the handshake: nobody read the request.
-            let detail =
-                format!("{detail}; it demands a client certificate of an authority that it trusts");
-            return CallFailed::Unreachable { url, detail };
-        }
-        if error.is_connect() || error.is_builder() {
-            return CallFailed::Unreachable { url, detail };
-        }
-        CallFailed::NoAnswer { url, detail }
     }
 
     fn malformed(&self, detail: String) -> CallFailed {
         let url = self.base.to_string();
         CallFailed::Malformed { url, detail }
     }
-}
-
-/// An error and its causes in one line, without the URL, which is said elsewhere.
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = String::new();
-    let mut next = Some(error);
-    while let Some(error) = next {
-        next = error.source();
-        // The outermost text of the HTTP library repeats the URL and says nothing that its cause does not.
-        if text.is_empty() && next.is_some() && error.is::<reqwest::Error>() {
-            continue;
-        }
-        if !text.is_empty() {
-            text.push_str(": ");
-        }
-        text.push_str(&error.to_string());
-    }
-    text
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use felix_process::text::read_secret;
 use tokio::time::sleep;
 
 use crate::call::{BadEndpoint, CallFailed};
@@ -101,11 +102,11 @@ impl Given {
         let held = match (self.token, &self.token_file) {
             (Some(held), _) => held,
             (None, Some(file)) => {
-                let read = std::fs::read_to_string(file).map_err(|source| NoCredential::File {
+                let read = read_secret(file).map_err(|source| NoCredential::File {
                     file: file.clone(),
                     source,
                 })?;
-                Held::new(read.trim())
+                Held::new(&read)
             }
             (None, None) => return Err(NoCredential::NoToken),
         };
@@ -282,13 +283,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 async fn read(file: &Path) -> Result<String, NotRenewed> {
     let path = file.to_owned();
-    let reading = tokio::task::spawn_blocking(move || std::fs::read_to_string(path));
+    let reading = tokio::task::spawn_blocking(move || read_secret(&path));
     let text = reading.await.map_err(std::io::Error::other).flatten();
-    let text = text.map_err(|source| NotRenewed::File {
+    text.map_err(|source| NotRenewed::File {
         file: file.to_owned(),
         source,
-    })?;
-    Ok(text.trim().to_owned())
+    })
 }
 
 /// Puts a secret in the place of a file in one step, for nobody else to read, and on disk when this returns.

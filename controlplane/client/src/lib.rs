@@ -17,6 +17,7 @@ mod credential;
 mod exchange;
 mod follower;
 mod held;
+pub mod http;
 pub mod limits;
 mod membership;
 mod renew;

@@ -35,7 +35,7 @@ pub const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Pages of one listing. No listing of ours has more than a million items.
 pub const PAGES_MAX: usize = 1_001;
 
-/// How long an unused connection is kept. The control plane closes it after 30 s.
+/// How long an unused connection is kept. Older control planes close it after 30 s, and a request must not race that.
 pub const IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// After a renewal of a credential that failed for want of an answer, it is tried again after this long.

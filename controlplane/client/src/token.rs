@@ -38,8 +38,8 @@ impl TokenSource {
             Self::None => Ok(None),
             Self::Fixed(token) => Ok(Some(Arc::clone(token))),
             Self::Held(held) => Ok(Some(held.token())),
-            Self::File(path) => std::fs::read_to_string(path)
-                .map(|text| Some(text.trim().into()))
+            Self::File(path) => felix_process::text::read_secret(path)
+                .map(|token| Some(token.into()))
                 .map_err(|error| (Arc::clone(path), error)),
         }
     }

@@ -1,10 +1,8 @@
 //! Whose certificates are trusted, and which one is presented.
 
 use std::fmt;
-use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use felix_process::tls;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::call::BadEndpoint;
@@ -52,72 +50,20 @@ impl Trust {
 
     /// TLS that trusts the roots and nothing else; without any it trusts nobody.
     pub(crate) fn config(&self) -> Result<ClientConfig, BadEndpoint> {
-        let bad = |detail: String| BadEndpoint::BadRoots { detail };
-        let mut store = RootCertStore::empty();
-        let roots = self.roots.as_deref().unwrap_or_default();
-        for root in CertificateDer::pem_slice_iter(roots) {
-            let root = root.map_err(|error| bad(error.to_string()))?;
-            store.add(root).map_err(|error| bad(error.to_string()))?;
-        }
-        if store.is_empty() && !roots.is_empty() {
-            return Err(bad("there is no certificate in it".to_owned()));
-        }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| bad(error.to_string()))?
-            .with_root_certificates(store);
-        match &self.identity {
-            None => Ok(config.with_no_client_auth()),
-            Some(identity) => {
-                let (chain, key) = identity.read()?;
-                config
-                    .with_client_auth_cert(chain, key)
-                    .map_err(|error| unusable(&error))
-            }
-        }
+        let roots = match self.roots.as_deref().unwrap_or_default() {
+            [] => RootCertStore::empty(),
+            pem => tls::parse_roots(pem).map_err(|detail| BadEndpoint::BadRoots { detail })?,
+        };
+        let unusable = |detail| BadEndpoint::BadIdentity { detail };
+        let identity = match &self.identity {
+            None => None,
+            Some(pem) => Some(tls::Identity {
+                chain: tls::parse_certificates(&pem.chain).map_err(unusable)?,
+                key: tls::parse_key(&pem.key).map_err(unusable)?,
+            }),
+        };
+        tls::client_config(roots, identity).map_err(|error| unusable(error.to_string()))
     }
-}
-
-impl Identity {
-    fn read(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), BadEndpoint> {
-        let chain = CertificateDer::pem_slice_iter(&self.chain)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| unusable(&error))?;
-        if chain.is_empty() {
-            return Err(unusable(&"there is no certificate in it"));
-        }
-        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| unusable(&error))?;
-        Ok((chain, key))
-    }
-}
-
-fn unusable(detail: &dyn fmt::Display) -> BadEndpoint {
-    BadEndpoint::BadIdentity {
-        detail: detail.to_string(),
-    }
-}
-
-/// Whether a failure is a server's refusal of the certificate that was presented to it, or of the lack of one, by the words
-/// that rustls has for alerts it received. The request was not read then.
-pub(crate) fn is_about_certificate(detail: &str) -> bool {
-    let Some((_, alert)) = detail.split_once("received fatal alert: ") else {
-        return false;
-    };
-    let alert = alert.chars().filter(char::is_ascii_alphabetic);
-    let alert: String = alert.collect::<String>().to_ascii_lowercase();
-    [
-        "certificaterequired",
-        "badcertificate",
-        "unsupportedcertificate",
-        "certificaterevoked",
-        "certificateexpired",
-        "certificateunknown",
-        "unknownca",
-        "accessdenied",
-    ]
-    .iter()
-    .any(|about| alert.starts_with(about))
 }
 
 #[cfg(test)]
@@ -149,22 +95,5 @@ mod tests {
         );
         assert!(!shown.contains("hush"), "{shown}");
         assert!(!shown.contains("104, 117, 115, 104"), "{shown}");
-    }
-
-    #[test]
-    fn alerts_about_certificates_are_told_from_others() {
-        use rustls::AlertDescription as Alert;
-        let about = |alert| {
-            let error = rustls::Error::AlertReceived(alert);
-            is_about_certificate(&format!("connection error: {error}"))
-        };
-        for alert in [
-            Alert::CertificateRequired,
-            Alert::UnknownCA,
-            Alert::CertificateExpired,
-        ] {
-            assert!(about(alert), "{alert:?}");
-        }
-        assert!(!about(Alert::InternalError));
     }
 }

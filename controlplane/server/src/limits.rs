@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use felix_process::http::Limits;
+pub use felix_process::http::{
+    ACCEPT_RETRY, FIRST_REQUEST_TIME, HANDSHAKE_TIME, HEAD_BYTES_MAX, IDLE_TIME,
+};
+pub use felix_process::tls::RELOAD_INTERVAL as CERTIFICATES_PAUSE;
+
 /// Commands waiting for the ledger. More are told `busy`: each costs memory and would wait longer than its caller.
 pub const COMMANDS_WAITING_MAX: usize = 1024;
 
@@ -139,35 +145,17 @@ pub const AUDIT_READ_BYTES: usize = 256 * 1024;
 /// Lines about refused requests that the log takes in a second. More are only counted.
 pub const LOG_REFUSALS_PER_SECOND: u64 = 50;
 
-/// Connections of one listener at a time. Each takes a descriptor and, until its head is read, up to 64 KiB.
-pub const CONNECTIONS_MAX: usize = 8192;
+/// Connections of one listener at a time.
+pub const CONNECTIONS_MAX: usize = Limits::API.connections;
 
 /// Connections of one listener at a time from one address that is not this machine.
-pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 512;
-
-/// How long a TLS handshake may take.
-pub const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-
-/// How long the first request of a connection may take to be there with its whole head.
-pub const FIRST_REQUEST_TIME: Duration = Duration::from_secs(10);
-
-/// How long a connection may wait for its next request, head included.
-pub const IDLE_TIME: Duration = Duration::from_secs(30);
+pub const CONNECTIONS_PER_ADDRESS_MAX: usize = Limits::API.per_address;
 
 /// How long a request's body may take.
 pub const BODY_TIME: Duration = Duration::from_secs(30);
 
-/// Bytes of a request's head. The largest thing in it is a token of 16 KiB.
-pub const HEAD_BYTES_MAX: usize = 64 * 1024;
-
 /// Headers of a request.
-pub const HEADERS_MAX: usize = 64;
-
-/// How long to wait after a connection could not be accepted.
-pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-
-/// How often the files of certificates are looked at.
-pub const CERTIFICATES_PAUSE: Duration = Duration::from_secs(30);
+pub const HEADERS_MAX: usize = Limits::API.headers;
 
 /// Bytes of the first lines of a backup's file.
 pub const BACKUP_HEAD_BYTES_MAX: u64 = 4096;

@@ -16,12 +16,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::app::App;
 use crate::authority::{Authority, StartFailed};
 use crate::config::{Config, ConfigRefused, StorageBackend};
-use crate::door::{self, Certificates, Door, TlsRefused};
 use crate::housekeeping;
 use crate::http;
 use crate::ledger::raft::{Core, RaftRefused};
 use crate::ledger::{AddressRefused, MemoryLedger, OpenFailed, PostgresRefused};
 use crate::limits::DRAIN_TIME;
+use crate::listeners::{TlsRefused, certificates, serve};
 use crate::liveness;
 use crate::place;
 
@@ -184,7 +184,7 @@ impl ControlPlane {
         member: Option<Arc<Core>>,
     ) -> Result<Self, RunFailed> {
         let app = App::new(authority, config).with_member(member.as_ref());
-        let (tls, bootstrap_tls) = door::certificates(&app.config)?;
+        let (tls, bootstrap_tls) = certificates(&app.config)?;
         let api = listen(app.config.bind, "the API").await?;
         let metrics = listen(app.config.metrics_bind, "metrics").await?;
         let bootstrap = match app.config.bootstrap_enabled {
@@ -200,29 +200,23 @@ impl ControlPlane {
             tracing::warn!(address = %api.1, "the API is not encrypted and other machines reach it");
         }
         let mut listeners = JoinSet::new();
-        let open = |name, listener, certificates: &Option<Arc<Certificates>>, router, stop| {
-            let door = Door {
-                name,
-                listener,
-                certificates: certificates.clone(),
-                stop,
-            };
-            door::serve(door, router, app.clone())
-        };
         let stop = || app.stopping.clone();
         let router = http::api_router(app.clone());
-        listeners.spawn(open("api", api.0, &tls, router, stop()));
+        listeners.spawn(serve(&app, "api", api.0, tls, router, stop()));
         if let Some((listener, _)) = bootstrap {
             let router = http::bootstrap_router(app.clone());
-            listeners.spawn(open("bootstrap", listener, &bootstrap_tls, router, stop()));
-        }
-        let certificates: Vec<_> = [tls, bootstrap_tls].into_iter().flatten().collect();
-        if !certificates.is_empty() {
-            listeners.spawn(door::watch_certificates(certificates, stop()));
+            listeners.spawn(serve(
+                &app,
+                "bootstrap",
+                listener,
+                bootstrap_tls,
+                router,
+                stop(),
+            ));
         }
         let status = http::status_router(app.clone());
         let probes_end = CancellationToken::new();
-        let probes = open("metrics", metrics.0, &None, status, probes_end.clone());
+        let probes = serve(&app, "metrics", metrics.0, None, status, probes_end.clone());
         let probes = tokio::spawn(probes);
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));

@@ -1,187 +1,156 @@
-//! What is counted, and its form for Prometheus.
+//! The control plane's metrics.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use felix_process::Export;
+use metrics::Gauge;
 
 use crate::ledger::{Measure, Standing};
 
+/// Kind, name and help of every metric that does not depend on the kind of ledger.
+#[rustfmt::skip]
+const CATALOGUE: &[(&str, &str, &str)] = &[
+    ("gauge", "felix_ready_state", "1 while callers should be sent here."),
+    ("gauge", "felix_controlplane_revision", "Events in the ledger."),
+    ("gauge", "felix_inflight_requests", "Requests being answered."),
+    ("counter", "felix_controlplane_tokens_minted_total", "Tokens signed."),
+    ("counter", "felix_delegated_tokens_issued_total", "Tokens signed with which somebody acts for somebody else."),
+    ("gauge", "felix_controlplane_ledger_ready", "1 while the ledger takes writes, by its kind."),
+    ("gauge", "felix_controlplane_ledger_leads", "1 while this process decides which write comes first."),
+    ("counter", "felix_controlplane_requests_total", "Requests answered, by listener and status."),
+    ("counter", "felix_controlplane_auth_rejected_total", "Tokens refused, by reason."),
+    ("counter", "felix_bootstrap_attempts_total", "Calls of the bootstrap listener, by outcome and reason."),
+    ("counter", "felix_controlplane_connections_refused_total", "Connections turned away or closed for taking too long, by listener and reason."),
+];
+
+const IN_FLIGHT: &str = "felix_inflight_requests";
+const MINTED: &str = "felix_controlplane_tokens_minted_total";
+const DELEGATED: &str = "felix_delegated_tokens_issued_total";
+const REQUESTS: &str = "felix_controlplane_requests_total";
+const AUTH_REJECTED: &str = "felix_controlplane_auth_rejected_total";
+const BOOTSTRAP: &str = "felix_bootstrap_attempts_total";
+const REFUSED: &str = "felix_controlplane_connections_refused_total";
+
 /// Counters of one control plane. Labels come from fixed sets only.
-#[derive(Debug, Default)]
-pub(crate) struct Stats {
-    requests: Mutex<BTreeMap<(&'static str, u16), u64>>,
-    in_flight: AtomicU64,
-    auth_rejected: Mutex<BTreeMap<&'static str, u64>>,
-    bootstrap: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
-    connections_refused: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
-    tokens_minted: AtomicU64,
-    tokens_delegated: AtomicU64,
-}
+#[derive(Debug)]
+pub(crate) struct Stats(Export);
 
 /// Counts one request as under way until it is dropped.
 #[derive(Debug)]
-pub(crate) struct InFlight<'a>(&'a AtomicU64);
+pub(crate) struct InFlight(Gauge);
 
-impl Drop for InFlight<'_> {
+impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.decrement(1);
+    }
+}
+
+impl Default for Stats {
+    /// Gives every metric one series at zero, so that the first scrape shows them all.
+    fn default() -> Self {
+        let export = Export::new(CATALOGUE);
+        export.gauge(IN_FLIGHT).set(0);
+        for (name, labels) in [
+            (MINTED, &[][..]),
+            (DELEGATED, &[]),
+            (REQUESTS, &[("listener", "api"), ("status", "200")]),
+            (AUTH_REJECTED, &[("reason", "token_malformed")]),
+            (
+                BOOTSTRAP,
+                &[("outcome", "refused"), ("reason", "unauthorized")],
+            ),
+            (REFUSED, &[("listener", "api"), ("reason", "too_many")]),
+        ] {
+            export.counter_with(name, labels).increment(0);
+        }
+        Self(export)
     }
 }
 
 impl Stats {
-    pub(crate) fn begin(&self) -> InFlight<'_> {
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight(&self.in_flight)
+    pub(crate) fn begin(&self) -> InFlight {
+        let gauge = self.0.gauge(IN_FLIGHT);
+        gauge.increment(1);
+        InFlight(gauge)
     }
 
     pub(crate) fn answered(&self, listener: &'static str, status: u16) {
-        add(&self.requests, (listener, status));
+        let status = status.to_string();
+        self.count(REQUESTS, &[("listener", listener), ("status", &status)]);
     }
 
     pub(crate) fn auth_rejected(&self, reason: &'static str) {
-        add(&self.auth_rejected, reason);
+        self.count(AUTH_REJECTED, &[("reason", reason)]);
     }
 
     pub(crate) fn bootstrap(&self, outcome: &'static str, reason: &'static str) {
-        add(&self.bootstrap, (outcome, reason));
+        self.count(BOOTSTRAP, &[("outcome", outcome), ("reason", reason)]);
     }
 
     pub(crate) fn connection_refused(&self, listener: &'static str, reason: &'static str) {
-        add(&self.connections_refused, (listener, reason));
+        self.count(REFUSED, &[("listener", listener), ("reason", reason)]);
     }
 
     pub(crate) fn token_minted(&self) {
-        self.tokens_minted.fetch_add(1, Ordering::Relaxed);
+        self.count(MINTED, &[]);
     }
 
     pub(crate) fn token_delegated(&self) {
-        self.tokens_delegated.fetch_add(1, Ordering::Relaxed);
+        self.count(DELEGATED, &[]);
+    }
+
+    fn count(&self, name: &'static str, labels: &[(&'static str, &str)]) {
+        self.0.counter_with(name, labels).increment(1);
     }
 
     /// Everything in Prometheus' text form.
     pub(crate) fn to_prometheus(&self, ready: bool, revision: u64, ledger: &Ledger) -> String {
-        let in_flight = self.in_flight.load(Ordering::Relaxed);
-        let minted = self.tokens_minted.load(Ordering::Relaxed);
-        let mut out = Page(String::new());
-        out.one(
-            "gauge",
-            "felix_ready_state",
-            "1 while callers should be sent here.",
-            ready.into(),
-        );
-        out.one(
-            "gauge",
-            "felix_controlplane_revision",
-            "Events in the ledger.",
-            revision,
-        );
-        out.one(
-            "gauge",
-            "felix_inflight_requests",
-            "Requests being answered.",
-            in_flight,
-        );
-        out.one(
-            "counter",
-            "felix_controlplane_tokens_minted_total",
-            "Tokens signed.",
-            minted,
-        );
-        out.one(
-            "counter",
-            "felix_delegated_tokens_issued_total",
-            "Tokens signed with which somebody acts for somebody else.",
-            self.tokens_delegated.load(Ordering::Relaxed),
-        );
-        let kind = out.many(
-            "gauge",
-            "felix_controlplane_ledger_ready",
-            "1 while the ledger takes writes, by its kind.",
-        );
-        let of_kind = format!("kind=\"{}\"", ledger.standing.kind);
-        out.line(kind, &of_kind, ledger.standing.ready.into());
-        out.one(
-            "gauge",
-            "felix_controlplane_ledger_leads",
-            "1 while this process decides which write comes first.",
-            ledger.standing.leads.into(),
-        );
+        let (export, standing) = (&self.0, &ledger.standing);
+        let (ready, leads) = (u8::from(ready), u8::from(standing.leads));
+        export.gauge("felix_ready_state").set(ready);
+        export
+            .gauge("felix_controlplane_revision")
+            .set(revision as f64);
+        export.gauge("felix_controlplane_ledger_leads").set(leads);
+        export
+            .gauge_with(
+                "felix_controlplane_ledger_ready",
+                &[("kind", standing.kind)],
+            )
+            .set(u8::from(standing.ready));
         for measure in &ledger.measures {
-            out.one(measure.kind, measure.name, measure.help, measure.value);
+            export.describe(measure.kind, measure.name, measure.help);
+            match measure.kind {
+                "counter" => export.counter(measure.name).absolute(measure.value),
+                _ => export.gauge(measure.name).set(measure.value as f64),
+            }
         }
-        let requests = out.many(
-            "counter",
-            "felix_controlplane_requests_total",
-            "Requests answered, by listener and status.",
-        );
-        for ((listener, status), count) in &*guard(&self.requests) {
-            let labels = format!("listener=\"{listener}\",status=\"{status}\"");
-            out.line(requests, &labels, *count);
-        }
-        let rejected = out.many(
-            "counter",
-            "felix_controlplane_auth_rejected_total",
-            "Tokens refused, by reason.",
-        );
-        for (reason, count) in &*guard(&self.auth_rejected) {
-            out.line(rejected, &format!("reason=\"{reason}\""), *count);
-        }
-        let bootstrap = out.many(
-            "counter",
-            "felix_bootstrap_attempts_total",
-            "Calls of the bootstrap listener, by outcome and reason.",
-        );
-        for ((outcome, reason), count) in &*guard(&self.bootstrap) {
-            let labels = format!("outcome=\"{outcome}\",reason=\"{reason}\"");
-            out.line(bootstrap, &labels, *count);
-        }
-        let refused = out.many(
-            "counter",
-            "felix_controlplane_connections_refused_total",
-            "Connections turned away or closed for taking too long, by listener and reason.",
-        );
-        for ((listener, reason), count) in &*guard(&self.connections_refused) {
-            let labels = format!("listener=\"{listener}\",reason=\"{reason}\"");
-            out.line(refused, &labels, *count);
-        }
-        out.0
+        export.render()
     }
 }
 
-/// What the ledger says of itself.
+/// The ledger's state and its own metrics.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(crate) standing: Standing,
     pub(crate) measures: Vec<Measure>,
 }
 
-/// A text in Prometheus' form.
-struct Page(String);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ledger::MemoryLedger;
 
-// Writing to a string cannot fail.
-impl Page {
-    /// A metric without labels.
-    fn one(&mut self, kind: &str, name: &'static str, help: &str, value: u64) {
-        self.many(kind, name, help);
-        let _ = writeln!(self.0, "{name} {value}");
+    #[test]
+    fn every_metric_of_the_catalogue_is_exported_before_anything_happened() {
+        let ledger = Ledger {
+            standing: crate::Authority::start(Box::new(MemoryLedger::new()))
+                .unwrap()
+                .standing(),
+            measures: Vec::new(),
+        };
+        let text = Stats::default().to_prometheus(true, 0, &ledger);
+        for (kind, name, _) in CATALOGUE {
+            assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name}");
+        }
+        assert_eq!(text.matches("# TYPE").count(), CATALOGUE.len());
     }
-
-    /// The head of a metric whose lines follow.
-    fn many(&mut self, kind: &str, name: &'static str, help: &str) -> &'static str {
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        name
-    }
-
-    fn line(&mut self, name: &str, labels: &str, value: u64) {
-        let _ = writeln!(self.0, "{name}{{{labels}}} {value}");
-    }
-}
-
-fn guard<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn add<K: Ord>(counts: &Mutex<BTreeMap<K, u64>>, key: K) {
-    *guard(counts).entry(key).or_default() += 1;
 }

@@ -41,7 +41,14 @@ impl FromRequest<App> for Raw {
         }
         let read = tokio::time::timeout(BODY_TIME, to_bytes(body, limit)).await;
         let read = read.map_err(|_| Refusal::too_slow())?;
-        read.map(Self).map_err(|_| too_large())
+        let bytes = read.map_err(|_| too_large())?;
+        // A file that Windows saved, sent with `curl -d @FILE`, begins with a byte-order mark.
+        if let [0xef | 0xfe | 0xff, ..] = *bytes
+            && let Ok(text) = felix_process::text::decode(&bytes)
+        {
+            return Ok(Self(text.into()));
+        }
+        Ok(Self(bytes))
     }
 }
 

@@ -148,6 +148,15 @@ mod tests {
     }
 
     #[test]
+    fn a_root_certificate_makes_sslmode_require_verify_the_server() {
+        let address = parse("postgres://u@db/felix?sslmode=require&sslrootcert=ca.pem").unwrap();
+        assert!(matches!(
+            address.hosts[0].get_ssl_mode(),
+            PgSslMode::VerifyCa
+        ));
+    }
+
+    #[test]
     fn the_password_is_in_no_debug_text_and_no_refusal() {
         let address = parse("postgres://user:hush@db/felix").unwrap();
         assert_eq!(format!("{address:?}"), r#"Address(["db:5432"])"#);

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use felix_process::tls::{Reloading, client_config};
 use reqwest::{Client, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::super::transport::{CallFailed, Calling, Peer, Transport};
-use super::tls::{Renewed, TlsFiles};
+use super::tls::TlsFiles;
 use super::{MEMBER, MESSAGE_BYTES_MAX, PATH, PeerSecurity, TlsRefused, UNREAD};
-use crate::limits::CERTIFICATES_PAUSE;
 
 /// How long to wait for a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
@@ -25,37 +25,14 @@ pub struct HttpTransport {
     member: u64,
     security: PeerSecurity,
     /// One for each member: with certificates each is known by another name.
-    clients: Arc<Mutex<BTreeMap<u64, Made>>>,
+    clients: Arc<Mutex<BTreeMap<u64, Reloading<Client>>>>,
 }
 
-/// A client for one member.
-#[derive(Debug)]
-enum Made {
-    Plain(Client),
-    Encrypted(Renewed<Client>),
-}
-
-impl Made {
-    fn new(member: u64, tls: Option<&TlsFiles>) -> Result<Self, TlsRefused> {
-        match tls {
-            None => Ok(Self::Plain(with(plain()?)?)),
-            Some(files) => {
-                let made = Renewed::new(files.clone(), CERTIFICATES_PAUSE, encrypted(member));
-                Ok(Self::Encrypted(made?))
-            }
-        }
+fn client_for(member: u64, tls: Option<&TlsFiles>) -> Result<Reloading<Client>, TlsRefused> {
+    match tls {
+        Some(files) => files.reloading(move |files| with(files.client(member)?)),
+        None => Reloading::new(Vec::new(), || with(plain()?)),
     }
-
-    fn client(&self, member: u64) -> Client {
-        match self {
-            Self::Plain(client) => client.clone(),
-            Self::Encrypted(client) => client.get(encrypted(member)),
-        }
-    }
-}
-
-fn encrypted(member: u64) -> impl FnOnce(&TlsFiles) -> Result<Client, TlsRefused> {
-    move |files| with(files.client(member)?)
 }
 
 fn with(config: ClientConfig) -> Result<Client, TlsRefused> {
@@ -90,9 +67,9 @@ impl HttpTransport {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let made = match clients.remove(&member) {
             Some(made) => made,
-            None => Made::new(member, self.security.tls.as_ref())?,
+            None => client_for(member, self.security.tls.as_ref())?,
         };
-        let client = made.client(member);
+        let client = made.get();
         clients.insert(member, made);
         Ok(client)
     }
@@ -156,13 +133,8 @@ impl HttpTransport {
 
 /// For calls that are not encrypted; nothing is trusted with it.
 fn plain() -> Result<ClientConfig, TlsRefused> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| TlsRefused::Together(error.to_string()))?;
-    Ok(config
-        .with_root_certificates(RootCertStore::empty())
-        .with_no_client_auth())
+    client_config(RootCertStore::empty(), None)
+        .map_err(|error| TlsRefused::Together(error.to_string()))
 }
 
 impl Transport for HttpTransport {

@@ -3,7 +3,6 @@
 //! Who calls must know the cluster's token, or show a certificate that names the member he says he is, or both, as it is
 //! configured. The token is looked at before anything else of a request is read.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
@@ -33,9 +32,6 @@ pub(crate) const MESSAGES_MAX: usize = 256;
 
 /// How long a message may take to arrive and be answered.
 pub(crate) const MESSAGE_TIME: Duration = Duration::from_secs(30);
-
-/// How long a handshake may take.
-pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
 /// Fewest characters of a token.
 pub const TOKEN_CHARS_MIN: usize = 32;
@@ -88,10 +84,6 @@ pub struct PeerSecurity {
     /// Certificates: this member's, its key, and whoever signs the others'.
     pub tls: Option<TlsFiles>,
 }
-
-/// Files of PEM.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Named(pub(crate) &'static str, pub(crate) PathBuf);
 
 #[cfg(test)]
 mod tests {
