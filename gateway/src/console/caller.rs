@@ -115,7 +115,7 @@ async fn person(parts: &Parts, app: &App) -> Result<Arc<Person>, Refusal> {
 fn seen(app: &App, headers: &HeaderMap, extensions: &Extensions) -> Seen {
     let peer = extensions.get::<ConnectInfo<SocketAddr>>();
     let peer = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
-    Seen::read(headers, peer, app.door.trusted_proxies)
+    Seen::read(headers, peer, app.auth.trusted_proxies)
 }
 
 fn bearer(headers: &HeaderMap) -> Option<Secret> {
@@ -140,7 +140,7 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
     let seen = seen(app, headers, request.extensions());
     let foreign = |refused| Refusal::forbidden("foreign_origin", refused);
     if request.method() == Method::GET {
-        app.door.origins.check(headers, &seen).map_err(foreign)?;
+        app.auth.origins.check(headers, &seen).map_err(foreign)?;
         return Ok(());
     }
     if !headers.contains_key(&HEADER) {
@@ -149,8 +149,8 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
     }
     // A token in a header was put there by whoever holds it; a cookie is sent by any page.
     match bearer(headers) {
-        Some(_) => app.door.origins.check(headers, &seen).map(drop),
-        None => app.door.origins.must(headers, &seen),
+        Some(_) => app.auth.origins.check(headers, &seen).map(drop),
+        None => app.auth.origins.must(headers, &seen),
     }
     .map_err(foreign)?;
     if !app.config.console_writes {

@@ -117,7 +117,7 @@ impl Console {
         match credential {
             Credential::Token(token) => self.of_token(app, seen, &token).await,
             Credential::Session(id) => {
-                let session = app.door.sign_in.sessions().find(&id);
+                let session = app.auth.sign_in.sessions().find(&id);
                 let over = || Refusal::signed_out("nobody is signed in here");
                 let session = session.ok_or_else(over)?;
                 let key = key_of("session", &session.digest());
@@ -248,7 +248,7 @@ fn oldest(
 async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<Person, Refusal> {
     let admit = |audience| {
         let presented = Presented::Session(id.clone());
-        app.door
+        app.auth
             .identity
             .admit(presented, Ask::Everything(audience))
     };
