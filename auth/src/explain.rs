@@ -91,7 +91,7 @@ impl fmt::Display for Explanation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.ended {
             Some(Ended::Expired { at_ms }) => {
-                return write!(out, "no: the token ran out at {} ms", at_ms.0);
+                return write!(out, "no: the token expired at {} ms", at_ms.0);
             }
             Some(Ended::Revoked(by)) => return write!(out, "no: {by}"),
             None => {}
@@ -345,7 +345,7 @@ mod tests {
         assert!(at(1999, &nothing).is_allowed());
         assert_eq!(
             at(2000, &nothing).to_string(),
-            "no: the token ran out at 2000 ms"
+            "no: the token expired at 2000 ms"
         );
         let revoked = Revocations::new([Revocation {
             kind: RevokedKind::Principal,

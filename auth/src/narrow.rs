@@ -24,7 +24,7 @@ pub enum NarrowRefused {
     #[error("no permissions")]
     NothingLeft,
     /// Pairs were asked for together with actions or objects, which would say the same thing twice.
-    #[error("`permissions` stands alone: `requested` and `resources` must be empty beside it")]
+    #[error("`permissions` cannot be combined with `requested` or `resources`")]
     PairsNotAlone,
 }
 

@@ -52,7 +52,7 @@ pub enum TokenRefused {
         claim: &'static str,
     },
     /// The token has run out.
-    #[error("the token ran out {late_by_seconds} s ago")]
+    #[error("the token expired {late_by_seconds} s ago")]
     Expired {
         /// Seconds since `exp`.
         late_by_seconds: u64,
@@ -72,7 +72,7 @@ pub enum TokenRefused {
         limit: u64,
     },
     /// Somebody else issued it.
-    #[error("the token was issued by somebody else")]
+    #[error("the token has a different issuer")]
     WrongIssuer,
     /// It is meant for somebody else.
     #[error("the token is meant for another audience")]

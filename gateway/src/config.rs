@@ -178,7 +178,7 @@ impl Config {
         let given = own.iter().filter(|path| path.is_some()).count();
         conflict(
             given != 0 && given != own.len(),
-            "credential_file, client_cert and client_key go together: set all or none",
+            "credential_file, client_cert and client_key must be set together",
         )?;
         conflict(self.brokers.is_empty(), "brokers must name at least one")?;
         conflict(

@@ -67,10 +67,10 @@ pub(crate) async fn open(app: &App, room: Room<'_>, client: &Client, presented: 
         Ok(_) => app.rooms.learn(room),
         Err(failed) if is_unknown(&failed) => match make(app, room, &name, presented).await {
             Ok(true) => app.rooms.learn(room),
-            Ok(false) => tracing::debug!(name, "no template makes this name"),
+            Ok(false) => tracing::debug!(name, "no template matches this name"),
             Err(why) => tracing::warn!(name, why, "a room could not be opened"),
         },
-        Err(failed) => tracing::debug!(name, %failed, "whether a room is there was not told"),
+        Err(failed) => tracing::debug!(name, %failed, "could not check whether the room exists"),
     }
 }
 

@@ -26,7 +26,7 @@ pub enum BadObject {
     #[error("a name in an object contains `:`")]
     ColonInName,
     /// A `*` stands where only a literal may.
-    #[error("`*` stands in a place where this kind of object takes a literal name")]
+    #[error("`*` is not allowed in this part of the object")]
     MisplacedStar,
 }
 

@@ -33,7 +33,7 @@ pub enum BadDocument {
     #[error("the discovery document names another issuer")]
     OtherIssuer,
     /// A key set has more keys than are looked at.
-    #[error("the key set has {found} keys; at most {limit} are looked at")]
+    #[error("the key set has {found} keys; the limit is {limit}")]
     TooManyKeys {
         /// Keys found.
         found: usize,

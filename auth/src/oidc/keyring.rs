@@ -92,7 +92,7 @@ pub enum VerifyFailed {
     #[error(transparent)]
     Refused(#[from] UpstreamRefused),
     /// Whether it is good cannot be said now. Trying again later may help.
-    #[error("the issuer's keys cannot be had now: {0}")]
+    #[error("cannot fetch the issuer's keys: {0}")]
     Unavailable(#[from] KeysUnavailable),
 }
 

@@ -99,13 +99,13 @@ pub enum UpstreamRefused {
     #[error("the claim `{0}` is missing or of the wrong form")]
     Claim(&'static str),
     /// It has run out.
-    #[error("the token ran out {late_by_seconds} s ago")]
+    #[error("the token expired {late_by_seconds} s ago")]
     Expired {
         /// Seconds since `exp`.
         late_by_seconds: u64,
     },
     /// It is not good yet.
-    #[error("the token is good only in {early_by_seconds} s")]
+    #[error("the token becomes valid in {early_by_seconds} s")]
     NotYetValid {
         /// Seconds until `nbf` or `iat`.
         early_by_seconds: u64,
@@ -134,10 +134,10 @@ pub enum UpstreamRefused {
     #[error("the token is not signed with the algorithm of its key")]
     KeyAlgorithm,
     /// The signature does not fit.
-    #[error("the token's signature does not fit")]
+    #[error("the token's signature is invalid")]
     Signature,
     /// It names too many groups.
-    #[error("the token names {found} groups; at most {limit} are taken")]
+    #[error("the token names {found} groups; the limit is {limit}")]
     TooManyGroups {
         /// Groups found.
         found: usize,

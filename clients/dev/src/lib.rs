@@ -1,5 +1,9 @@
-//! The servers of `felixctl dev`: a control plane, a gateway, an identity provider and one or more brokers, with sample
-//! content. Nothing here prints or knows felixctl's contexts. Begin with [`Node::start_with`].
+//! Starts the servers of `felixctl dev`: a control plane, a gateway, an identity provider and one or more brokers, with
+//! sample content.
+//!
+//! Nothing here prints or knows about the contexts of `felixctl`.
+//!
+//! Begin with [`Node::start_with`].
 
 mod broker;
 mod browsers;

@@ -34,7 +34,7 @@ pub enum SeedFailed {
     #[error("the development content cannot be made: {0}")]
     Refused(#[from] CallRefused),
     /// The control plane could not write what people may do.
-    #[error("people cannot be let in: {0}")]
+    #[error("cannot set up the development sign-in: {0}")]
     Roles(#[from] felix_controlplane::WriteFailed),
     /// The template of boards could not be set.
     #[error(transparent)]

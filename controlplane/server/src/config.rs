@@ -407,7 +407,7 @@ impl Config {
     pub fn check(&self) -> Result<(), ConfigRefused> {
         let contradiction = |text: &str| Err(ConfigRefused::Contradiction(text.to_owned()));
         if self.tls_cert.is_some() != self.tls_key.is_some() {
-            return contradiction("tls_cert and tls_key go together");
+            return contradiction("tls_cert and tls_key must be set together");
         }
         let encrypted = self.tls_cert.is_some();
         if !self.bind.ip().is_loopback() && !encrypted && !self.allow_plain_http {
@@ -455,7 +455,7 @@ impl Config {
         }
         if self.bootstrap_dev_tokens && !self.bootstrap_bind_addr.ip().is_loopback() {
             return contradiction(
-                "bootstrap_dev_tokens hands out tokens to whoever asks, so bootstrap_bind_addr \
+                "bootstrap_dev_tokens gives tokens to any caller, so bootstrap_bind_addr \
                  must be a loopback address",
             );
         }
@@ -467,7 +467,7 @@ impl Config {
         let given = files.iter().filter(|file| file.is_some()).count();
         if given != 0 && given != files.len() {
             return contradiction(
-                "bootstrap_tls_cert, bootstrap_tls_key and bootstrap_tls_client_ca go together",
+                "bootstrap_tls_cert, bootstrap_tls_key and bootstrap_tls_client_ca must be set together",
             );
         }
         if !(60..=366 * 86_400).contains(&self.refresh_token_ttl_seconds) {

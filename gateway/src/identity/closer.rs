@@ -72,7 +72,7 @@ impl Waiting {
         self.chains.insert((at, self.number), chain);
         if self.chains.len() > WAITING_MAX {
             self.chains.pop_last();
-            tracing::debug!("a session at the control plane is left to run out");
+            tracing::debug!("could not end a session at the control plane; it will expire");
         }
     }
 

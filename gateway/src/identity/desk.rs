@@ -90,7 +90,7 @@ impl Desk {
     /// Ends a session. That it cannot be ended is no news for anybody: it runs out.
     pub(super) async fn end(&self, chain: &Secret) {
         if let Err(failed) = self.exchanger.end(chain.reveal()).await {
-            tracing::debug!(%failed, "a session at the control plane is left to run out");
+            tracing::debug!(%failed, "could not end a session at the control plane; it will expire");
         }
     }
 
@@ -127,7 +127,7 @@ impl Desk {
             Ok(answer) => read(&answer.access_token.0, at),
             // Here the gateway itself is the caller, so every refusal is about it.
             Err(failed) => {
-                tracing::warn!(%failed, "the control plane gives no token to act with");
+                tracing::warn!(%failed, "the control plane issued no delegated token");
                 let failed = match Failed::from(failed) {
                     Failed::Decided(_) | Failed::NotAccepted(_) => Failed::ActorRefused,
                     failed

@@ -70,7 +70,9 @@ impl Failures {
         let account = account.or_insert(Account { owed_ms: 0, at });
         account.forgive(at);
         if account.owed_ms > (AT_ONCE - 1) * ONE_MORE_MS {
-            return Err(Failed::Undecided("this person fails too often".into()));
+            return Err(Failed::Undecided(
+                "too many failed sign-ins for this user".into(),
+            ));
         }
         account.owed_ms += ONE_MORE_MS;
         Ok(Attempt {

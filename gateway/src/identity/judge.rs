@@ -53,7 +53,7 @@ impl Judge {
             .map_err(|refused| Refused::SignedOut(refused.to_string()))?;
         if read.issuer() != self.issuer {
             return Err(Refused::Forbidden(
-                "the token is of another provider than the one this gateway signs in with".into(),
+                "the token is from a different provider than this gateway's (oidc_issuer)".into(),
             ));
         }
         let trust = Trust {

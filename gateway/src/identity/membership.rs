@@ -165,7 +165,7 @@ impl Membership {
                 let (_, spent) = replace(state, issued, false);
                 debug_assert!(
                     spent.is_none(),
-                    "what continues a session was taken to renew it"
+                    "the session's refresh token is already in use"
                 );
             })?;
             Ok(token)
@@ -229,7 +229,7 @@ impl Membership {
     /// Whether a new token is of the same person and still enough for the session.
     fn fits(&self, minted: &Minted) -> Result<(), Refused> {
         if minted.principal != self.state().minted.principal {
-            let message = "this is the sign-in of another person";
+            let message = "this sign-in belongs to another user";
             return Err(Refused::Forbidden(message.into()));
         }
         match self.ask.lacking(&minted.rights) {

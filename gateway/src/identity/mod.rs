@@ -177,7 +177,7 @@ impl Identity {
     fn issued_before(&self, failed: Failed, key: &[u8; 32]) -> Result<Issued, Refused> {
         let minted = match &failed {
             Failed::Away { why, .. } => {
-                tracing::warn!(%why, "the control plane is away");
+                tracing::warn!(%why, "the control plane cannot be reached");
                 self.shared.reuse.find(key, now())
             }
             Failed::Decided(_) | Failed::NotAccepted(_) => {

@@ -53,14 +53,14 @@ impl Failed {
     pub(super) fn refused(self) -> Refused {
         match self {
             Self::Decided(refused) | Self::NotAccepted(refused) => refused,
-            Self::ActorRefused => {
-                Refused::Unavailable("the gateway may not act for people at the moment".into())
-            }
+            Self::ActorRefused => Refused::Unavailable(
+                "the gateway is not allowed to act for users at the moment".into(),
+            ),
             Self::Away { .. } => {
                 Refused::Unavailable("signing in is not possible at the moment".into())
             }
             Self::Undecided(_) => {
-                Refused::Unavailable("the sign-in could not be judged; try again".into())
+                Refused::Unavailable("the sign-in could not be checked; try again".into())
             }
         }
     }

@@ -144,7 +144,7 @@ pub(super) fn parse(text: &str) -> Result<Scope, ScopeRefused> {
         require(
             felix_model::Namespace::new(namespace).is_ok(),
             "namespaces",
-            || format!("{namespace:?} is no name of a namespace"),
+            || format!("{namespace:?} is not a valid namespace name"),
         )?;
     }
     let most = file.limits.max_payload_bytes;
@@ -237,12 +237,12 @@ fn resource(at: &str, part: &ResourcePart) -> Result<Resource, ScopeRefused> {
     require(
         felix_model::StreamName::new(&sample).is_ok(),
         format!("{at}.name"),
-        || format!("{name:?} makes no name of a stream or cache"),
+        || format!("{name:?} does not give a valid stream or cache name"),
     )?;
     require(
         part.write_burst.is_none() || part.writes_per_s.is_some(),
         format!("{at}.write_burst"),
-        || "means nothing without writes_per_s".to_owned(),
+        || "needs writes_per_s".to_owned(),
     )?;
     let writes = part
         .writes_per_s
@@ -274,7 +274,7 @@ fn actions<const N: usize>(
         let place = known.iter().position(|name| name == action);
         let slot = place.and_then(|place| listed.get_mut(place));
         let Some(slot) = slot else {
-            let why = format!("{action:?} is none of {}", known.join(", "));
+            let why = format!("{action:?} is not one of {}", known.join(", "));
             return Err(ScopeRefused::Value { key, why });
         };
         require(!std::mem::replace(slot, true), key.as_str(), || {

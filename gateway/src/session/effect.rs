@@ -109,7 +109,10 @@ pub(super) fn tell(fault: Fault) -> Effect {
 }
 
 pub(super) fn unsupported(what: &str) -> Fault {
-    Fault::new(Code::Unsupported, format!("{what} was not agreed on"))
+    Fault::new(
+        Code::Unsupported,
+        format!("{what} was not negotiated in `join`"),
+    )
 }
 
 pub(super) fn allowed(

@@ -205,7 +205,7 @@ impl Join {
     /// The fault to close with.
     pub(crate) fn read(text: &str, field: &str) -> Result<Self, Fault> {
         let message: Map<String, Value> = serde_json::from_str(text).map_err(|error| {
-            Fault::bad_request(format!("the first message is no JSON object: {error}"))
+            Fault::bad_request(format!("the first message is not a JSON object: {error}"))
         })?;
         let word = |key: &str| match message.get(key) {
             None | Some(Value::Null) => Ok(None),
@@ -221,7 +221,7 @@ impl Join {
             Some(other) => {
                 let other = other.to_string();
                 let message = format!(
-                    "protocol {} is not spoken here; {} is",
+                    "protocol {} is not supported; use {}",
                     quoted(&other),
                     super::PROTOCOL
                 );
@@ -424,10 +424,10 @@ impl Message {
                 Ok(Self::Refresh { token })
             }
             "sign_out" => Ok(Self::SignOut),
-            "join" => Err(Fault::bad_request("there was a `join` already")),
+            "join" => Err(Fault::bad_request("this session has already joined")),
             other => Err(Fault::new(
                 Code::Unsupported,
-                format!("no message is called {:?}", quoted(other)),
+                format!("unknown message type {:?}", quoted(other)),
             )),
         }
     }
@@ -486,8 +486,8 @@ fn fields<'a, T: Deserialize<'a>>(kind: &str, text: &'a str) -> Result<T, Fault>
 
 fn payload(text: &str) -> Result<Bytes, Fault> {
     let decoded = STANDARD.decode(text);
-    let decoded =
-        decoded.map_err(|error| Fault::bad_request(format!("`payload` is no base64: {error}")))?;
+    let decoded = decoded
+        .map_err(|error| Fault::bad_request(format!("`payload` is not valid base64: {error}")))?;
     Ok(decoded.into())
 }
 

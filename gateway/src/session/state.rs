@@ -309,7 +309,7 @@ impl Session {
             Message::Refresh { token } => {
                 self.needs(Feature::Refresh, "refresh", None)?;
                 if self.refreshing {
-                    let message = "a newer sign-in is being judged already";
+                    let message = "a newer sign-in is already being checked";
                     return Err(tell(Fault::bad_request(message)));
                 }
                 self.begin(now, Fault::new(Code::Unavailable, ""))?;
@@ -384,7 +384,7 @@ impl Session {
 
     fn read(&mut self, ask: Ask, id: u64) -> Heard {
         if self.reads >= READS_WAITING_MAX {
-            let message = format!("{READS_WAITING_MAX} reads wait already");
+            let message = format!("{READS_WAITING_MAX} reads are already waiting");
             return Err(tell(Fault::new(Code::ReadFailed, message).id(Some(id))));
         }
         self.reads += 1;
@@ -482,7 +482,7 @@ impl Session {
 
     fn over(&self, over: Over, mut fault: Fault) -> Fault {
         fault.message = format!(
-            "too much at once; the next may come in {} ms",
+            "rate limit reached; try again in {} ms",
             over.wait.as_millis()
         );
         if self.features.has(Feature::RateLimited) {

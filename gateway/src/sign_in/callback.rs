@@ -34,7 +34,7 @@ impl SignIn {
             .pending()
             .take(&state, browser.as_ref(), Instant::now());
         let login = taken.map_err(|refused| {
-            tracing::info!(%refused, "an answer of the provider is not taken");
+            tracing::info!(%refused, "refused a sign-in callback");
             bad(&format!("{refused}; begin at /auth/login\n"))
         })?;
         let failed = |failed: ProviderFailed| {
@@ -59,7 +59,7 @@ impl SignIn {
         let tokens = redeemed.map_err(failed)?;
         let no_id_token = || failed(ProviderFailed::Invalid("it holds no ID token".into()));
         let user = tokens.user.ok_or_else(no_id_token)?;
-        tracing::info!("somebody signed in");
+        tracing::info!("a user signed in");
         // Always under a new name: whatever this browser held before is worth nothing now.
         if let Some(before) = session_of(&request.headers) {
             self.sessions.end(&before);

@@ -56,7 +56,9 @@ impl SignIn {
             return unusable("the request names no host\n");
         };
         if own.starts_with("http://") && !seen.is_loopback() {
-            return unusable("signing in here needs https: browsers keep the cookie on no other\n");
+            return unusable(
+                "signing in here needs https: browsers do not keep the cookie over http\n",
+            );
         }
         Ok(format!("{own}{path}"))
     }
@@ -92,6 +94,6 @@ pub(super) fn refusal(failed: &ProviderFailed) -> Response {
 }
 
 pub(super) fn no_randomness(error: &getrandom::Error) -> Response {
-    tracing::error!(%error, "nobody can sign in");
+    tracing::error!(%error, "sign-in is unavailable: no random bytes");
     answer(StatusCode::INTERNAL_SERVER_ERROR, "no randomness\n")
 }

@@ -30,7 +30,7 @@ pub(super) struct Login {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NotTaken {
     /// No such login, or no longer: it was finished, given up, or never begun here.
-    #[error("there is no login under way that this answers")]
+    #[error("this answer matches no login in progress")]
     Unknown,
     /// Another browser began it.
     #[error("this login was begun in another browser")]

@@ -76,7 +76,7 @@ impl Session {
                 state.until,
             )
         };
-        let over = || Refused::SignedOut("the sign-in ran out".into());
+        let over = || Refused::SignedOut("the sign-in has expired".into());
         let stands = now() < until;
         let Some(refresh) = refresh else {
             return stands.then_some(held).ok_or_else(over);
@@ -96,12 +96,12 @@ impl Session {
             }
             // Other refusals are about the gateway's client, not about the user.
             Err(ProviderFailed::Refused(word)) if felix_auth::oidc::needs_sign_in(&word) => {
-                tracing::info!("a sign-in is over: the provider does not renew it");
+                tracing::info!("a sign-in ended: the provider refused to renew it");
                 self.end();
                 Err(over())
             }
             Err(failed) => {
-                tracing::warn!(%failed, "a sign-in is not renewed now");
+                tracing::warn!(%failed, "could not renew a sign-in");
                 let message = "the sign-in cannot be renewed at the moment";
                 let away = || Refused::Unavailable(message.into());
                 stands.then_some(held).ok_or_else(away)

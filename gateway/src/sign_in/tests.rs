@@ -66,7 +66,7 @@ async fn a_missing_mismatched_or_reused_state_is_refused() {
     for (query, says) in [
         (format!("code={code}"), "which login"),
         (format!("code={code}&state="), "empty"),
-        (format!("code={code}&state=guessed"), "no login under way"),
+        (format!("code={code}&state=guessed"), "no login in progress"),
         (
             format!("code={code}&state={0}&state={0}", asked["state"]),
             "twice",
@@ -87,7 +87,12 @@ async fn a_missing_mismatched_or_reused_state_is_refused() {
         browser.get(&bench, &back).await.status(),
         StatusCode::SEE_OTHER
     );
-    refused(browser.get(&bench, &back).await, bad, "no login under way").await;
+    refused(
+        browser.get(&bench, &back).await,
+        bad,
+        "no login in progress",
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -274,7 +279,7 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
         secrets
     };
     let said = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
-    assert!(said.contains("somebody signed in"), "{said}");
+    assert!(said.contains("a user signed in"), "{said}");
     for line in said.lines().filter(|line| line.contains("felix_gateway")) {
         for secret in &secrets {
             assert!(!line.contains(secret.as_str()), "{line}");

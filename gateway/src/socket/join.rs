@@ -70,7 +70,7 @@ pub(super) async fn join(
         Some(text) => tokio::select! {
             () = app.draining.cancelled() => return Err(Goodbye::GoingAway),
             admitted = tokio::time::timeout(JOIN_TIMEOUT, admit(app, caller, &text)) => {
-                let late = |_| Fault::new(Code::Unavailable, "it took too long to let you in");
+                let late = |_| Fault::new(Code::Unavailable, "the join timed out");
                 admitted.map_err(late).flatten()
             }
         },
@@ -296,9 +296,9 @@ impl Asks {
         }
         let name = resource.name_in(value);
         let text = format!("{action}:{kind}:{tenant}/{namespace}/{name}");
-        let permission: Permission = text
-            .parse()
-            .map_err(|error| Fault::bad_request(format!("{name:?} can be no name: {error}")))?;
+        let permission: Permission = text.parse().map_err(|error| {
+            Fault::bad_request(format!("{name:?} is not a valid name: {error}"))
+        })?;
         let list = match resource.optional {
             true => &mut self.optional,
             false => &mut self.required,

@@ -42,7 +42,7 @@ pub(super) async fn leave(
 
 async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
     let told: Map<String, Value> = serde_json::from_slice(body)
-        .map_err(|error| Fault::bad_request(format!("the body is no JSON object: {error}")))?;
+        .map_err(|error| Fault::bad_request(format!("the body is not a JSON object: {error}")))?;
     let word = |key: &str| told.get(key).and_then(Value::as_str);
     let plain = |key: &str| {
         let word = word(key).filter(|word| is_plain(word));
@@ -70,7 +70,7 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
     let permission = format!("cache.write:cache:{tenant}/{namespace}/{name}");
     let permission = permission
         .parse()
-        .map_err(|error| Fault::bad_request(format!("{name:?} can be no name: {error}")))?;
+        .map_err(|error| Fault::bad_request(format!("{name:?} is not a valid name: {error}")))?;
     let ask = Ask::Exactly {
         required: vec![permission],
         optional: Vec::new(),

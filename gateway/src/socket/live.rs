@@ -360,7 +360,7 @@ impl Live {
             }
         };
         if tokio::time::timeout(most, finished).await.is_err() {
-            tracing::warn!("writes of a browser that left were not answered in time");
+            tracing::warn!("a disconnected browser's writes were not answered in time");
         }
     }
 }

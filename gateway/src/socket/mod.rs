@@ -60,9 +60,9 @@ impl Goodbye {
         let (code, reason) = match self {
             Self::GoingAway => (1001, "the gateway stops"),
             Self::Policy(reason) => (1008, *reason),
-            Self::TooLarge => (1009, "a message is larger than any payload may be"),
+            Self::TooLarge => (1009, "the message is over the size limit"),
             Self::SignedOut(reason) => (4001, reason.as_str()),
-            Self::DeadPeer => (4002, "nothing was heard for too long"),
+            Self::DeadPeer => (4002, "the browser stopped responding"),
             Self::Gone => return None,
         };
         Some(CloseFrame {

@@ -266,7 +266,7 @@ async fn hand_over(feed: &Feed, refused: Option<ReadFailed>) -> Result<Option<Su
     loop {
         let next = feed.lock().subscribers.next_owner();
         let Some((id, client)) = next else {
-            let nobody = || "nobody may read this stream any more".to_owned();
+            let nobody = || "no subscriber is still allowed to read this stream".to_owned();
             return Err(End::Over {
                 why: why.unwrap_or_else(nobody),
             });
@@ -280,7 +280,7 @@ async fn hand_over(feed: &Feed, refused: Option<ReadFailed>) -> Result<Option<Su
             Ok(attached) => return Ok(Some(attached)),
             Err(ReadFailed::TooOld { oldest, .. }) => return Err(End::Trimmed { oldest }),
             Err(failed) => {
-                tracing::debug!(stream = feed.key.name, %failed, "a shared subscription goes on with another token");
+                tracing::debug!(stream = feed.key.name, %failed, "a shared subscription switched to another user's token");
                 feed.lock().subscribers.pass_over(id);
                 why = Some(failed.to_string());
             }

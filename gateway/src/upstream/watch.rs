@@ -71,7 +71,7 @@ async fn begin(wanted: &Wanted, watches: &Arc<Watches>) -> (Utf8Bytes, Stage) {
 }
 
 /// What a browser is told that took changes too slowly. What the cache holds is told anew when it watches again.
-const LOST: &str = "changes were lost; watch again for what there is";
+const LOST: &str = "changes were lost; watch again to get the current values";
 
 async fn follow(
     mut watcher: Watcher,

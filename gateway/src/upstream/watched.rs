@@ -374,14 +374,14 @@ async fn run(shared: Arc<Shared>, watches: Arc<Watches>) {
     let why = loop {
         let next = shared.lock().subscribers.next_owner();
         let Some((id, cache)) = next else {
-            let nobody = || "nobody may watch this cache any more".to_owned();
+            let nobody = || "no watcher is still allowed to read this cache".to_owned();
             break why.unwrap_or_else(nobody);
         };
         match carry(&shared, id, &cache).await {
             Stopped::Left | Stopped::Again => {}
             Stopped::Failed(failed) => {
                 let name = &shared.key.name;
-                tracing::debug!(cache = name, %failed, "a shared watch goes on with another token");
+                tracing::debug!(cache = name, %failed, "a shared watch switched to another user's token");
                 why = Some(failed.to_string());
                 shared.lock().subscribers.pass_over(id);
             }

@@ -334,7 +334,7 @@ fn refused(text: &str) -> Response {
 fn out_of_order() -> Response {
     (
         StatusCode::INTERNAL_SERVER_ERROR,
-        "no randomness, or no signature",
+        "cannot generate or sign a token",
     )
         .into_response()
 }

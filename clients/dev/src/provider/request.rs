@@ -72,13 +72,13 @@ pub(super) enum Denied {
     RequestObject,
     #[error("`request_uri` is not supported")]
     RequestUri,
-    #[error("`prompt=none` goes with nothing else")]
+    #[error("`prompt=none` cannot be combined with other values")]
     Prompt,
     #[error("nobody is signed in here; `prompt=none` needs a `login_hint` that names somebody")]
     LoginRequired,
-    #[error("the name is nobody's")]
+    #[error("the name is not valid")]
     Nobody,
-    #[error("the person went back")]
+    #[error("the user cancelled")]
     Cancelled,
 }
 

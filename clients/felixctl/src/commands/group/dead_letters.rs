@@ -119,7 +119,7 @@ async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Resul
         None => Ok(()),
         Some(offset) => Err(Failure::new(
             Exit::NotFound,
-            format!("{offset} is no dead letter of {}", args.group),
+            format!("{offset} is not a dead letter of {}", args.group),
         )
         .with_code("not_a_dead_letter")),
     }

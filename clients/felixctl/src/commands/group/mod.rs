@@ -371,7 +371,7 @@ fn claim(text: &str) -> Result<Claim, Failure> {
     match (offset.parse(), attempts.parse()) {
         (Ok(offset), Ok(attempts)) => Ok(Claim { offset, attempts }),
         _ => Err(Failure::usage(format!(
-            "{text:?} is no record; write OFFSET or OFFSET:ATTEMPT"
+            "{text:?} is not a record; write OFFSET or OFFSET:ATTEMPT"
         ))),
     }
 }
