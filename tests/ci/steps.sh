@@ -34,6 +34,7 @@ step model              full  cpu      15 'cc spin' tests/model/run
 
 step compat-data        quick clients   5 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
+step manual             quick clients   5 programs python3 tests/docs/commands.py "$bin"
 step python-client      quick clients  15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"

@@ -1,0 +1,86 @@
+"""Checks that docs/reference/commands.md matches felixctl's help, and that the manual uses only real commands and flags.
+
+    python tests/docs/commands.py DIRECTORY_OF_OUR_PROGRAMS [--write]
+"""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = ROOT / "docs/reference/commands.md"
+HEAD = """# Commands
+
+This table is generated from `felixctl --help`. Add `--help` to a command for its options and examples.
+
+| command | what it does | its own options |
+|---|---|---|
+"""
+# These pass their arguments on to another program.
+LAUNCHERS = {"pipeline"}
+
+
+@dataclass
+class Command:
+    usage: str
+    summary: str
+    flags: list[str]
+    subcommands: dict[str, "Command"]
+
+
+def describe(words: list[str]) -> Command:
+    text = subprocess.check_output([Path(sys.argv[1], "felixctl"), *words, "--help"], text=True, env={})
+    listed = re.findall(r"^  ([\w-]+)", text.partition("\nCommands:\n")[2].partition("\n\n")[0], re.M)
+    return Command(
+        usage=text.partition("Usage: ")[2].partition("\n")[0].replace(" [OPTIONS]", ""),
+        summary=" ".join(text.partition("\n\n")[0].split()),
+        flags=re.findall(r"^  (?:-\w, |    )(--[\w-]+)", text, re.M),
+        subcommands={name: describe([*words, name]) for name in listed if name != "help" and name not in LAUNCHERS},
+    )
+
+
+def rows(command: Command, inherited: list[str]) -> Iterator[str]:
+    for subcommand in command.subcommands.values():
+        if subcommand.subcommands:
+            yield from rows(subcommand, inherited)
+            continue
+        flags = " ".join(f"`{flag}`" for flag in subcommand.flags if flag not in inherited)
+        cells = (f"`{subcommand.usage.removeprefix('felixctl ')}`", subcommand.summary, flags)
+        yield "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
+
+
+def mistakes(page: Path, root: Command) -> Iterator[str]:
+    """Finds commands and flags in a page's code that felixctl does not have."""
+    text = page.read_text().replace("\\\n", " ")
+    blocks = re.findall(r"^ *```.*?\n(.*?)^ *```", text, re.M | re.S)
+    for code in blocks + re.findall(r"^    .*|`felixctl [^`\n]*`", text, re.M):
+        unquoted = re.sub(r"'[^'\n]*'|\"[^\"\n]*\"|#.*", "X", code)
+        for line in re.findall(r"(?<![\w./-])(?<!-p )felixctl ([a-z][^\n|&;`)]*)", unquoted):
+            command, words = root, line.partition(" -- ")[0].split()
+            if words[0] in LAUNCHERS:
+                continue
+            while words and words[0] in command.subcommands:
+                command = command.subcommands[words.pop(0)]
+            unknown = [flag for flag in re.findall(r"--[\w-]+", " ".join(words)) if flag not in command.flags + root.flags]
+            if command.subcommands:
+                unknown = words[:1] if words and re.fullmatch(r"[a-z][a-z-]*", words[0]) else []
+            yield from (f"{page.relative_to(ROOT)}: `felixctl {line.strip()}` has no {word}" for word in unknown)
+
+
+def main() -> int:
+    root = describe([])
+    table = HEAD + "".join(rows(root, root.flags))
+    if "--write" in sys.argv:
+        PAGE.write_text(table)
+    problems = [] if PAGE.read_text() == table else [f"{PAGE.relative_to(ROOT)} is out of date; run this with --write."]
+    pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    problems += sorted({mistake for page in pages for mistake in mistakes(page, root)})
+    print(*problems, sep="\n")
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
