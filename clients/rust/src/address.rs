@@ -30,10 +30,7 @@ impl FromStr for Address {
 
     fn from_str(text: &str) -> Result<Self, NotAnAddress> {
         if let Ok(number) = text.parse::<SocketAddr>() {
-            return Ok(Self {
-                host: Host::Number(number.ip()),
-                port: number.port(),
-            });
+            return Ok(number.into());
         }
         let (name, port) = text.rsplit_once(':').ok_or(NotAnAddress)?;
         let port = port.parse().map_err(|_| NotAnAddress)?;
@@ -45,6 +42,15 @@ impl FromStr for Address {
             host: Host::Name(name.into()),
             port,
         })
+    }
+}
+
+impl From<SocketAddr> for Address {
+    fn from(number: SocketAddr) -> Self {
+        Self {
+            host: Host::Number(number.ip()),
+            port: number.port(),
+        }
     }
 }
 

@@ -4,18 +4,19 @@
 //! Brokers given by the user stay candidates for good; those learned from a broker are replaced by what is learned
 //! next. A broker that failed is tried last.
 
+mod liveness;
 mod over;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use felix_wire::error::Code;
-use felix_wire::message::Message;
 use felix_wire::negotiate::Features;
 use quinn::Connection;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,7 +29,7 @@ use crate::error::{Attempt, ConnectFailed};
 use crate::flight::{Finally, Flight};
 use crate::link::{Link, PUBLISHES, PipeLimits};
 use crate::publish::{Pipe, TokenUsed};
-use crate::session::{NotAsked, Opened, Wants, ask, is_about_token, open};
+use crate::session::{NotAsked, Opened, is_about_token, open};
 use crate::transport::{Transport, judgement};
 
 /// Pause before the next address is dialled beside one that has not answered.
@@ -40,6 +41,8 @@ pub(crate) struct Brokers {
     pub(crate) config: Config,
     way: Way,
     state: Mutex<State>,
+    /// Every address that the cluster has listed as live at some time.
+    advertised: watch::Sender<BTreeSet<Address>>,
 }
 
 type Made = Result<Arc<Link>, ConnectFailed>;
@@ -55,6 +58,13 @@ struct State {
     seeking: BTreeMap<usize, Flight<Made>>,
     dialling: BTreeMap<(Address, usize), Flight<Made>>,
     closed: bool,
+}
+
+impl State {
+    fn live_link(&self, broker: &Address, slot: usize) -> Option<Arc<Link>> {
+        let link = self.links.get(&(broker.clone(), slot))?;
+        link.is_alive().then(|| Arc::clone(link))
+    }
 }
 
 /// Whether a failure ends the search.
@@ -75,6 +85,7 @@ impl Brokers {
             config,
             way: Way::Dial(Box::new(transport)),
             state,
+            advertised: watch::Sender::default(),
         })
     }
 
@@ -124,8 +135,8 @@ impl Brokers {
                 if state.closed {
                     return Err(ConnectFailed::Closed);
                 }
-                if let Some(link) = state.links.get(&key).filter(|link| link.is_alive()) {
-                    return Ok(Arc::clone(link));
+                if let Some(link) = state.live_link(&candidate.address, slot) {
+                    return Ok(link);
                 }
                 let dial = || Flight::launch(Arc::clone(self).dial_once(candidate, slot));
                 state.dialling.entry(key).or_insert_with(dial).clone()
@@ -140,12 +151,22 @@ impl Brokers {
     async fn dial_once(self: Arc<Self>, candidate: Candidate, slot: usize) -> Made {
         let key = (candidate.address.clone(), slot);
         let _landed = Finally(|| drop(self.lock().dialling.remove(&key)));
-        self.dial(&candidate, slot)
-            .await
-            .map_err(|failed| match failed {
-                DialFailed::Final(failed) => failed,
-                DialFailed::Attempt(attempt) => ConnectFailed::nowhere(vec![attempt]),
-            })
+        let address = &candidate.address;
+        // For a moment after a leader has died, the others still redirect to it.
+        let dialled = tokio::select! {
+            dialled = self.dial(&candidate, slot) => dialled,
+            () = self.until_marked_down(address, slot) => {
+                Err(attempt(address, "the broker is down".to_owned()))
+            }
+        };
+        let link = dialled.map_err(|failed| match failed {
+            DialFailed::Final(failed) => failed,
+            DialFailed::Attempt(attempt) => ConnectFailed::nowhere(vec![attempt]),
+        })?;
+        if !self.advertised.borrow().contains(address) {
+            self.learn(&link);
+        }
+        Ok(link)
     }
 
     /// The publish stream to the entry broker.
@@ -270,6 +291,9 @@ impl Brokers {
         candidate: &Candidate,
         slot: usize,
     ) -> Result<Arc<Link>, DialFailed> {
+        if let Some(link) = self.lock().live_link(&candidate.address, slot) {
+            return Ok(link);
+        }
         let dialled = timeout(self.config.connect_timeout, self.connect(candidate, slot)).await;
         let connected = dialled.unwrap_or_else(|_| {
             let limit = self.config.connect_timeout.as_secs_f64();
@@ -282,6 +306,13 @@ impl Brokers {
         let mut state = self.lock();
         if state.closed {
             return Err(DialFailed::Final(ConnectFailed::Closed));
+        }
+        // Replacing a connection would close it, and leave the writes on it in doubt.
+        if let Some(earlier) = state.live_link(&candidate.address, slot) {
+            return Ok(earlier);
+        }
+        if matches!(self.way, Way::Dial(_)) {
+            self.monitor(&link, slot);
         }
         state.links.retain(|_, link| link.is_alive());
         state
@@ -358,27 +389,20 @@ impl Brokers {
     fn entered(self: &Arc<Self>, slot: usize, link: &Arc<Link>) {
         tracing::debug!(broker = %link.broker, slot, "connected");
         self.lock().entry.insert(slot, Arc::clone(link));
-        if slot == 0 && link.granted.features.contains(Features::TOPOLOGY) {
-            let (this, link) = (Arc::clone(self), Arc::clone(link));
-            tokio::spawn(async move { this.learn(&link).await });
+        if slot == 0 {
+            self.learn(link);
         }
     }
 
     /// Asks the broker for the others. Not knowing them is no failure.
-    async fn learn(&self, link: &Link) {
-        let Ok(token) = self.config.token.token().await else {
-            return;
-        };
-        let auth = Wants::default().auth(self.config.tenant.as_str(), &token);
-        let asked = ask(&link.connection, auth, Message::Topology);
-        if let Ok(Ok((_, Message::TopologyView(view)))) =
-            timeout(self.config.request_timeout, asked).await
-        {
-            let learned = view
-                .brokers
-                .iter()
-                .filter_map(|broker| broker.addr.parse().ok());
-            self.lock().candidates.learn(learned.collect());
+    fn learn(self: &Arc<Self>, link: &Arc<Link>) {
+        if link.granted.features.contains(Features::TOPOLOGY) {
+            let (this, link) = (Arc::clone(self), Arc::clone(link));
+            tokio::spawn(async move {
+                if let Some(live) = this.topology(&link).await {
+                    this.lock().candidates.learn(live);
+                }
+            });
         }
     }
 

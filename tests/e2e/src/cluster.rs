@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use felix_client::Client;
+use felix_client::{Client, IdempotentProducer};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::process::{Child, Command};
@@ -156,27 +156,39 @@ impl Drop for Broker {
     }
 }
 
-/// Kills a stream's leader `count` times. Returns, sorted, how long a publisher at another broker waited each time.
-pub async fn failover_pauses(home: Home, count: u32) -> Outcome<Vec<Duration>> {
+/// Kills a stream's leader `count` times. Returns, sorted, how long two publishers waited each time: one that
+/// was connected to a survivor, and one that was connected to the leader.
+pub async fn failover_pauses(home: Home, count: u32) -> Outcome<[Vec<Duration>; 2]> {
     let mut cluster = Cluster::start(home).await?;
-    let mut pauses = Vec::new();
+    let mut pauses = [Vec::new(), Vec::new()];
     for _ in 0..count {
         let leader = cluster.in_sync("orders").await?;
-        let client = cluster.client((leader + 1) % 3).await?;
-        let producer = client.idempotent_producer("orders").await?;
-        producer.publish("before").await?;
+        let connect = async |broker| {
+            let client = cluster.client(broker).await?;
+            let producer = client.idempotent_producer("orders").await?;
+            producer.publish("before").await?;
+            Outcome::Ok(producer)
+        };
+        let (at_survivor, at_leader) = (connect((leader + 1) % 3).await?, connect(leader).await?);
         let broker = cluster.brokers.get_mut(leader).ok_or("no such broker")?;
         let killed = std::time::Instant::now();
         broker.kill().await?;
-        producer.publish("after").await?;
-        pauses.push(killed.elapsed());
+        let pause = async |producer: IdempotentProducer| {
+            producer.publish("after").await.map(|_| killed.elapsed())
+        };
+        let waited = tokio::try_join!(pause(at_survivor), pause(at_leader))?;
+        pauses[0].push(waited.0);
+        pauses[1].push(waited.1);
         broker.restart()?;
     }
-    if cluster.home.payloads("orders").await? != ["before", "after"].repeat(pauses.len()) {
+    let expected = ["before", "before", "after", "after"].repeat(count as usize);
+    if cluster.home.payloads("orders").await? != expected {
         return Err("records were lost or repeated".into());
     }
-    pauses.sort();
-    Ok(pauses)
+    Ok(pauses.map(|mut pauses| {
+        pauses.sort();
+        pauses
+    }))
 }
 
 /// Repeats `attempt` until it succeeds. After [`PATIENCE`] its last error is returned.

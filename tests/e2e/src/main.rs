@@ -188,8 +188,12 @@ async fn failover(count: u32) -> Result<(), String> {
     let pauses = felix_e2e::cluster::failover_pauses(home()?, count)
         .await
         .map_err(|error| error.to_string())?;
-    if let (Some(median), Some(longest)) = (pauses.get(pauses.len() / 2), pauses.last()) {
-        println!("{count} kills: median pause {median:.2?}, longest {longest:.2?}");
+    for (entry, pauses) in ["a survivor", "the leader"].into_iter().zip(pauses) {
+        if let (Some(median), Some(longest)) = (pauses.get(pauses.len() / 2), pauses.last()) {
+            println!(
+                "{count} kills, publisher at {entry}: median pause {median:.2?}, longest {longest:.2?}"
+            );
+        }
     }
     Ok(())
 }

@@ -5,7 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use felix_client::{
-    CacheFailed, Claim, Client, Condition, ListOptions, PollOptions, Record, Retry, Subscription,
+    CacheFailed, Claim, Client, Condition, ListOptions, PollOptions, Receipt, Record, Retry,
+    Subscription,
 };
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
@@ -411,5 +412,112 @@ async fn a_follower_takes_over_producers_and_commits_from_below_its_snapshot() -
         until(async || Ok(commit().await?)).await?.offset,
         paid.offset
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_client_of_the_killed_leader_goes_on_with_everything_it_had_open() -> Outcome {
+    everything_follows_the_leader(Signal::KILL).await
+}
+
+#[tokio::test]
+async fn a_client_of_the_paused_leader_goes_on_with_everything_it_had_open() -> Outcome {
+    everything_follows_the_leader(Signal::STOP).await
+}
+
+/// Both shards of `t` and all of `c` are in use, so the lost broker leads some and follows others.
+async fn everything_follows_the_leader(fault: Signal) -> Outcome {
+    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    cluster.run("stream create t --shards 2").await?;
+    cluster.run("cache create c --shards 3").await?;
+    let leader = cluster.in_sync("t").await?;
+    let client = cluster.client(leader).await?;
+    let (cache, counter) = (client.cache("c")?, client.counter("c")?);
+    let mut watch = cache.watch_prefix("key-").await?;
+    let mut live = client.subscribe_all("t").from_earliest().await?;
+    let producer = client.idempotent_producer("t").await?;
+    let numbers: Vec<_> = (0..20).map(|number| number.to_string()).collect();
+    let mut receipts: Vec<Receipt> = Vec::new();
+    for (index, number) in numbers.iter().enumerate() {
+        if index == 10 {
+            // Everything so far is acknowledged, and nothing after it can be before the failover.
+            for receipt in receipts.drain(..) {
+                receipt.await?;
+            }
+            cluster.brokers[leader].signal(fault)?;
+        }
+        for shard in 0..2 {
+            receipts.push(producer.clone().shard(shard).send(number.clone()).await?);
+        }
+    }
+    let counted = async {
+        for number in &numbers {
+            counter.add_once("n", 1, number.clone()).await?;
+            cache.put(&format!("key-{number}"), "set").await?;
+        }
+        Outcome::Ok(())
+    };
+    timeout(PATIENCE, counted).await??;
+    for receipt in receipts {
+        timeout(PATIENCE, receipt).await??;
+    }
+
+    let mut read = [Vec::new(), Vec::new()];
+    for _ in 0..2 * numbers.len() {
+        let event = timeout(PATIENCE, live.next()).await??.ok_or("ended")?;
+        read[event.shard as usize].push(event.payload);
+    }
+    assert_eq!(read[0], numbers);
+    assert_eq!(read[1], numbers);
+    let mut changed = std::collections::BTreeSet::new();
+    for _ in &numbers {
+        let change = timeout(PATIENCE, watch.next()).await??.ok_or("ended")?;
+        assert!(changed.insert(change.key), "a change came twice");
+    }
+    assert_eq!(counter.get("n").await?, Some(20));
+    let stored = cluster.home.payloads("t").await?;
+    assert_eq!(stored.len(), 2 * numbers.len());
+    Ok(())
+}
+
+#[tokio::test]
+async fn claims_a_waiting_poll_a_schedule_and_a_commit_outlive_the_leader_they_began_at() -> Outcome
+{
+    let (mut cluster, leader, _) = start().await?;
+    let client = cluster.client(leader).await?;
+    client.publish_batch("s", ["job"; 10]).await?;
+    let group = client.group("s", "g")?;
+    let options = PollOptions {
+        wait: Duration::from_secs(20),
+        visibility: 10 * PATIENCE,
+        ..PollOptions::default()
+    };
+    let mut claims = Vec::new();
+    while claims.len() < 10 {
+        let jobs = group.poll(0, &options).await?;
+        claims.extend(jobs.iter().map(|job| Claim {
+            offset: job.offset,
+            attempts: job.attempts,
+        }));
+    }
+    let idle = client.group("s", "idle")?;
+    let mut worker = idle.worker("w").await?;
+    for _ in 0..10 {
+        timeout(PATIENCE, worker.next()).await??.ack().await?;
+    }
+    let waiting = tokio::spawn(async move { worker.next().await.map(|job| job.value.clone()) });
+
+    cluster.brokers[leader].kill().await?;
+
+    assert!(group.ack(0, &claims, None).await?.is_empty());
+    let due = SystemTime::now();
+    client.schedule("s")?.add(due, "due").await?;
+    let next = timeout(PATIENCE, waiting).await???;
+    assert_eq!(next.as_deref(), Some(&b"due"[..]));
+    let jobs = group.poll(0, &options).await?;
+    let values: Vec<_> = jobs.iter().map(|job| job.value.as_deref()).collect();
+    assert_eq!(values, [Some(&b"due"[..])]);
+    client.commit("s", "order", "paid").once("r").await?;
+    assert_eq!(cluster.home.payloads("s").await?[10..], ["due", "paid"]);
     Ok(())
 }

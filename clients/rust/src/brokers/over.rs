@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use felix_wire::extension::Extension;
 use quinn::Connection;
+use tokio::sync::watch;
 
 use super::{Brokers, DialFailed, State, attempt};
 use crate::address::Address;
@@ -52,6 +53,7 @@ impl Brokers {
                 candidates,
                 ..State::default()
             }),
+            advertised: watch::Sender::default(),
         })
     }
 

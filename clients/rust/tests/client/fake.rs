@@ -107,6 +107,12 @@ impl FakeBroker {
         self.endpoint.local_addr().unwrap().to_string()
     }
 
+    /// Its clients hear nothing from now on: it still receives on its port, but sends from another.
+    pub(crate) fn mute(&self) {
+        let elsewhere = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        self.endpoint.rebind(elsewhere).unwrap();
+    }
+
     /// A client for this broker, ready to connect.
     pub(crate) fn builder(&self) -> Builder {
         let quickly = ReconnectPolicy::default()

@@ -12,6 +12,8 @@ mod groups;
 #[cfg(test)]
 mod keeping;
 #[cfg(test)]
+mod liveness;
+#[cfg(test)]
 mod producer;
 #[cfg(test)]
 mod publish;

@@ -1,0 +1,196 @@
+//! Gives up on a dead broker sooner than the idle timeout does.
+//!
+//! Silence alone proves nothing on a busy machine, and closing a connection leaves its writes in doubt. So silence only
+//! makes the client ask another broker, and it gives up once the cluster has marked the silent one down. A broker that
+//! acknowledges packets causes no extra traffic, however long its answers take.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use felix_wire::message::Message;
+use quinn::{Connection, VarInt};
+use tokio::time::{sleep, timeout};
+
+use super::Brokers;
+use crate::address::Address;
+use crate::candidates::Candidate;
+use crate::link::Link;
+use crate::session::{Wants, ask};
+
+/// How often a connection is checked, and a second broker is asked during a silence.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The next broker is asked when one has not answered after this long.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Brokers {
+    /// The live brokers as one of them sees them, or `None` if it does not say.
+    pub(super) async fn topology(&self, link: &Link) -> Option<Vec<Address>> {
+        let token = self.config.token.token().await.ok()?;
+        let auth = Wants::default().auth(self.config.tenant.as_str(), &token);
+        let asked = ask(&link.connection, auth, Message::Topology);
+        let Ok(Ok((_, Message::TopologyView(view)))) =
+            timeout(self.config.request_timeout, asked).await
+        else {
+            return None;
+        };
+        let brokers = view.brokers.iter();
+        let live: Vec<Address> = brokers.filter_map(|it| it.addr.parse().ok()).collect();
+        self.advertised
+            .send_modify(|advertised| advertised.extend(live.iter().cloned()));
+        Some(live)
+    }
+
+    /// Closes the connection when its broker is silent and marked down. Sleeps while only one broker is known.
+    pub(super) fn monitor(self: &Arc<Self>, link: &Link, slot: usize) {
+        let (brokers, mut advertised) = (Arc::downgrade(self), self.advertised.subscribe());
+        let (connection, broker) = (link.connection.clone(), link.broker.clone());
+        tokio::spawn(async move {
+            let monitor = async {
+                advertised.wait_for(|known| known.len() > 1).await.ok()?;
+                until_dead(&brokers, &connection, &broker, slot).await
+            };
+            tokio::select! {
+                _ = connection.closed() => {}
+                Some(()) = monitor => {
+                    tracing::info!(%broker, "the broker is silent and marked down; leaving it");
+                    connection.close(VarInt::from_u32(0), b"marked down");
+                }
+            }
+        });
+    }
+
+    /// Returns once the cluster has marked this broker down.
+    pub(super) async fn until_marked_down(self: &Arc<Self>, broker: &Address, slot: usize) {
+        let mut unanswered = 0;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if self.is_marked_down(broker, slot, &mut unanswered).await {
+                return;
+            }
+        }
+    }
+
+    /// Asks one other broker. `unanswered` counts those that did not say, and selects the next.
+    async fn is_marked_down(
+        self: &Arc<Self>,
+        broker: &Address,
+        slot: usize,
+        unanswered: &mut usize,
+    ) -> bool {
+        let mut others: BTreeSet<Address> = self.advertised.borrow().clone();
+        // The cluster says nothing about an address that it never listed, such as a load balancer's.
+        if !others.remove(broker) {
+            return false;
+        }
+        let mut others = Vec::from_iter(others);
+        others.sort_by_key(|other| self.lock().live_link(other, slot).is_none());
+        let Some(address) = others.into_iter().cycle().nth(*unanswered) else {
+            return false;
+        };
+        let witness = Candidate {
+            address,
+            learned: true,
+        };
+        let asked = async {
+            let link = self.to_candidate(witness, slot).await.ok()?;
+            self.topology(&link).await
+        };
+        match timeout(WITNESS_TIMEOUT, asked).await {
+            Ok(Some(live)) if !live.is_empty() => !live.contains(broker),
+            Ok(_) | Err(_) => {
+                *unanswered += 1;
+                false
+            }
+        }
+    }
+}
+
+/// Returns once the broker is silent and marked down, or with `None` when the client is gone.
+async fn until_dead(
+    brokers: &Weak<Brokers>,
+    connection: &Connection,
+    broker: &Address,
+    slot: usize,
+) -> Option<()> {
+    let mut silence = Silence::default();
+    let mut unanswered = 0;
+    loop {
+        sleep(CHECK_INTERVAL + 2 * connection.rtt()).await;
+        if !silence.lasts(Traffic::of(connection)) {
+            continue;
+        }
+        let brokers = brokers.upgrade()?;
+        // The user may have called the broker by another name than the cluster does.
+        let listed = brokers.advertised.borrow().contains(broker);
+        let name = if listed {
+            broker.clone()
+        } else {
+            connection.remote_address().into()
+        };
+        if brokers.is_marked_down(&name, slot, &mut unanswered).await
+            && silence.lasts(Traffic::of(connection))
+        {
+            brokers.lock().candidates.put_last(broker);
+            return Some(());
+        }
+    }
+}
+
+/// Totals of one connection.
+#[derive(Clone, Copy, Debug, Default)]
+struct Traffic {
+    /// Frames that the peer's transport must acknowledge, including retransmissions and keep-alives.
+    sent: u64,
+    /// Datagrams of any kind.
+    received: u64,
+}
+
+impl Traffic {
+    fn of(connection: &Connection) -> Self {
+        let stats = connection.stats();
+        Self {
+            sent: stats.frame_tx.stream + stats.frame_tx.ping,
+            received: stats.udp_rx.datagrams,
+        }
+    }
+}
+
+/// Detects that something was sent and nothing came back for a whole check interval. Pure.
+#[derive(Debug, Default)]
+struct Silence {
+    last_heard: Traffic,
+    waiting: bool,
+}
+
+impl Silence {
+    fn lasts(&mut self, now: Traffic) -> bool {
+        if now.received != self.last_heard.received {
+            (self.last_heard, self.waiting) = (now, false);
+        }
+        std::mem::replace(&mut self.waiting, now.sent > self.last_heard.sent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn suspicions<const N: usize>(checks: [(u64, u64); N]) -> [bool; N] {
+        let mut silence = Silence::default();
+        checks.map(|(sent, received)| silence.lasts(Traffic { sent, received }))
+    }
+
+    #[test]
+    fn an_idle_connection_and_a_fresh_keep_alive_raise_no_suspicion() {
+        let checks = [(5, 5), (5, 5), (5, 5), (6, 5), (6, 6), (6, 6)];
+        assert_eq!(suspicions(checks), [false; 6]);
+    }
+
+    #[test]
+    fn a_suspicion_lasts_until_anything_arrives() {
+        let checks = [(5, 5), (8, 5), (9, 5), (9, 5), (9, 6)];
+        assert_eq!(suspicions(checks), [false, false, true, true, false]);
+    }
+}

@@ -1,0 +1,92 @@
+//! Leaving a broker that has gone silent.
+
+use felix_client::{Client, Retry};
+use felix_wire::Served;
+use felix_wire::message::{BrokerAddress, Message, NotLeader, TopologyView};
+use felix_wire::negotiate::Features;
+
+use super::fake::{Authority, FakeBroker, FakeConn, FakeStream, served};
+
+#[tokio::test]
+async fn a_silent_broker_is_left_only_once_another_reports_it_down() {
+    let authority = Authority::new();
+    let (entry, other) = (authority.broker(), authority.broker());
+    let both = [entry.address(), other.address()];
+    let (client, conn, _pipe) = connect(&entry, &both).await;
+
+    entry.mute();
+    let receipt = client.publisher("orders").unwrap().send("a").await.unwrap();
+    let (witness, mut pipe) = other.welcome().await;
+    tell_topology(&witness, &both).await;
+    tell_topology(&witness, &both).await;
+    assert_eq!(client.broker().as_ref(), both.first());
+    let closed = tokio::select! {
+        closed = conn.0.closed() => closed,
+        () = keep_telling(&witness, &both[1..]) => unreachable!(),
+    };
+
+    assert!(closed.to_string().contains("marked down"), "{closed}");
+    assert_eq!(receipt.await.unwrap_err().retry(), Retry::OutcomeUnknown);
+    // The connection to the other broker is kept, with whatever is in flight on it.
+    let (published, ()) = tokio::join!(client.publish("orders", "b"), async {
+        let id = pipe.publish_id().await;
+        pipe.ack(id, Some(0)).await;
+    });
+    assert_eq!(published.unwrap().offset, Some(0));
+}
+
+#[tokio::test]
+async fn a_redirect_to_a_dead_broker_is_given_up_once_it_is_reported_down() {
+    let authority = Authority::new();
+    let (entry, dead) = (authority.broker(), authority.broker());
+    let both = [entry.address(), dead.address()];
+    let (client, conn, _pipe) = connect(&entry, &both).await;
+
+    let subscribing = tokio::spawn(client.subscribe("orders").into_future());
+    let (_, mut stream) = conn.subscribe().await;
+    let redirect = NotLeader {
+        node_id: "dead".to_owned(),
+        addr: Some(dead.address()),
+        generation: 1,
+    };
+    stream.say(redirect).await;
+    tell_topology(&conn, &both[..1]).await;
+
+    conn.serve(1, Some(0)).await;
+    subscribing.await.unwrap().unwrap();
+}
+
+/// Connects a client that has learned these addresses.
+async fn connect(entry: &FakeBroker, live: &[String]) -> (Client, FakeConn, FakeStream) {
+    let accept = async {
+        let conn = entry.accept().await;
+        let with_topology = Served {
+            features: Features::ALL,
+            ..served()
+        };
+        let pipe = conn.welcome_with(&with_topology).await;
+        tell_topology(&conn, live).await;
+        (conn, pipe)
+    };
+    let (client, (conn, pipe)) = tokio::join!(entry.builder().connect(), accept);
+    (client.unwrap(), conn, pipe)
+}
+
+async fn keep_telling(conn: &FakeConn, live: &[String]) {
+    loop {
+        tell_topology(conn, live).await;
+    }
+}
+
+async fn tell_topology(conn: &FakeConn, live: &[String]) {
+    let (request, mut stream) = conn.asked().await;
+    assert_eq!(request, Message::Topology);
+    let listed = live.iter().map(|address| BrokerAddress {
+        node_id: address.clone(),
+        addr: address.clone(),
+    });
+    let brokers = listed.collect();
+    stream.say(TopologyView { brokers }).await;
+    // The client has read the view once it has let go of the stream.
+    stream.stopped().await;
+}
