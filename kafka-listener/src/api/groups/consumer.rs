@@ -22,15 +22,17 @@ use uuid::Uuid;
 
 use super::super::once::once;
 use super::super::{Ctx, Head, metadata, text, utf8};
-use super::{call, call_each, millis, narrow, said, told};
+use super::{call, call_each, migration, millis, narrow, said, told};
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
-    COORDINATOR_NOT_AVAILABLE, INVALID_REGULAR_EXPRESSION, INVALID_REQUEST, NONE,
-    TOPIC_AUTHORIZATION_FAILED,
+    COORDINATOR_NOT_AVAILABLE, GROUP_ID_NOT_FOUND, INVALID_REGULAR_EXPRESSION, INVALID_REQUEST,
+    NONE, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID,
 };
 
 /// What is said of subscriptions by pattern.
 const NO_PATTERNS: &str = "subscribe by name: patterns are resolved by classic groups only";
+
+const STANDING_BY: &str = "waiting for the members that use the classic protocol to leave";
 
 pub(in super::super) async fn heartbeat(
     ctx: Arc<Ctx>,
@@ -54,7 +56,18 @@ pub(in super::super) async fn heartbeat(
         Ok(ask) => ask,
         Err((error, message)) => return refused(error, Some(message)),
     };
-    match call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await {
+    let group = ask.group.clone();
+    match call(&ctx, &group, ask, Duration::ZERO).await {
+        // The group has classic members.
+        Ok(held) if held.error == GROUP_ID_NOT_FOUND && request.member_epoch != 0 => {
+            refused(UNKNOWN_MEMBER_ID, None)
+        }
+        Ok(held)
+            if held.error == GROUP_ID_NOT_FOUND
+                && !migration::has_other_members(&ctx, &group).await =>
+        {
+            refused(migration::stand_by().await, Some(STANDING_BY))
+        }
         Ok(held) => answer(&ctx, &request, &held).await,
         Err(error) => refused(error, None),
     }

@@ -10,8 +10,9 @@ use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::{Ctx, Head, text, utf8};
-use super::{call, millis, narrow, said, told};
-use crate::wire::codes::INVALID_REQUEST;
+use super::describe::CONSUMERS;
+use super::{call, migration, millis, narrow, said, told};
+use crate::wire::codes::{INCONSISTENT_GROUP_PROTOCOL, INVALID_REQUEST};
 
 /// Longer than this no member waits for the others, whatever it says.
 const REBALANCE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -48,7 +49,18 @@ pub(in super::super) async fn answer(
         reads_skip: head.version >= 9,
     };
     let wait = Duration::from_millis(rebalance.max(session).into()).min(REBALANCE_MAX);
-    match call(&ctx, &ask.group.clone(), ask, wait).await {
+    let group = ask.group.clone();
+    let mut joined = call(&ctx, &group, ask.clone(), wait).await;
+    let inconsistent = |joined: &KafkaJoined| joined.error == INCONSISTENT_GROUP_PROTOCOL;
+    if joined.as_ref().is_ok_and(inconsistent) && request.protocol_type.as_str() == CONSUMERS {
+        joined = if migration::uses_consumer_protocol(&ctx, &group).await {
+            Err(migration::stand_by().await)
+        } else {
+            // The group may have changed its protocol since it refused.
+            call(&ctx, &group, ask, wait).await
+        };
+    }
+    match joined {
         Ok(joined) if joined.error != 0 => {
             let mut response = refused(&head, &request, joined.error);
             if !joined.member.as_str().is_empty() {
