@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-NETWORK_FAULTS = ["isolate", "block-peers"]
+NETWORK_FAULTS = ["isolate", "block-peers", "partition"]
 CLONE_NEWNET = 0x40000000
 # Each broker runs under a group id of its own, by which the firewall knows its packets.
 FIRST_GROUP = 61000
@@ -49,11 +49,11 @@ class Cluster:
             until(Path(f"/proc/{node['pid']}").exists, f"{name} to end")
             self.start(name)
 
-    def spawn(self, name: str, arguments: list[str], group: int | None = None) -> subprocess.Popen:
-        """Starts felixctl, which writes to NAME.out and NAME.log."""
+    def spawn(self, name: str, arguments: list[str], group: int | None = None, program: str = "") -> subprocess.Popen:
+        """Starts felixctl or another program, which writes to NAME.out and NAME.log."""
         with open(self.home / f"{name}.out", "w") as out, open(self.home / f"{name}.log", "a") as log:
             process = subprocess.Popen(
-                [self.felixctl, *arguments],
+                [program or self.felixctl, *arguments],
                 env=self.environment,
                 stdin=subprocess.PIPE,
                 stdout=out,
@@ -68,6 +68,18 @@ class Cluster:
     def output(self, name: str) -> list[str]:
         """The complete lines that a spawned process has printed."""
         return (self.home / f"{name}.out").read_text().split("\n")[:-1]
+
+    def follow(self, name: str) -> Iterator[str]:
+        """The lines of a spawned process, as it prints them."""
+        with open(self.home / f"{name}.out") as file:
+            line = ""
+            while True:
+                line += file.readline()
+                if line.endswith("\n"):
+                    yield line[:-1]
+                    line = ""
+                else:
+                    time.sleep(0.1)
 
     def run(self, *arguments: str) -> str:
         return subprocess.check_output([self.felixctl, *arguments, "--timeout", "60s"], env=self.environment, text=True)
@@ -97,8 +109,15 @@ class Cluster:
             self.firewall("-F")
         elif kind == "block-peers":
             # The broker can still call its peers, and clients and the control plane notice nothing.
-            plan = json.loads(Path(self.nodes[name]["command"][-1]).read_text())
-            self.firewall(f"-A INPUT -p tcp --dport {plan['ports']['peer'].rpartition(':')[2]} -j DROP")
+            self.firewall(f"-A INPUT -p tcp --dport {self.peer_port(name)} -j DROP")
+            yield
+            self.firewall("-F")
+        elif kind == "partition":
+            # Clients still reach the broker, but it reaches neither its peers nor the control plane.
+            for port in (*map(self.peer_port, self.nodes), self.ready["controlplane_url"].rpartition(":")[2]):
+                self.firewall(f"-A OUTPUT -p tcp --dport {port} -m owner --gid-owner {self.group(name)} -j MARK --set-mark 1")
+            self.firewall("-A INPUT -m mark --mark 1 -j DROP")
+            self.firewall(f"-A INPUT -p tcp --dport {self.peer_port(name)} -j DROP")
             yield
             self.firewall("-F")
         else:
@@ -106,6 +125,10 @@ class Cluster:
             broker.communicate(timeout=PATIENCE_SECONDS)
             yield
             self.start(name)
+
+    def peer_port(self, name: str) -> str:
+        plan = json.loads(Path(self.nodes[name]["command"][-1]).read_text())
+        return plan["ports"]["peer"].rpartition(":")[2]
 
     def firewall(self, rule: str) -> None:
         if not self.private_network:

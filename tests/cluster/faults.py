@@ -1,6 +1,6 @@
 """Kills, pauses and cuts off the brokers of a loaded cluster, and checks that clients saw one history.
 
-Usage: faults.py PROGRAMS [--faults N] [--seed N]. Network faults need root.
+Usage: faults.py PROGRAMS [--faults N] [--seed N] [--kinds KIND...] [--rate N]. Network faults need root.
 """
 
 import argparse
@@ -14,7 +14,9 @@ import time
 from pathlib import Path
 
 from brokers import NETWORK_FAULTS, Cluster, until
-from load import CACHE, STREAM, Load
+from load import CACHE, OUR_CLIENTS, STREAM, Load
+
+KINDS = ["kill", "pause", "isolate", "terminate", "block-peers", "partition"]
 
 
 def main() -> None:
@@ -22,6 +24,8 @@ def main() -> None:
     parser.add_argument("programs", type=Path)
     parser.add_argument("--faults", type=int, default=3)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
+    parser.add_argument("--rate", type=float, default=5, help="writes a second of each client")
     options = parser.parse_args()
     home = Path(tempfile.mkdtemp(prefix="felix-faults-"))
     print(f"seed {options.seed}; after a failure, logs and data stay in {home}", flush=True)
@@ -31,10 +35,10 @@ def main() -> None:
         cluster = Cluster(options.programs.resolve(), home, cleanup)
         for kind, name in (("stream", STREAM), ("cache", CACHE)):
             cluster.run(kind, "create", name, "--replication", "3", "--consistency", "quorum")
-        load = Load(cluster)
+        load = Load(cluster, options.rate)
         cleanup.callback(lambda: print("most frequent client errors:", *load.errors.most_common(8), sep="\n  "))
         every_client_goes_on(load)
-        inject(cluster, load, options.faults, random.Random(options.seed))
+        inject(cluster, load, options.faults, options.kinds, random.Random(options.seed))
         load.stopping.set()
         until(lambda: [writer.name for writer in load.writers if writer.is_alive()], "the writers to finish")
         log = cluster.run("read", STREAM, "--from", "earliest").splitlines()
@@ -49,33 +53,41 @@ def main() -> None:
     print("5 passed, 0 failed")
 
 
-def inject(cluster: Cluster, load: Load, count: int, choices: random.Random) -> None:
-    kinds = ["kill", "pause", "isolate", "terminate", "block-peers"]
+def inject(cluster: Cluster, load: Load, count: int, kinds: list[str], choices: random.Random) -> None:
     if not cluster.private_network:
         print(f"SKIPPED: the faults {NETWORK_FAULTS} need root")
         kinds = [kind for kind in kinds if kind not in NETWORK_FAULTS]
     for number in range(count):
         kind = kinds[number % len(kinds)]
-        # The leaders of the stream and of the cache take turns with any broker.
-        if shard := ([STREAM], [CACHE, "--cache"], None)[number % 3]:
+        # The stream's leader comes first. After that it is the leader of the stream or the cache, or any broker.
+        if shard := [STREAM] if number < len(kinds) else choices.choice(([STREAM], [CACHE, "--cache"], None)):
             name = json.loads(cluster.run("shard", "info", *shard, "--json"))["leader"]
         else:
             name = choices.choice(list(cluster.nodes))
         print(f"{time.strftime('%T')} fault {number + 1}/{count}: {kind} {name}", flush=True)
         with cluster.fault(kind, name):
-            time.sleep(choices.uniform(0.5, 6))
-            # Two brokers are enough. Clients need long to notice a silent broker, so only a dead one is waited out.
-            if kind == "kill":
-                every_client_goes_on(load)
+            time.sleep(choices.uniform(0.2, 3))
+            # Every other fault ends in the middle of the failover. The rest show that two brokers are enough.
+            if number < len(kinds) or choices.random() < 0.5:
+                every_client_goes_on(load, None if kind == "kill" else OUR_CLIENTS)
         every_client_goes_on(load)
         assert all(broker.poll() is None for broker in cluster.brokers.values()), "a broker crashed"
         load.round += 1
-        every_client_goes_on(load)
 
 
-def every_client_goes_on(load: Load) -> None:
-    before = load.progress()
-    until(lambda: [name for name, now in load.progress().items() if now < before[name] + 3], "clients to go on")
+def every_client_goes_on(load: Load, only: list[str] | None = None) -> None:
+    before, began = load.progress(), time.monotonic()
+    stalled: list[str] = []
+
+    def waiting() -> list[str]:
+        now = load.progress()
+        left = [name for name in only or now if now[name] < before[name] + 3]
+        stalled[:] = left or stalled
+        return left
+
+    until(waiting, "clients to go on")
+    if (waited := time.monotonic() - began) > 5:
+        print(f"         waited {waited:.0f} s for {', '.join(stalled)}", flush=True)
 
 
 def acknowledged_records_are_stored_once_and_in_order(load: Load, log: list[str]) -> None:
@@ -90,7 +102,7 @@ def every_reader_saw_the_log(load: Load, log: list[str]) -> None:
 
     until(behind, "readers to catch up")
     seen = load.seen()
-    for name in ("python-sub", "felixctl-sub"):
+    for name in ("python-sub", "felixctl-sub", "browser-sub"):
         assert_equal(seen[name], log, name)
     # Groups deliver at least once, and a work queue redelivers out of order.
     assert_equal(list(dict.fromkeys(seen["kafka-group"])), log, "kafka-group")

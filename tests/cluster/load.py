@@ -1,26 +1,31 @@
-"""Loads a cluster with three kinds of client, and records what each was told. No client is ever restarted."""
+"""Loads a cluster with four kinds of client, and records what each was told. No client is ever restarted."""
 
 import itertools
+import queue
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 
 import confluent_kafka as kafka
 import felix
 from brokers import PATIENCE_SECONDS, Cluster
 
 STREAM, CACHE = "events", "values"
-PAUSE_SECONDS = 0.05
+# These leave a broker that has fallen silent within seconds. The others wait for timeouts of their own.
+OUR_CLIENTS = ["felixctl", "felixctl-sub", "felixctl-group", "browser", "browser-sub"]
 
 
 class Load:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
+    def __init__(self, cluster: Cluster, rate: float) -> None:
+        self.cluster, self.pause_seconds = cluster, 1 / rate
         self.scope = (cluster.ready["tenant"], cluster.ready["namespace"])
-        self.acknowledged: dict[str, list[str]] = {"python": [], "kafka": [], "felixctl": []}
-        self.received: dict[str, list[str]] = {"python-sub": [], "kafka-group": []}
+        self.acknowledged: dict[str, list[str]] = {"python": [], "kafka": [], "felixctl": [], "browser": []}
+        readers = ["python-sub", "kafka-group", "felixctl-sub", "felixctl-group", "browser-sub"]
+        self.received: dict[str, list[str]] = {name: [] for name in readers}
+        self.browser_answers: queue.Queue[str] = queue.Queue()
         self.history: list[dict] = []
         self.writes: Counter[str] = Counter()
         self.errors: Counter[str] = Counter()
@@ -32,7 +37,12 @@ class Load:
             "felixctl-sub": cluster.spawn("felixctl-sub", ["sub", STREAM, "--from", "earliest"]),
             "felixctl-group": cluster.spawn("felixctl-group", ["group", "consume", STREAM, "workers"]),
         }
-        writers = {"python": self.publish, "kafka": self.produce, "felixctl": self.pipe}
+        for name in self.processes:
+            self.start(name, partial(self.collect, name))
+        script = [str(Path(__file__).with_name("browser.mjs")), cluster.ready["gateway_url"], STREAM]
+        self.processes["browser"] = cluster.spawn("browser", script, program="node")
+        self.start("browser-sub", self.listen_to_browser)
+        writers = {"python": self.publish, "kafka": self.produce, "felixctl": self.pipe, "browser": self.browse}
         writers |= {f"keys-{index}": partial(self.use_keys, index) for index in range(3)}
         self.writers = [self.start(name, work) for name, work in writers.items()]
         self.readers = [self.start("python-sub", self.subscribe), self.start("kafka-group", self.consume)]
@@ -53,17 +63,16 @@ class Load:
         """What each reader has received. Fails when any client has given up."""
         ended = [name for name, process in self.processes.items() if process.poll() is not None]
         assert not self.crashes + ended, f"clients gave up: {self.crashes + ended}"
-        return self.received | {name: self.cluster.output(name) for name in self.processes}
+        return self.received
 
     def progress(self) -> dict[str, int]:
         """A number for each client, which grows while the client works."""
         seen = self.seen()
         counts = {writer.name: self.writes[writer.name] for writer in self.writers}
-        counts["felixctl"] = sum(value.startswith("felixctl") for value in seen["felixctl-sub"])
         return counts | {name: len(values) for name, values in seen.items()}
 
     def ticks(self) -> Iterator[int]:
-        return itertools.takewhile(lambda _: not self.stopping.wait(PAUSE_SECONDS), itertools.count(1))
+        return itertools.takewhile(lambda _: not self.stopping.wait(self.pause_seconds), itertools.count(1))
 
     def connect(self, first: int) -> felix.Client:
         ready = self.cluster.ready
@@ -103,9 +112,33 @@ class Load:
         )
         for number in self.ticks():
             process.stdin.write(f"felixctl-{number}\n".encode())
-            self.acknowledge("felixctl", f"felixctl-{number}")
+            self.acknowledged["felixctl"].append(f"felixctl-{number}")
         process.communicate()
         assert process.returncode == 0
+
+    def collect(self, name: str) -> None:
+        for value in self.cluster.follow(name):
+            self.received[name].append(value)
+            # The only sign that `felixctl pub` goes on.
+            if name == "felixctl-sub" and value.startswith("felixctl"):
+                self.writes["felixctl"] += 1
+
+    def browse(self) -> None:
+        for number in self.ticks():
+            self.processes["browser"].stdin.write(f"browser-{number}\n".encode())
+            if (answer := self.browser_answers.get()) == "acknowledged":
+                self.acknowledge("browser", f"browser-{number}")
+            else:
+                self.errors[f"browser: {answer}"] += 1
+
+    def listen_to_browser(self) -> None:
+        for line in self.cluster.follow("browser"):
+            kind, _, value = line.partition(" ")
+            assert kind != "ended", f"the subscription {line}"
+            if kind == "seen":
+                self.received["browser-sub"].append(value)
+            else:
+                self.browser_answers.put(line)
 
     def kafka_settings(self) -> dict:
         return {"bootstrap.servers": self.cluster.ready["kafka_bootstrap"], "log_level": 2}
