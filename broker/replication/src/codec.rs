@@ -8,10 +8,14 @@ use felix_engine::replica::{
 use felix_model::{BatchHeader, Generation, Offset};
 
 use crate::limits::FRAME_BYTES_MAX;
-use crate::options::LogId;
+use crate::options::{LogId, Sets};
+use crate::promises::Change;
 
 /// An empty frame, which keeps a connection alive.
 pub(crate) const PING_FRAME: [u8; 4] = [0; 4];
+
+/// The length field of a frame that holds a revision. Every message is longer.
+const REVISION_HEAD: [u8; 4] = 8_u32.to_be_bytes();
 
 /// The bytes are not a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +33,27 @@ pub fn encode(log: &LogId, message: &Message, out: &mut Vec<u8>) {
     let length = out.len() - start - 4;
     if let Some(mut field) = out.get_mut(start..) {
         field.put_u32(length as u32);
+    }
+}
+
+/// Appends a frame with the sender's revision of the catalogue.
+pub fn encode_revision(revision: u64, out: &mut Vec<u8>) {
+    out.put_slice(&REVISION_HEAD);
+    out.put_u64(revision);
+}
+
+/// Takes pings and revisions off the front of `input`, and returns the last revision. Call it before each [`decode`].
+pub fn decode_revision(input: &mut BytesMut) -> Option<u64> {
+    let mut revision = None;
+    loop {
+        if input.starts_with(&PING_FRAME) {
+            input.advance(PING_FRAME.len());
+        } else if input.starts_with(&REVISION_HEAD) && input.len() >= REVISION_HEAD.len() + 8 {
+            input.advance(REVISION_HEAD.len());
+            revision = Some(input.get_u64());
+        } else {
+            return revision;
+        }
     }
 }
 
@@ -136,12 +161,13 @@ structs! {
     Chunk { copy, index, count, end, bytes }
     Message { generation, body }
     Promise { generation, leader, forgotten, is_dirty, history }
+    Sets { generation, leader, replicas, joining }
 }
 
 variants! { Body: 0 => Down(body), 1 => Up(body), }
 variants! { Forgotten: 0 => Nothing, 1 => Suffix, 2 => Anything, }
 variants! { Option<MemberId>: 0 => None, 1 => Some(member), }
-variants! { Option<Promise>: 0 => None, 1 => Some(promise), }
+variants! { Change: 0 => DropPromise, 1 => Promised(promise), 2 => Learned(sets), 3 => DropAll, }
 variants! { Downstream:
     0 => Fence,
     1 => Offer(offer),
@@ -219,6 +245,17 @@ impl Field for History {
             .0
             .is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1)
             .then_some(history)
+    }
+}
+
+impl Field for Vec<MemberId> {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u32(self.len() as u32);
+        self.iter().for_each(|member| member.put(out));
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        (0..get::<u32>(input)?).map(|_| get(input)).collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use felix_engine::replica::{Assignment, Event, Extent, Input, Status};
+use felix_engine::replica::{Assignment, Event, Extent, Input, Lag, Status};
 use felix_journal::{Completions, LogReader};
 use felix_model::{Offset, TimeMs};
 use tokio::runtime::Handle;
@@ -22,7 +22,7 @@ pub(crate) enum Command {
     Input(Input),
     /// A completion from the journal, and which opening of the log it is about.
     Journal(u64, Input),
-    Assign(Box<(Storage, Assignment)>),
+    Assign(Box<Assign>),
     Lead(Arc<dyn Completions>, oneshot::Sender<Leader>),
     /// This and the next two carry the serial of their [`Leader`].
     Write(u64, Bytes),
@@ -33,6 +33,14 @@ pub(crate) enum Command {
     /// The log has changed since the last sweep.
     Sweep,
     Stop,
+}
+
+/// A new word from the control plane.
+pub(crate) struct Assign {
+    pub(crate) storage: Storage,
+    pub(crate) assignment: Assignment,
+    /// [`Input::Assign`] or [`Input::HandOver`].
+    pub(crate) input: fn(Assignment) -> Input,
 }
 
 /// The queue of one log's task. The broker's write budget and the peers' windows bound it.
@@ -61,6 +69,14 @@ pub(crate) struct Context {
     /// Held by the one follower that compacts.
     pub(crate) compaction: Semaphore,
     pub(crate) open_logs: Mutex<HashMap<LogId, Watched>>,
+}
+
+/// How the task of one log is reached.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) mailbox: Mailbox,
+    /// Kept outside the task, so that metrics neither wake it nor wait for its disk.
+    pub(crate) lag: Arc<Mutex<Lag>>,
 }
 
 /// An open log, and how the last sweep found it.

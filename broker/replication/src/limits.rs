@@ -4,6 +4,11 @@ use std::time::Duration;
 
 const MIB: usize = 1024 * 1024;
 
+/// The newest version of the protocol between brokers. Two brokers use the newest version that both know.
+pub const PROTOCOL: u8 = 2;
+/// From this version on, brokers tell each other their revision of the catalogue.
+pub(crate) const PROTOCOL_WITH_REVISIONS: u8 = 2;
+
 /// The usual [`crate::Options::commit_deadline`]: longer than a busy disk takes to flush, shorter than clients wait.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);
 

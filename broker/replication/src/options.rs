@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_engine::replica::MemberId;
 use felix_journal::{Disk, DiskError, Journal, LogOptions, SyncMode};
-use felix_model::Offset;
+use felix_model::{Generation, Offset};
 
 /// Names a log: the same on every broker, never reused, and shorter than 64 KiB.
 pub type LogId = Arc<str>;
@@ -27,6 +28,8 @@ pub struct Options {
     pub snapshots: Arc<dyn Snapshots>,
     /// A leader steps down when a write or read waits this long for a majority; see [`crate::COMMIT_DEADLINE`].
     pub commit_deadline: Duration,
+    /// The newest protocol version to offer; normally [`crate::PROTOCOL`].
+    pub protocol: u8,
 }
 
 /// The snapshots that a broker keeps beside its logs.
@@ -39,6 +42,43 @@ pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The disk's. The log is then left as it is.
     fn discard(&self, dir: &Path, from: Offset) -> Result<(), DiskError>;
+}
+
+/// The replica sets of a log as this broker last learned them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sets {
+    /// The generation in which it learned them.
+    pub generation: Generation,
+    /// The leader of that generation.
+    pub leader: MemberId,
+    /// See [`crate::Assignment::replicas`].
+    pub replicas: Vec<MemberId>,
+    /// See [`crate::Assignment::joining`].
+    pub joining: Vec<MemberId>,
+}
+
+impl Sets {
+    /// Whether both name the same members.
+    #[must_use]
+    pub fn same_members(&self, other: &Self) -> bool {
+        self.replicas == other.replicas && self.joining == other.joining
+    }
+
+    /// Whether `other` is out of date, as it is after the control plane was restored from a backup.
+    #[must_use]
+    pub fn supersedes(&self, other: &Self) -> bool {
+        if other.generation == self.generation {
+            // Within a generation the only change is that the joining set is seated.
+            return other.replicas != self.replicas && other.replicas != self.joining;
+        }
+        other.generation < self.generation && !self.same_members(other)
+    }
+
+    /// Whether a broker is a member of either set.
+    #[must_use]
+    pub fn contains(&self, member: MemberId) -> bool {
+        self.replicas.contains(&member) || self.joining.contains(&member)
+    }
 }
 
 /// How to reach and recognise another broker.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use std::{fmt, io};
@@ -11,17 +12,18 @@ use bytes::BytesMut;
 use felix_engine::replica::{MemberId, Message};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::codec::{self, PING_FRAME};
 use crate::context::lock;
 use crate::limits::{
-    HANDSHAKES_MAX, PING, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, READS_PER_PEER, RETRY, SILENCE,
-    SUSPECT,
+    HANDSHAKES_MAX, PING, PROTOCOL_WITH_REVISIONS, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY,
+    SILENCE, SUSPECT,
 };
+use crate::link::Link;
 use crate::options::{LogId, Peer};
 use crate::tls::{self, Identity};
 
@@ -34,10 +36,24 @@ pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn connected(&self, peer: MemberId);
 }
 
+/// Bytes that a broker has exchanged with its peers, without TLS and forwarded requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Sent.
+    pub sent: u64,
+    /// Received.
+    pub received: u64,
+}
+
 /// The connections of one broker.
 #[derive(Debug)]
 pub(crate) struct Peers {
     identity: Identity,
+    /// The newest version that it offers.
+    protocol: u8,
+    revision: AtomicU64,
+    sent: AtomicU64,
+    received: AtomicU64,
     inbox: Arc<dyn Inbox>,
     links: Mutex<BTreeMap<MemberId, Arc<Link>>>,
     tunnels: mpsc::Sender<(Tunnel, SocketAddr)>,
@@ -47,28 +63,11 @@ pub(crate) struct Peers {
     stop: CancellationToken,
 }
 
-/// Both connections with one peer.
-#[derive(Debug)]
-struct Link {
-    id: MemberId,
-    peer: Peer,
-    /// Frames to send. None while there is no connection.
-    queue: Mutex<Option<Vec<u8>>>,
-    heard: Mutex<Instant>,
-    filled: Notify,
-    drained: Notify,
-    /// The peer has dialled, so it is worth dialling back at once.
-    seen: Notify,
-    /// Ends the inbound connection when a newer one replaces it.
-    inbound: Mutex<Option<DropGuard>>,
-    reads: Arc<Semaphore>,
-    stop: CancellationToken,
-}
-
 impl Peers {
     pub(crate) fn start(
         listener: TcpListener,
         identity: Identity,
+        protocol: u8,
         inbox: Arc<dyn Inbox>,
     ) -> Arc<Self> {
         let (tunnels, accepted) = mpsc::channel(HANDSHAKES_MAX);
@@ -76,6 +75,10 @@ impl Peers {
             tunnels,
             accepted: accepted.into(),
             identity,
+            protocol,
+            revision: AtomicU64::default(),
+            sent: AtomicU64::default(),
+            received: AtomicU64::default(),
             inbox,
             links: Mutex::default(),
             runtime: tokio::runtime::Handle::current(),
@@ -132,9 +135,28 @@ impl Peers {
         })
     }
 
+    pub(crate) fn announce(&self, revision: u64) {
+        if self.revision.swap(revision, Ordering::SeqCst) != revision {
+            lock(&self.links)
+                .values()
+                .for_each(|link| link.filled.notify_one());
+        }
+    }
+
+    pub(crate) fn announced(&self, id: MemberId) -> Option<(u64, Instant)> {
+        self.link(id).and_then(|link| *lock(&link.announced))
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        Traffic {
+            sent: self.sent.load(Ordering::Relaxed),
+            received: self.received.load(Ordering::Relaxed),
+        }
+    }
+
     pub(crate) async fn tunnel(&self, to: MemberId) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
-        self.connect(&link, tls::TUNNEL).await
+        self.connect(&link, vec![tls::TUNNEL.to_vec()]).await
     }
 
     pub(crate) async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
@@ -179,25 +201,52 @@ impl Peers {
         }
     }
 
-    async fn connect(&self, link: &Link, protocol: &[u8]) -> io::Result<Tunnel> {
+    async fn connect(&self, link: &Link, protocols: Vec<Vec<u8>>) -> io::Result<Tunnel> {
         let socket = timeout(SILENCE, TcpStream::connect(&link.peer.address)).await??;
         socket.set_nodelay(true)?;
         let handshake = self
             .identity
-            .connect(socket, &link.peer.fingerprint, protocol);
+            .connect(socket, &link.peer.fingerprint, protocols);
         Ok(timeout(SILENCE, handshake).await??.into())
     }
 
     async fn transmit(&self, link: &Link) -> io::Result<Infallible> {
-        let stream = self.connect(link, tls::REPLICATION).await?;
+        let stream = self
+            .connect(link, tls::replication_names(self.protocol))
+            .await?;
+        let version =
+            tls::replication_version(stream.get_ref().1).ok_or(io::ErrorKind::Unsupported)?;
         let (mut input, output) = tokio::io::split(stream);
         // Only the first ping tells that the peer has accepted this broker's certificate.
         timeout(SILENCE, input.read_u32()).await??;
         link.set_queue(Some(Vec::new()));
         self.inbox.connected(link.id);
         tokio::select! {
-            ended = link.write_queue(output) => ended,
+            ended = self.write_queue(link, version, output) => ended,
             ended = self.read_frames(link, input) => ended,
+        }
+    }
+
+    /// Everything that is queued during one write goes out in the next.
+    async fn write_queue(
+        &self,
+        link: &Link,
+        version: u8,
+        mut output: impl AsyncWrite + Unpin,
+    ) -> io::Result<Infallible> {
+        let mut frames = PING_FRAME.to_vec();
+        loop {
+            if version >= PROTOCOL_WITH_REVISIONS {
+                codec::encode_revision(self.revision.load(Ordering::SeqCst), &mut frames);
+            }
+            output.write_all(&frames).await?;
+            output.flush().await?;
+            self.sent.fetch_add(frames.len() as u64, Ordering::Relaxed);
+            frames.clear();
+            frames = match timeout(PING, link.filled.notified()).await {
+                Ok(()) => link.set_queue(Some(frames)).unwrap_or_default(),
+                Err(_) => PING_FRAME.to_vec(),
+            };
         }
     }
 
@@ -224,7 +273,8 @@ impl Peers {
             .values()
             .map(|link| link.peer.fingerprint.clone())
             .collect();
-        let (stream, pin) = timeout(SILENCE, self.identity.accept(socket, pins)).await??;
+        let (stream, pin) =
+            timeout(SILENCE, self.identity.accept(socket, pins, self.protocol)).await??;
         drop(turn);
         if stream.get_ref().1.alpn_protocol() == Some(tls::TUNNEL) {
             let queued = timeout(SILENCE, self.tunnels.send((stream.into(), address))).await?;
@@ -268,49 +318,21 @@ impl Peers {
         loop {
             *lock(&link.heard) = Instant::now();
             buffer.reserve(READ_BYTES);
-            if timeout(SILENCE, input.read_buf(&mut buffer)).await?? == 0 {
+            let read = timeout(SILENCE, input.read_buf(&mut buffer)).await??;
+            if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            while let Some((log, message)) = codec::decode(&mut buffer).map_err(io::Error::other)? {
+            self.received.fetch_add(read as u64, Ordering::Relaxed);
+            loop {
+                if let Some(revision) = codec::decode_revision(&mut buffer) {
+                    *lock(&link.announced) = Some((revision, Instant::now()));
+                }
+                let Some((log, message)) = codec::decode(&mut buffer).map_err(io::Error::other)?
+                else {
+                    break;
+                };
                 self.inbox.received(link.id, &log, message);
             }
-        }
-    }
-}
-
-impl Link {
-    fn new(id: MemberId, peer: Peer, stop: CancellationToken) -> Self {
-        Self {
-            id,
-            peer,
-            queue: Mutex::default(),
-            heard: Mutex::new(Instant::now()),
-            filled: Notify::new(),
-            drained: Notify::new(),
-            seen: Notify::new(),
-            inbound: Mutex::default(),
-            reads: Arc::new(Semaphore::new(READS_PER_PEER)),
-            stop,
-        }
-    }
-
-    fn set_queue(&self, queue: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        let old = std::mem::replace(&mut *lock(&self.queue), queue);
-        self.drained.notify_waiters();
-        old
-    }
-
-    /// Everything that is queued during one write goes out in the next.
-    async fn write_queue(&self, mut output: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
-        let mut frames = PING_FRAME.to_vec();
-        loop {
-            output.write_all(&frames).await?;
-            output.flush().await?;
-            frames.clear();
-            frames = match timeout(PING, self.filled.notified()).await {
-                Ok(()) => self.set_queue(Some(frames)).unwrap_or_default(),
-                Err(_) => PING_FRAME.to_vec(),
-            };
         }
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! block:        "FXP1" | crc32c of body u32 | length u32 | body
 //! first body:   boot id u128 | key stamp u128 | entries           later bodies: entries
-//! entry:        log id | 0 (deleted), or 1 and the promise
+//! entry:        log id | 0 (no promise), 1 and the promise, 2 and the replica sets, or 3 (neither)
 //! ```
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::codec::{Field, get, put_bytes};
 use crate::context::{blocking, lock};
 use crate::limits::PROMISES_SLACK_BYTES;
-use crate::options::LogId;
+use crate::options::{LogId, Sets};
 
 /// The file's name.
 pub(crate) const FILE: &str = "promises";
@@ -28,9 +28,23 @@ const MAGIC: u32 = u32::from_be_bytes(*b"FXP1");
 /// Where the system has no boot id, every crash counts as a power cut.
 const UNKNOWN_BOOT: u128 = u128::MAX;
 
-type Entry = (LogId, Option<Promise>);
+type Entry = (LogId, Change);
 type Request = (Entry, oneshot::Sender<Result<(), DiskError>>);
-type Table = BTreeMap<LogId, Promise>;
+
+/// What an entry says about its log.
+#[derive(Debug)]
+pub(crate) enum Change {
+    DropPromise,
+    Promised(Promise),
+    Learned(Sets),
+    DropAll,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    promises: BTreeMap<LogId, Promise>,
+    sets: BTreeMap<LogId, Sets>,
+}
 
 /// The promise log of a broker.
 #[derive(Debug)]
@@ -56,14 +70,14 @@ impl Promises {
         let boot = disk.boot().map_or(UNKNOWN_BOOT, u128::from_be_bytes);
         let ((last_boot, last_stamp), mut table) = match durable::read(disk.as_ref(), &path)? {
             Some(bytes) => parse(bytes.into()).ok_or_else(|| damaged(&path))?,
-            None => ((boot, key_stamp), Table::new()),
+            None => ((boot, key_stamp), Table::default()),
         };
         let mut blank = Promise::default();
         if last_stamp != key_stamp {
             tracing::warn!(dir = %dir.display(), "the data directory was copied or restored; its replicas catch up before they count");
             blank.forgotten = Forgotten::Suffix;
         }
-        for promise in table.values_mut() {
+        for promise in table.promises.values_mut() {
             promise.forgotten = promise.forgotten.max(blank.forgotten);
             if boot == UNKNOWN_BOOT || boot != last_boot {
                 promise.lose_unflushed();
@@ -90,21 +104,25 @@ impl Promises {
     }
 
     pub(crate) fn contains(&self, log: &str) -> bool {
-        lock(&self.table).contains_key(log)
+        lock(&self.table).promises.contains_key(log)
     }
 
     pub(crate) fn get(&self, log: &str) -> Promise {
-        lock(&self.table).get(log).unwrap_or(&self.blank).clone()
+        lock(&self.table)
+            .promises
+            .get(log)
+            .unwrap_or(&self.blank)
+            .clone()
     }
 
-    /// Stores or deletes a promise, and waits for the flush.
-    pub(crate) async fn save(
-        &self,
-        log: &LogId,
-        promise: Option<Promise>,
-    ) -> Result<(), DiskError> {
+    pub(crate) fn sets(&self, log: &str) -> Option<Sets> {
+        lock(&self.table).sets.get(log).cloned()
+    }
+
+    /// Writes a change and waits for the flush.
+    pub(crate) async fn save(&self, log: &LogId, change: Change) -> Result<(), DiskError> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.requests.send(((Arc::clone(log), promise), reply));
+        let _ = self.requests.send(((Arc::clone(log), change), reply));
         let stopped =
             |_| DiskError::new("write", Path::new(FILE), &io::ErrorKind::Interrupted.into());
         answer.await.map_err(stopped)?
@@ -162,9 +180,14 @@ impl Writer {
     fn rewrite(&mut self) -> Result<Arc<dyn DiskFile>, DiskError> {
         let mut body = Vec::new();
         self.head.put(&mut body);
-        for (log, promise) in lock(&self.table).iter() {
-            (Arc::clone(log), Some(promise.clone())).put(&mut body);
+        let table = lock(&self.table);
+        for (log, promise) in &table.promises {
+            (Arc::clone(log), Change::Promised(promise.clone())).put(&mut body);
         }
+        for (log, sets) in &table.sets {
+            (Arc::clone(log), Change::Learned(sets.clone())).put(&mut body);
+        }
+        drop(table);
         let block = block(&body);
         durable::replace(self.disk.as_ref(), &self.path, &block)?;
         self.bytes = block.len() as u64;
@@ -191,7 +214,7 @@ fn split_block(mut file: Bytes) -> Option<(Bytes, Bytes)> {
 fn parse(file: Bytes) -> Option<((u128, u128), Table)> {
     let (mut body, mut rest) = split_block(file)?;
     let head = get(&mut body)?;
-    let mut table = Table::new();
+    let mut table = Table::default();
     loop {
         while !body.is_empty() {
             apply(&mut table, get(&mut body)?);
@@ -206,11 +229,16 @@ fn parse(file: Bytes) -> Option<((u128, u128), Table)> {
     (!is_damaged).then_some((head, table))
 }
 
-fn apply(table: &mut Table, (log, promise): Entry) {
-    match promise {
-        Some(promise) => table.insert(log, promise),
-        None => table.remove(&log),
-    };
+fn apply(table: &mut Table, (log, change): Entry) {
+    match change {
+        Change::DropPromise => drop(table.promises.remove(&log)),
+        Change::Promised(promise) => drop(table.promises.insert(log, promise)),
+        Change::Learned(sets) => drop(table.sets.insert(log, sets)),
+        Change::DropAll => {
+            table.promises.remove(&log);
+            table.sets.remove(&log);
+        }
+    }
 }
 
 fn damaged(path: &Path) -> DiskError {

@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Instant;
 
-use felix_engine::replica::{Assignment, Event, Fault, Input, MemberId, Message, Status};
+use felix_engine::replica::{Assignment, Event, Fault, Input, Lag, MemberId, Message, Status};
 use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
 use felix_model::Offset;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::context::{Command, Context, Mailbox, blocking, lock};
+use crate::context::{Assign, Command, Context, Mailbox, Running, blocking, lock};
 use crate::leader::{Leader, NotLeading};
-use crate::options::{LogId, Options, Peer, Storage};
-use crate::peers::{Inbox, Peers, Tunnel};
-use crate::promises::{self, Promises};
+use crate::options::{LogId, Options, Peer, Sets, Storage};
+use crate::peers::{Inbox, Peers, Traffic, Tunnel};
+use crate::promises::{self, Change, Promises};
 use crate::task;
 use crate::tls::{self, Identity};
 
@@ -57,7 +58,7 @@ impl Replicas {
         let (promises, identity) = blocking(move || open_directory(disk, &dir)).await?;
         let fingerprint = identity.fingerprint.clone();
         let logs = Arc::new(Logs::default());
-        let peers = Peers::start(listener, identity, Arc::clone(&logs) as _);
+        let peers = Peers::start(listener, identity, options.protocol, Arc::clone(&logs) as _);
         let context = Context::start(options, promises, peers, events);
         Ok(Self {
             context,
@@ -91,6 +92,23 @@ impl Replicas {
         self.context.peers.is_connected(peer)
     }
 
+    /// Tells all peers, now and at least twice a second, which revision of the catalogue this broker has.
+    pub fn announce(&self, revision: u64) {
+        self.context.peers.announce(revision);
+    }
+
+    /// The revision that a peer last announced, and when that was heard.
+    #[must_use]
+    pub fn announced(&self, peer: MemberId) -> Option<(u64, Instant)> {
+        self.context.peers.announced(peer)
+    }
+
+    /// Bytes on the replication connections since the start.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.context.peers.traffic()
+    }
+
     /// Opens a new connection to a peer, which receives it from [`Replicas::accept_tunnel`].
     ///
     /// # Errors
@@ -109,13 +127,63 @@ impl Replicas {
     /// Call it on every member of both sets. `me` must be new whenever the fingerprint is.
     /// If the log is still open as a single copy, the replica waits for it to close.
     pub fn assign(&self, log: &LogId, me: MemberId, storage: Storage, assignment: Assignment) {
+        let input = Input::Assign;
+        self.update(
+            log,
+            me,
+            Assign {
+                storage,
+                assignment,
+                input,
+            },
+        );
+    }
+
+    /// Like [`Replicas::assign`], when the previous leader is alive. It may finish its writes, and calls this afterwards.
+    /// The next leader waits for that, up to half the commit deadline.
+    pub fn hand_over(&self, log: &LogId, me: MemberId, storage: Storage, assignment: Assignment) {
+        let input = Input::HandOver;
+        self.update(
+            log,
+            me,
+            Assign {
+                storage,
+                assignment,
+                input,
+            },
+        );
+    }
+
+    fn update(&self, log: &LogId, me: MemberId, assign: Assign) {
         let mut logs = self.logs.write();
-        if let Some(mailbox) = logs.get(log) {
-            mailbox.post(Command::Assign(Box::new((storage, assignment))));
+        if let Some(running) = logs.get(log) {
+            running.mailbox.post(Command::Assign(Box::new(assign)));
         } else if !self.context.peers.is_stopped() {
-            let mailbox = task::spawn(&self.context, log, me, storage, assignment);
-            logs.insert(Arc::clone(log), mailbox);
+            let running = task::spawn(&self.context, log, me, assign.storage, assign.assignment);
+            logs.insert(Arc::clone(log), running);
         }
+    }
+
+    /// The sets that [`Replicas::remember`] last stored for a log.
+    #[must_use]
+    pub fn sets(&self, log: &LogId) -> Option<Sets> {
+        self.context.promises.sets(log)
+    }
+
+    /// Stores a log's sets until the log is deleted.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub async fn remember(&self, log: &LogId, sets: Sets) -> Result<(), DiskError> {
+        self.context.promises.save(log, Change::Learned(sets)).await
+    }
+
+    /// How far the followers are behind, if this broker leads the log. It wakes no task.
+    #[must_use]
+    pub fn lag(&self, log: &LogId) -> Lag {
+        let logs = self.logs.read();
+        logs.get(log)
+            .map_or_else(Lag::default, |running| *lock(&running.lag))
     }
 
     /// Hands out the right to write, between [`Event::Leading`] and [`Event::Deposed`]. An earlier [`Leader`] of the log
@@ -171,8 +239,8 @@ impl Replicas {
 
     /// Closes this broker's replica and keeps its promise. Afterwards the caller may delete the directory or assign again.
     pub async fn remove(&self, log: &LogId) {
-        let mailbox = self.logs.write().remove(log);
-        if let Some(mailbox) = mailbox {
+        let running = self.logs.write().remove(log);
+        if let Some(Running { mailbox, .. }) = running {
             mailbox.post(Command::Stop);
             mailbox.closed().await;
         }
@@ -180,8 +248,12 @@ impl Replicas {
 
     /// Like [`Replicas::remove`], for a log that was deleted on all brokers: the promise goes too.
     pub async fn delete(&self, log: &LogId) {
-        // A promise that stays only takes space.
-        let _ = self.make_single(log).await;
+        self.remove(log).await;
+        let promises = &self.context.promises;
+        if promises.contains(log) || promises.sets(log).is_some() {
+            // A promise that stays only takes space.
+            let _ = promises.save(log, Change::DropAll).await;
+        }
     }
 
     /// Ends the replication of a log whose set is this broker alone. It must succeed before the broker writes to the log
@@ -195,7 +267,7 @@ impl Replicas {
             return Ok(());
         }
         // Its history would not describe what is written from now on.
-        self.context.promises.save(log, None).await
+        self.context.promises.save(log, Change::DropPromise).await
     }
 
     /// Closes all connections, then flushes and closes all logs. Call it before dropping the journal.
@@ -210,6 +282,7 @@ impl Replicas {
         self.context.peers.stop();
         let logs = std::mem::take(&mut *self.logs.write());
         logs.into_values()
+            .map(|running| running.mailbox)
             .inspect(|mailbox| mailbox.post(Command::Stop))
             .collect()
     }
@@ -233,20 +306,20 @@ fn open_directory(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Promises, Identity
 
 /// Routes commands to the task of each log.
 #[derive(Debug, Default)]
-struct Logs(RwLock<HashMap<LogId, Mailbox>>);
+struct Logs(RwLock<HashMap<LogId, Running>>);
 
 impl Logs {
     fn post(&self, log: &str, command: Command) {
-        if let Some(mailbox) = self.read().get(log) {
-            mailbox.post(command);
+        if let Some(running) = self.read().get(log) {
+            running.mailbox.post(command);
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<LogId, Mailbox>> {
+    fn read(&self) -> RwLockReadGuard<'_, HashMap<LogId, Running>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, HashMap<LogId, Mailbox>> {
+    fn write(&self) -> RwLockWriteGuard<'_, HashMap<LogId, Running>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -257,7 +330,7 @@ impl Inbox for Logs {
     }
 
     fn connected(&self, peer: MemberId) {
-        for mailbox in self.read().values() {
+        for Running { mailbox, .. } in self.read().values() {
             mailbox.post(Command::Input(Input::Connected(peer)));
         }
     }

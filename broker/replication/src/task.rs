@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use felix_engine::replica::{
-    Assignment, Cause, DiskOp, Effect, Event, Fault, Input, Limits, MemberId, Promise, Replica,
+    Assignment, Cause, DiskOp, Effect, Event, Fault, Input, Lag, Limits, MemberId, Promise, Replica,
 };
 use felix_journal::{Completions, WriteFailure};
 use felix_model::{Offset, TimeMs};
@@ -15,10 +15,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cleanup::Cleanup;
-use crate::context::{Command, Context, Mailbox, extent, wall_clock};
+use crate::context::{Assign, Command, Context, Mailbox, Running, extent, lock, wall_clock};
 use crate::leader::Leader;
 use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
+use crate::promises::Change;
 use crate::reads::Reads;
 use crate::store::{Failure, Store};
 
@@ -37,6 +38,7 @@ struct Task {
     serial: u64,
     /// Keeps a failure that repeats from being logged again.
     last_failure: String,
+    lag: Arc<Mutex<Lag>>,
 }
 
 /// The holder of the current [`Leader`].
@@ -53,7 +55,7 @@ pub(crate) fn spawn(
     me: MemberId,
     storage: Storage,
     assignment: Assignment,
-) -> Mailbox {
+) -> Running {
     let (sender, commands) = mpsc::unbounded_channel();
     let mailbox = Mailbox(sender);
     let limits = Limits {
@@ -62,6 +64,7 @@ pub(crate) fn spawn(
         append_bytes: APPEND_BYTES,
     };
     let run = RandomState::new().hash_one(id);
+    let lag = Arc::default();
     let task = Box::new(Task {
         me,
         replica: Replica::new(me, context.promises.get(id), assignment, limits, run),
@@ -81,9 +84,10 @@ pub(crate) fn spawn(
         writer: None,
         serial: 0,
         last_failure: String::new(),
+        lag: Arc::clone(&lag),
     });
     context.runtime.spawn(task.run());
-    mailbox
+    Running { mailbox, lag }
 }
 
 impl Task {
@@ -108,7 +112,7 @@ impl Task {
                 .store
                 .context
                 .promises
-                .save(&self.store.id, Some(promise))
+                .save(&self.store.id, Change::Promised(promise))
                 .await;
         }
     }
@@ -142,12 +146,16 @@ impl Task {
                 self.replica.handle(now, input)
             }
             Command::Assign(assigned) => {
-                let (storage, assignment) = *assigned;
+                let Assign {
+                    storage,
+                    assignment,
+                    input,
+                } = *assigned;
                 if storage.sync != self.store.storage.sync {
                     self.replica.handle(now, Input::Failed(Fault::Reconfigured));
                 }
                 self.store.storage = storage;
-                self.replica.handle(now, Input::Assign(assignment));
+                self.replica.handle(now, input(assignment));
             }
             Command::Lead(completions, reply) => {
                 self.fail_writer();
@@ -228,6 +236,7 @@ impl Task {
         }
         self.reads.release_copies(&self.replica);
         self.hand_out_leader();
+        *lock(&self.lag) = self.replica.lag();
         ControlFlow::Continue(())
     }
 
@@ -239,7 +248,7 @@ impl Task {
             .store
             .context
             .promises
-            .save(&self.store.id, Some(promise.clone()))
+            .save(&self.store.id, Change::Promised(promise.clone()))
             .await
             .is_err()
         {
@@ -251,7 +260,10 @@ impl Task {
                 match &command {
                     Command::Stop => return ControlFlow::Break(()),
                     Command::Assign(new) => {
-                        declined = (new.1.leader == self.me).then_some(new.1.generation);
+                        let Assignment {
+                            leader, generation, ..
+                        } = new.assignment;
+                        declined = (leader == self.me).then_some(generation);
                         deferred.retain(|old| !matches!(old, Command::Assign(_)));
                         deferred.push(command);
                     }

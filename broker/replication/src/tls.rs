@@ -26,9 +26,21 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 /// The name of the file with the certificate and its key.
 pub(crate) const FILE: &str = "identity.pem";
 const NAME: &str = "felix-broker";
-/// The two protocols on the peer port, as ALPN names.
-pub(crate) const REPLICATION: &[u8] = b"felix-replication/1";
+/// The two protocols on the peer port, as ALPN names. That of replication ends with its version.
+const REPLICATION: &str = "felix-replication/";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
+
+/// The names of all versions of replication up to `newest`, the preferred one first.
+pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {
+    let name = |version| format!("{REPLICATION}{version}").into_bytes();
+    (1..=newest).rev().map(name).collect()
+}
+
+/// The version of replication that a connection has agreed on.
+pub(crate) fn replication_version(connection: &rustls::CommonState) -> Option<u8> {
+    let name = str::from_utf8(connection.alpn_protocol()?).ok()?;
+    name.strip_prefix(REPLICATION)?.parse().ok()
+}
 
 /// This broker's certificate and key.
 #[derive(Debug)]
@@ -87,7 +99,7 @@ impl Identity {
         &self,
         socket: TcpStream,
         pin: &str,
-        protocol: &[u8],
+        protocols: Vec<Vec<u8>>,
     ) -> io::Result<client::TlsStream<TcpStream>> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])
@@ -95,7 +107,7 @@ impl Identity {
             .dangerous()
             .with_custom_certificate_verifier(self.verifier(vec![pin.to_owned()]))
             .with_client_cert_resolver(Arc::clone(&self.key) as _);
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols = protocols;
         let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
         TlsConnector::from(Arc::new(config))
             .connect(name, socket)
@@ -107,13 +119,15 @@ impl Identity {
         &self,
         socket: TcpStream,
         pins: Vec<String>,
+        newest: u8,
     ) -> io::Result<(server::TlsStream<TcpStream>, String)> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .with_client_cert_verifier(self.verifier(pins))
             .with_cert_resolver(Arc::clone(&self.key) as _);
-        config.alpn_protocols = vec![REPLICATION.to_vec(), TUNNEL.to_vec()];
+        config.alpn_protocols = replication_names(newest);
+        config.alpn_protocols.push(TUNNEL.to_vec());
         config.send_tls13_tickets = 0;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
         let certificate = stream

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use felix_journal::{
 };
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Records};
 use felix_replication::{
-    Assignment, Event, Leader, LogId, MemberId, Options, Peer, Phase, Replicas, Snapshots,
-    StartFailed, Status, Storage,
+    Assignment, Event, Leader, LogId, MemberId, Options, PROTOCOL, Peer, Phase, Replicas,
+    Snapshots, StartFailed, Status, Storage,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -36,6 +37,14 @@ pub(crate) struct Broker {
 
 impl Broker {
     pub(crate) async fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, StartFailed> {
+        Self::speaking(PROTOCOL, disk, root).await
+    }
+
+    pub(crate) async fn speaking(
+        protocol: u8,
+        disk: Arc<dyn Disk>,
+        root: &Path,
+    ) -> Result<Self, StartFailed> {
         felix_journal::durable::create_dirs(disk.as_ref(), root)?;
         let journal = Arc::new(Journal::start(
             Arc::clone(&disk),
@@ -50,6 +59,7 @@ impl Broker {
             disk,
             snapshots: Arc::clone(&discarded) as _,
             commit_deadline: PATIENCE,
+            protocol,
         };
         let (sender, events) = mpsc::unbounded_channel();
         let replicas = Replicas::start(options, sender).await?;
@@ -88,6 +98,7 @@ impl Cluster {
                 leader: id(0),
                 replicas: (0..3).map(id).collect(),
                 joining: Vec::new(),
+                loss: None,
             },
             storage: Storage {
                 dir: root.path().join("shard/data"),
@@ -260,13 +271,20 @@ impl Completions for Outcome {
     }
 }
 
-/// The offsets from which snapshots were discarded.
+/// The offsets from which snapshots were discarded, and whether that fails.
 #[derive(Debug, Default)]
-pub(crate) struct Discarded(pub(crate) Mutex<Vec<Offset>>);
+pub(crate) struct Discarded(pub(crate) Mutex<Vec<Offset>>, pub(crate) AtomicBool);
 
 impl Snapshots for Discarded {
-    fn discard(&self, _dir: &Path, from: Offset) -> Result<(), DiskError> {
+    fn discard(&self, dir: &Path, from: Offset) -> Result<(), DiskError> {
         self.0.lock().unwrap().push(from);
+        if self.1.load(Ordering::SeqCst) {
+            return Err(DiskError::new(
+                "remove",
+                dir,
+                &std::io::ErrorKind::Other.into(),
+            ));
+        }
         Ok(())
     }
 }

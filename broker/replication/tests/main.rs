@@ -8,3 +8,4 @@ mod disks;
 mod entry;
 mod failover;
 mod peers;
+mod restore;

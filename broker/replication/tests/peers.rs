@@ -1,10 +1,12 @@
 //! Brokers talk only to the peers whose fingerprints they were given.
 
+use std::sync::Arc;
+
 use felix_journal::SyncMode;
-use felix_replication::Peer;
+use felix_replication::{PROTOCOL, Peer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::cluster::{Cluster, id, patiently, until};
+use crate::cluster::{Broker, Cluster, id, patiently, records, until};
 
 #[tokio::test]
 async fn a_tunnel_carries_bytes_and_a_stopped_peer_is_not_connected() {
@@ -36,4 +38,34 @@ async fn a_certificate_that_is_not_pinned_is_refused_in_both_directions() {
     );
     let inbound = async { cluster.replicas(1).tunnel(id(0)).await?.read_u8().await };
     assert!(patiently(inbound).await.is_err());
+}
+
+#[tokio::test]
+async fn brokers_of_neighbouring_releases_replicate_with_the_newest_version_that_both_know() {
+    let mut cluster = Cluster::start(SyncMode::None).await;
+    for (broker, protocol) in [(1, PROTOCOL - 1), (2, PROTOCOL + 1)] {
+        cluster.kill(broker).await;
+        let disk = Arc::new(cluster.disks[broker].clone());
+        let started = Broker::speaking(protocol, disk, cluster.root.path()).await;
+        cluster.brokers.insert(broker, started.unwrap());
+    }
+    cluster.replicas(0).announce(7);
+    for leader in 0..3 {
+        let mut writer = cluster.elect(leader).await;
+        writer.commit(5).await;
+        for follower in (0..3).filter(|follower| *follower != leader) {
+            assert_eq!(
+                records(&cluster.caught_up(follower, &writer).await),
+                writer.records()
+            );
+        }
+    }
+    let heard = |broker| {
+        cluster
+            .replicas(broker)
+            .announced(id(0))
+            .map(|(revision, _)| revision)
+    };
+    assert_eq!((heard(1), heard(2)), (None, Some(7)));
+    assert!(cluster.replicas(2).traffic().received > 0);
 }

@@ -21,6 +21,17 @@ pub struct Assignment {
     pub replicas: Vec<MemberId>,
     /// The whole next replica set while a change is open, otherwise empty.
     pub joining: Vec<MemberId>,
+    /// Set once an operator has accepted the loss of records.
+    pub loss: Option<Loss>,
+}
+
+/// An accepted loss. The first leader after it skips offsets, so that those of the lost records are not used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// The generation in which the latest loss was accepted.
+    pub generation: Generation,
+    /// How many losses were accepted so far.
+    pub count: u32,
 }
 
 impl Assignment {
@@ -95,6 +106,15 @@ pub enum Phase {
     Starting,
     /// It serves.
     Leading,
+}
+
+/// How far a leader's slowest follower is behind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lag {
+    /// Committed records that it is not known to hold.
+    pub records: u64,
+    /// Whether a follower does not answer, or is further behind than the batches in memory.
+    pub is_catching_up: bool,
 }
 
 /// A replica's state, for operators.

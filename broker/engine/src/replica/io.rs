@@ -96,6 +96,8 @@ pub enum Fault {
 pub enum Input {
     /// The control plane's current word.
     Assign(Assignment),
+    /// The same, when the previous leader is alive. The next leader gives it time to finish its writes.
+    HandOver(Assignment),
     /// A peer's message.
     Message(MemberId, Message),
     /// A connection with a peer is new, so messages may have been lost.

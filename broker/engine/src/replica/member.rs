@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use felix_model::{Generation, Offset, TimeMs};
 
-use super::assignment::{Assignment, Cause, Event, MemberId, Phase, Status};
+use super::assignment::{Assignment, Cause, Event, Lag, MemberId, Phase, Status};
 use super::history::Tip;
 use super::io::{DiskOp, Effect, Fault, Forgotten, Input, Limits, Promise};
 use super::lead::Leading;
@@ -21,6 +21,10 @@ pub struct Replica {
     pub(super) assignment: Assignment,
     /// The assignment has not been acted on yet.
     is_assignment_new: bool,
+    /// As the next leader, it waits until then for the previous one to finish its writes.
+    hands_over_by: Option<TimeMs>,
+    /// The highest generation that a leader has announced for its successor.
+    released: Generation,
     /// A generation that this member may have led under, although its promise does not say so.
     possibly_used: Generation,
     pub(super) role: Role,
@@ -57,6 +61,8 @@ impl Replica {
             local: Local::new(me, promise, limits, run),
             assignment,
             is_assignment_new: true,
+            hands_over_by: None,
+            released: Generation::ZERO,
             possibly_used,
             role: Role::Follower,
             senders: BTreeMap::new(),
@@ -70,7 +76,11 @@ impl Replica {
     pub fn handle(&mut self, now: TimeMs, input: Input) {
         self.local.now = now;
         match input {
-            Input::Assign(assignment) => self.assign(assignment),
+            Input::Assign(assignment) => self.assign(assignment, None),
+            Input::HandOver(assignment) => {
+                let patience = self.local.limits.commit_deadline_ms / 2;
+                self.assign(assignment, Some(now.plus(patience)));
+            }
             Input::Message(from, Message { generation, body }) => match body {
                 Body::Down(body) => self.on_downstream(from, generation, body),
                 Body::Up(body) => self.on_upstream(from, generation, body),
@@ -106,6 +116,9 @@ impl Replica {
     /// the start record.
     pub fn poll(&mut self, now: TimeMs, wall_clock: TimeMs) -> Vec<Effect> {
         self.local.now = now;
+        if self.hands_over_by.take_if(|by| *by <= now).is_some() {
+            self.take_assignment();
+        }
         if matches!(self.local.disk, Disk::Closed(due) if due <= now) {
             let promise = &self.local.promise;
             let is_relied_on =
@@ -151,7 +164,8 @@ impl Replica {
         let receiver = self.receiver.as_ref().and_then(Receiver::next_timeout);
         let senders = self.senders.values().map(Sender::next_timeout);
         senders
-            .chain([reopen, leading, receiver, self.local.stalls_at])
+            .chain([reopen, leading, receiver])
+            .chain([self.local.stalls_at, self.hands_over_by])
             .flatten()
             .min()
     }
@@ -170,14 +184,25 @@ impl Replica {
         self.senders.get(&member).is_some_and(Sender::is_copying)
     }
 
+    /// How far its followers are behind. Nothing unless it serves.
+    #[must_use]
+    pub fn lag(&self) -> Lag {
+        let mut lag = Lag::default();
+        for sender in self.senders.values().filter(|_| self.is_serving()) {
+            let behind = self.local.committed.0.saturating_sub(sender.matched.0);
+            lag.records = lag.records.max(behind);
+            lag.is_catching_up |= !sender.is_in_sync(&self.local);
+        }
+        lag
+    }
+
     /// Its state, for operators.
     #[must_use]
     pub fn status(&self) -> Status {
-        let is_following = self.receiver.as_ref().is_some_and(Receiver::is_synced);
         let phase = match (self.local.disk, &self.role) {
             (Disk::Closed(_) | Disk::Busy, _) => Phase::Opening,
             (Disk::Damaged, _) => Phase::Damaged,
-            (_, Role::Follower) if is_following => Phase::Following,
+            (_, Role::Follower) if self.is_following() => Phase::Following,
             (_, Role::Follower) => Phase::Waiting,
             (_, Role::Fencing) => Phase::Fencing,
             (_, Role::Fetching(_)) => Phase::Fetching,
@@ -198,7 +223,12 @@ impl Replica {
         }
     }
 
-    fn assign(&mut self, new: Assignment) {
+    fn is_following(&self) -> bool {
+        matches!(self.role, Role::Follower)
+            && self.receiver.as_ref().is_some_and(Receiver::is_synced)
+    }
+
+    fn assign(&mut self, new: Assignment, hands_over_by: Option<TimeMs>) {
         let old = &self.assignment;
         let is_seated = (new.generation, new.leader) == (old.generation, old.leader)
             && new.replicas == old.joining
@@ -206,6 +236,7 @@ impl Replica {
         if new.generation > old.generation {
             self.assignment = new;
             self.is_assignment_new = true;
+            self.hands_over_by = hands_over_by;
         } else if is_seated {
             self.senders.retain(|id, _| new.replicas.contains(id));
             self.assignment = new;
@@ -221,14 +252,27 @@ impl Replica {
     }
 
     fn take_assignment(&mut self) {
-        if !self.can_promise() || !std::mem::take(&mut self.is_assignment_new) {
+        if !self.is_assignment_new || !self.can_promise() {
             return;
         }
         let Assignment {
             generation, leader, ..
         } = self.assignment;
         let is_unused = generation > self.local.promise.generation;
+        // A promise would fail the writes that the previous leader has in flight. A follower therefore waits for the
+        // fence, and the next leader waits for the previous one to release the log.
+        let is_early = self.hands_over_by.is_some() && self.released < generation;
+        if is_unused && self.is_following() && (leader != self.local.me || is_early) {
+            return;
+        }
+        (self.is_assignment_new, self.hands_over_by) = (false, None);
         if is_unused {
+            if self.local.is_leader() && leader != self.local.me {
+                // Sent before the promise is flushed, so that the two leaders flush at the same time.
+                let body = Body::Up(Upstream::Hello(self.local.run));
+                let release = Effect::Send(leader, Message { generation, body });
+                self.local.effects.push(release);
+            }
             self.promise(generation, leader);
         }
         if leader != self.local.me {
@@ -329,6 +373,9 @@ impl Replica {
     }
 
     fn on_upstream(&mut self, from: MemberId, generation: Generation, body: Upstream) {
+        if matches!(body, Upstream::Hello(_)) && self.local.promise.leader == Some(from) {
+            self.released = self.released.max(generation);
+        }
         if generation != self.local.promise.generation {
             return;
         }

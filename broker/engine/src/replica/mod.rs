@@ -19,10 +19,11 @@ mod tail;
 mod takeover;
 mod timer;
 
-pub use assignment::{Assignment, Cause, Event, MemberId, Phase, Status};
+pub use assignment::{Assignment, Cause, Event, Lag, Loss, MemberId, Phase, Status};
 pub use history::{History, Tip};
 pub use io::{
     DiskOp, Effect, Extent, Fault, Forgotten, Input, Limits, Loaded, Opened, Promise, Read,
 };
 pub use member::Replica;
 pub use message::{Answer, Body, Chunk, Downstream, Message, Offer, Upstream};
+pub use takeover::OFFSETS_SKIPPED;

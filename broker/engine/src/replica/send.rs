@@ -88,6 +88,11 @@ impl Sender {
         matches!(self.state, State::Copying { .. })
     }
 
+    /// Whether it gets new batches straight from memory.
+    pub(super) fn is_in_sync(&self, local: &Local) -> bool {
+        self.state == State::Streaming && (self.next == local.end || local.tail.covers(self.next))
+    }
+
     /// The next offset to send, if it will be sent soon.
     pub(super) fn wants(&self) -> Option<Offset> {
         (!self.is_probing() && !self.is_copying()).then_some(self.next)

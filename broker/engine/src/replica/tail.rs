@@ -19,6 +19,12 @@ impl Tail {
         self.batches.push_back((offsets, batch));
     }
 
+    pub(super) fn covers(&self, offset: Offset) -> bool {
+        self.batches
+            .front()
+            .is_some_and(|(offsets, _)| offsets.start <= offset)
+    }
+
     /// The batch that begins at `from`, those after it that fit, and where they end.
     pub(super) fn read(&self, from: Offset, bytes_max: usize) -> Option<(Vec<Bytes>, Offset)> {
         let first = self

@@ -1,6 +1,6 @@
 //! Takes over a log: fences a majority, fetches the furthest log and appends the start record.
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use felix_model::batch::{ATTR_CONTROL, BuildRefused};
 use felix_model::{BatchBuilder, BatchOptions, TimeMs};
 
@@ -8,11 +8,15 @@ use super::assignment::{Cause, Event, MemberId};
 use super::history::Tip;
 use super::io::Forgotten;
 use super::lead::Leading;
-use super::local::{Disk, Local};
+use super::local::Disk;
 use super::member::{Replica, Role};
 use super::message::Answer;
 use super::receive::Receiver;
 use super::send::Sender;
+
+/// How many offsets a log skips for each loss that was accepted. Nobody knows where the lost log ended, so this is far
+/// more than a replica falls behind.
+pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 
 impl Replica {
     pub(super) fn fence(&mut self) {
@@ -101,31 +105,43 @@ impl Replica {
     }
 
     fn start(&mut self, wall_clock: TimeMs) {
-        let Ok(record) = start_record(&self.local, wall_clock) else {
+        let local = &mut self.local;
+        let last = local.answer().tip.generation;
+        let (records, offsets) = match self.assignment.loss {
+            // A log that was lost entirely may have skipped offsets after each earlier loss too.
+            Some(loss) if last < loss.generation => (loss.count.max(1), OFFSETS_SKIPPED),
+            Some(_) | None => (1, 1),
+        };
+        let Ok(record) = start_record(local.me, wall_clock, offsets) else {
             return self.step_down(Cause::Used);
         };
-        let local = &mut self.local;
         local
             .promise
             .history
             .begin(local.promise.generation, local.end);
         local.promise.forgotten = Forgotten::Nothing;
         local.save();
-        local.propose(record);
+        for _ in 0..records {
+            let mut record = record.clone();
+            felix_model::patch(&mut record, local.end, local.promise.generation);
+            local.propose(record.freeze());
+        }
         local.stalls_at = Some(local.deadline());
         self.receiver = None;
         self.role = Role::Leading(Box::new(Leading::new(local)));
     }
 }
 
-/// Kafka's `LEADER_CHANGE` control batch, so that its clients skip it and its tools can print it.
-fn start_record(local: &Local, wall_clock: TimeMs) -> Result<Bytes, BuildRefused> {
+/// Kafka's `LEADER_CHANGE` control batch, so that its clients skip it and its tools can print it. It takes `offsets`
+/// offsets, like a batch that compaction has thinned.
+fn start_record(me: MemberId, wall_clock: TimeMs, offsets: u32) -> Result<BytesMut, BuildRefused> {
     /// The low byte of a batch's attributes.
     const ATTRIBUTES_AT: usize = 22;
+    const LAST_OFFSET_DELTA: std::ops::Range<usize> = 23..27;
     // Version 0 and type 2.
     let key = [0, 0, 0, 2];
     // Version 0, the leader, two empty lists of voters and no tagged fields.
-    let value = [&[0, 0][..], &local.me.0.to_be_bytes(), &[1, 1, 0]].concat();
+    let value = [&[0, 0][..], &me.0.to_be_bytes(), &[1, 1, 0]].concat();
     let time = i64::try_from(wall_clock.0).unwrap_or(i64::MAX);
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.push(time, Some(&key), Some(&value), &[])?;
@@ -133,8 +149,10 @@ fn start_record(local: &Local, wall_clock: TimeMs) -> Result<Bytes, BuildRefused
     if let Some(attributes) = batch.get_mut(ATTRIBUTES_AT) {
         *attributes |= ATTR_CONTROL as u8;
     }
+    if let Some(delta) = batch.get_mut(LAST_OFFSET_DELTA) {
+        delta.copy_from_slice(&(offsets - 1).to_be_bytes());
+    }
     // This also computes the checksum again.
     felix_model::set_max_timestamp(&mut batch, time);
-    felix_model::patch(&mut batch, local.end, local.promise.generation);
-    Ok(batch.freeze())
+    Ok(batch)
 }

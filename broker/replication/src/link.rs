@@ -1,0 +1,56 @@
+//! Holds the state of the connections with one peer.
+
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use felix_engine::replica::MemberId;
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::context::lock;
+use crate::limits::READS_PER_PEER;
+use crate::options::Peer;
+
+/// Both connections with one peer.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) id: MemberId,
+    pub(crate) peer: Peer,
+    /// Frames to send. None while there is no connection.
+    pub(crate) queue: Mutex<Option<Vec<u8>>>,
+    pub(crate) heard: Mutex<Instant>,
+    /// The revision that it last announced, and when.
+    pub(crate) announced: Mutex<Option<(u64, Instant)>>,
+    pub(crate) filled: Notify,
+    pub(crate) drained: Notify,
+    /// The peer has dialled, so it is worth dialling back at once.
+    pub(crate) seen: Notify,
+    /// Ends the inbound connection when a newer one replaces it.
+    pub(crate) inbound: Mutex<Option<DropGuard>>,
+    pub(crate) reads: Arc<Semaphore>,
+    pub(crate) stop: CancellationToken,
+}
+
+impl Link {
+    pub(crate) fn new(id: MemberId, peer: Peer, stop: CancellationToken) -> Self {
+        Self {
+            id,
+            peer,
+            queue: Mutex::default(),
+            heard: Mutex::new(Instant::now()),
+            announced: Mutex::default(),
+            filled: Notify::new(),
+            drained: Notify::new(),
+            seen: Notify::new(),
+            inbound: Mutex::default(),
+            reads: Arc::new(Semaphore::new(READS_PER_PEER)),
+            stop,
+        }
+    }
+
+    pub(crate) fn set_queue(&self, queue: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        let old = std::mem::replace(&mut *lock(&self.queue), queue);
+        self.drained.notify_waiters();
+        old
+    }
+}
