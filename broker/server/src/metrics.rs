@@ -262,6 +262,57 @@ pub const CATALOGUE: &[(&str, &str, &str)] = &[
     ),
     (
         "gauge",
+        "felix_broker_shards_led",
+        "Shards that this broker is assigned to lead.",
+    ),
+    (
+        "gauge",
+        "felix_broker_shards_followed",
+        "Shards of which this broker holds a copy for another leader.",
+    ),
+    (
+        "gauge",
+        "felix_broker_shards_under_replicated",
+        "Shards led here with a replica that cannot be reached or is catching up.",
+    ),
+    (
+        "gauge",
+        "felix_broker_shards_unavailable",
+        "Shards that this broker should lead and cannot serve yet, or holds while their leader is down.",
+    ),
+    (
+        "gauge",
+        "felix_broker_replication_lag_records",
+        "Committed records that the slowest follower of any shard led here does not hold.",
+    ),
+    ("gauge", "felix_broker_peers", "Other registered brokers."),
+    (
+        "gauge",
+        "felix_broker_peers_connected",
+        "Other brokers that were heard in the last 1.5 seconds.",
+    ),
+    (
+        "counter",
+        "felix_broker_takeovers_total",
+        "Times that this broker began to lead a replicated shard in a new generation.",
+    ),
+    (
+        "counter",
+        "felix_broker_handovers_total",
+        "Shards that this broker passed to another leader while it was serving them.",
+    ),
+    (
+        "counter",
+        "felix_broker_replication_sent_bytes_total",
+        "Bytes of replication sent to other brokers.",
+    ),
+    (
+        "counter",
+        "felix_broker_replication_received_bytes_total",
+        "Bytes of replication received from other brokers.",
+    ),
+    (
+        "gauge",
         "felix_groups",
         "Consumer groups of the open shards; a group counts once for each shard.",
     ),
@@ -356,6 +407,7 @@ pub(crate) struct Metrics {
     pub(crate) compaction_out: Counter,
     pub(crate) free_bytes: Gauge,
     pub(crate) catalogue_revision: Gauge,
+    pub(crate) replication: ReplicationMetrics,
     pub(crate) groups: Gauge,
     pub(crate) group_lag: Gauge,
     pub(crate) group_in_flight: Gauge,
@@ -364,6 +416,21 @@ pub(crate) struct Metrics {
     pub(crate) group_trimmed: Gauge,
     pub(crate) scheduled: Gauge,
     pub(crate) ready: Gauge,
+}
+
+/// The handles that only a member of a cluster sets.
+pub(crate) struct ReplicationMetrics {
+    pub(crate) led: Gauge,
+    pub(crate) followed: Gauge,
+    pub(crate) under_replicated: Gauge,
+    pub(crate) unavailable: Gauge,
+    pub(crate) lag: Gauge,
+    pub(crate) peers: Gauge,
+    pub(crate) peers_connected: Gauge,
+    pub(crate) takeovers: Counter,
+    pub(crate) handovers: Counter,
+    pub(crate) sent_bytes: Counter,
+    pub(crate) received_bytes: Counter,
 }
 
 impl std::fmt::Debug for Metrics {
@@ -436,6 +503,19 @@ impl Metrics {
             compaction_out: counter("felix_compaction_bytes_out_total"),
             free_bytes: gauge("felix_storage_free_bytes"),
             catalogue_revision: gauge("felix_broker_catalogue_revision"),
+            replication: ReplicationMetrics {
+                led: gauge("felix_broker_shards_led"),
+                followed: gauge("felix_broker_shards_followed"),
+                under_replicated: gauge("felix_broker_shards_under_replicated"),
+                unavailable: gauge("felix_broker_shards_unavailable"),
+                lag: gauge("felix_broker_replication_lag_records"),
+                peers: gauge("felix_broker_peers"),
+                peers_connected: gauge("felix_broker_peers_connected"),
+                takeovers: counter("felix_broker_takeovers_total"),
+                handovers: counter("felix_broker_handovers_total"),
+                sent_bytes: counter("felix_broker_replication_sent_bytes_total"),
+                received_bytes: counter("felix_broker_replication_received_bytes_total"),
+            },
             groups: gauge("felix_groups"),
             group_lag: gauge("felix_group_lag_records"),
             group_in_flight: gauge("felix_group_in_flight_records"),

@@ -45,6 +45,12 @@ impl Paths {
         }
     }
 
+    pub(crate) fn close_all(&self, reason: &[u8]) {
+        for connection in self.lock().connections.values() {
+            connection.close(quinn::VarInt::from_u32(0), reason);
+        }
+    }
+
     /// Looks at every open connection.
     pub(crate) fn measure(&self) -> Measured {
         let open = self.lock();

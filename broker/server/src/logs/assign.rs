@@ -1,16 +1,21 @@
 //! Brings each shard in line with its assignment: starts or stops its replicas, and opens or closes it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use felix_engine::CloseReason;
-use felix_journal::durable;
+use felix_meta::Assignment;
 use felix_model::ShardIndex;
+use felix_replication::MemberId;
 
-use super::cluster::{Cluster, NotServed, Role, is_replicated};
+use super::cluster::{Cluster, NotServed, Role, ShardKey, is_replicated, sets_of};
 use super::handle::Handle;
 use super::log::LogSpec;
 use super::registry::Registry;
 use super::spec::{OpenShard, Spec};
+
+/// How long a change of the sets waits for the disk.
+const REMEMBER_WAIT: Duration = Duration::from_secs(1);
 
 impl<S: Spec> Registry<S> {
     /// `None` on a standalone broker.
@@ -19,8 +24,15 @@ impl<S: Spec> Registry<S> {
     }
 
     pub(crate) fn role(&self, spec: &S, shard: ShardIndex) -> Result<Role, NotServed> {
-        self.cluster()
-            .map_or(Ok(Role::Alone), |cluster| cluster.role(&spec.key(shard)))
+        let Some(cluster) = self.cluster() else {
+            return Ok(Role::Alone);
+        };
+        let key = spec.key(shard);
+        let role = cluster.role(&key)?;
+        if spec.sync().is_none() {
+            cluster.tenure(&key)?;
+        }
+        Ok(role)
     }
 
     /// Has each replicated log in which a read found damage copied again from its peers.
@@ -72,7 +84,7 @@ impl<S: Spec> Registry<S> {
 
     async fn apply(
         self: &Arc<Self>,
-        cluster: &Cluster,
+        cluster: &Arc<Cluster>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
     ) {
@@ -81,40 +93,130 @@ impl<S: Spec> Registry<S> {
         let Some(assignment) = key.assignment(&cluster.catalogue.current()).cloned() else {
             return;
         };
-        let is_member = assignment.members().any(|id| id == cluster.me);
-        let replicates = is_member && is_replicated(&assignment);
-        let logs = S::logs(self, &spec, shard).unwrap_or_default();
-        if replicates {
-            cluster.replicate(
-                &key,
-                logs.iter().map(LogSpec::storage).collect(),
-                &assignment,
-            );
+        if handle.is_in_memory() {
+            if assignment.leader != cluster.me
+                || assignment.generation != handle.tenure(shard).generation
+            {
+                self.close(handle, shard, CloseReason::Moved).await;
+            }
+            // Asking notes when the shard arrived, which starts the wait for its previous leader.
+            if cluster.tenure(&key).is_err() && assignment.leader != cluster.me {
+                cluster.lease.release(&key);
+            }
+            return;
         }
+        let newer = cluster.newer_sets(&key, &assignment);
+        let is_member = assignment.members().any(|id| id == cluster.me);
+        if is_member && newer.is_none() {
+            remember(cluster, &key, &assignment).await;
+        }
+        // The shard finishes its writes before the replicas hear of the next generation, which would fail them.
         if let Some(actor) = handle.open_actor(shard) {
             let opened_as = actor.log().map_or(Role::Alone, |log| log.role());
             if cluster.role(&key).ok() != Some(opened_as) {
                 self.close(handle, shard, CloseReason::Moved).await;
             }
         }
-        // An older generation comes from a restored control plane, and is no reason to give up a copy.
-        if replicates
-            || cluster
-                .generation(&key)
-                .is_none_or(|known| known > assignment.generation)
-        {
+        if let Some(sets) = newer {
+            return cluster.recall(&key, &sets);
+        }
+        if is_member && is_replicated(&assignment) {
+            let logs = S::logs(self, &spec, shard).unwrap_or_default();
+            cluster.replicate(
+                &key,
+                logs.iter().map(LogSpec::storage).collect(),
+                &assignment,
+            );
+            return cluster.hand_to_successor(key);
+        }
+        if cluster.generation(&key).is_some() {
+            cluster.stop_replicating(&key).await;
+        }
+        if !is_member {
+            self.drop_copy(cluster, &spec, &key, &assignment).await;
+        }
+    }
+
+    /// Removes the files of a shard if this broker was in its sets and no longer is.
+    async fn drop_copy(
+        &self,
+        cluster: &Cluster,
+        spec: &S,
+        key: &ShardKey,
+        assignment: &Assignment,
+    ) {
+        let known = cluster.replicas.sets(&key.log("data"));
+        let Some(known) = known.filter(|known| known.contains(MemberId(cluster.me.0))) else {
+            return;
+        };
+        let Ok(LogSpec { mut directory, .. }) = self.log_spec(spec, key.shard) else {
+            return;
+        };
+        directory.pop();
+        if assignment.loss_generation > Some(known.generation) {
+            tracing::warn!(directory = %directory.display(), "this copy may hold records whose loss was accepted; it is kept until you delete it");
+        } else if !self.remove_tree(directory).await {
             return;
         }
-        cluster.stop_replicating(&key).await;
-        let directory = logs.first().and_then(|log| log.directory.parent());
-        if !is_member && let (Some(store), Some(directory)) = (self.store.clone(), directory) {
-            let directory = directory.to_owned();
-            let removal = tokio::task::spawn_blocking(move || {
-                durable::remove_tree(store.disk.as_ref(), &directory)
-            });
-            if let Ok(Err(error)) = removal.await {
-                tracing::warn!(%error, "a replica that left its set could not be removed");
+        remember(cluster, key, assignment).await;
+    }
+
+    /// Whether an open shard may be served without another look at the catalogue.
+    pub(super) fn has_lease(&self, handle: &Handle<S>, shard: ShardIndex) -> bool {
+        !handle.is_in_memory()
+            || self.cluster().is_none_or(|cluster| {
+                cluster.lease.revision() == Some(handle.tenure(shard).revision)
+            })
+    }
+
+    /// Checks an in-memory shard against the catalogue. It starts empty if another broker has led it in between.
+    pub(super) async fn renew_tenure(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) -> Result<(), NotServed> {
+        if let Some(cluster) = self.cluster().filter(|_| handle.is_in_memory()) {
+            let tenure = cluster.tenure(&handle.spec().key(shard))?;
+            if tenure.generation != handle.tenure(shard).generation {
+                self.close(handle, shard, CloseReason::Moved).await;
+            }
+            handle.set_tenure(shard, tenure);
+        }
+        Ok(())
+    }
+
+    /// Has every idle leader ask its replicas whether it still leads. Without an answer it steps down.
+    pub(crate) fn confirm_all(&self) {
+        for (_, _, actor) in self.open_shards() {
+            if let Some(log) = actor.log() {
+                self.runtime
+                    .spawn(async move { log.confirm_leadership().await });
             }
         }
+    }
+
+    /// Ends the readers of in-memory shards that have surely moved, although this broker cannot learn where to.
+    pub(crate) fn close_left_behind(self: &Arc<Self>) {
+        if self
+            .cluster()
+            .is_some_and(|cluster| cluster.is_left_behind())
+        {
+            for (handle, shard, _) in self.open_shards_of(|spec| spec.sync().is_none()) {
+                self.reopen_if(&handle, shard, |_| true);
+            }
+        }
+    }
+}
+
+/// Stores a shard's sets if they changed. A shard that always had one copy costs no write.
+async fn remember(cluster: &Cluster, key: &ShardKey, assignment: &Assignment) {
+    let (log, sets) = (key.log("data"), sets_of(assignment));
+    let is_new = match cluster.replicas.sets(&log) {
+        Some(known) => !known.same_members(&sets),
+        None => is_replicated(assignment),
+    };
+    if is_new {
+        // With a failing disk the replica must still start, so that it can give up leading.
+        let _ = tokio::time::timeout(REMEMBER_WAIT, cluster.replicas.remember(&log, sets)).await;
     }
 }

@@ -1,16 +1,19 @@
 //! Tracks which shards this broker leads or follows, and connects its replicas to the control plane.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use felix_controlplane_client::Follower;
+use felix_controlplane_client::{Follower, FollowerState};
 use felix_meta::{Assignment, BrokerId, Catalogue, ResourceId, ShardChange, ShardRequest};
 use felix_model::{Generation, Incarnation, ShardIndex};
-use felix_replication::{Cause, Event, LogId, MemberId, Peer, Replicas, Storage};
+use felix_replication::{Cause, Event, LogId, Loss, MemberId, Peer, Replicas, Sets, Storage};
 use felix_wire::ack::Owner;
 use tokio::sync::{Notify, mpsc};
+use tokio_util::task::TaskTracker;
 
+use super::lease::Lease;
 use super::lock;
 
 /// How often a held request looks at the links to other brokers, which announce no change.
@@ -65,6 +68,14 @@ pub(crate) enum NotServed {
         "the shard is waiting for a majority of its replicas; see `felixctl broker ls` and start those that are down"
     )]
     TakingOver,
+    #[error(
+        "the control plane was restored from a backup and does not know this shard's replicas yet; see `felixctl shard ls`"
+    )]
+    Outdated,
+    #[error(
+        "this broker is cut off from its cluster, and the in-memory shard may have moved; connect to another broker"
+    )]
+    CutOff,
 }
 
 impl NotServed {
@@ -75,6 +86,8 @@ impl NotServed {
             Self::Elsewhere(..) => "not_assigned_here",
             Self::LeaderDown(_) => "owner_unavailable",
             Self::TakingOver => "not_ready",
+            Self::Outdated => "stale",
+            Self::CutOff => "fenced",
         }
     }
 }
@@ -86,16 +99,21 @@ pub(crate) struct Cluster {
     pub(crate) me: BrokerId,
     pub(crate) catalogue: Follower,
     /// How long requests wait for a leader.
-    hold: Duration,
+    pub(super) hold: Duration,
+    pub(super) lease: Lease,
+    /// Requests that were forwarded and are not answered yet.
+    pub(crate) forwarded: TaskTracker,
+    pub(super) takeovers: AtomicU64,
+    pub(super) handovers: AtomicU64,
     /// Each replica asks at most a few times per generation, which bounds this queue.
     requests: mpsc::UnboundedSender<ShardRequest>,
-    state: Mutex<State>,
+    pub(super) state: Mutex<State>,
     started_leading: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    shards: HashMap<ShardKey, Replicated>,
+pub(super) struct State {
+    pub(super) shards: HashMap<ShardKey, Replicated>,
     by_log: HashMap<LogId, ShardKey>,
     /// Shards whose replicas were closed since [`Cluster::take_changed`].
     stopped: Vec<ShardKey>,
@@ -105,14 +123,26 @@ struct State {
 
 /// A shard of which this broker holds a replica. Its logs are replicated separately under one assignment.
 #[derive(Debug, Default)]
-struct Replicated {
-    generation: Generation,
-    logs: HashMap<LogId, Reached>,
+pub(super) struct Replicated {
+    /// Of the assignment that the replicas were last given. It falls when the control plane is restored.
+    pub(super) generation: Generation,
+    leader: Option<BrokerId>,
+    pub(super) logs: HashMap<LogId, Reached>,
+    /// Whether a task is waiting for the successor to catch up.
+    pub(super) is_handing_over: bool,
+}
+
+impl Replicated {
+    fn leads(&self, generation: Generation) -> bool {
+        self.logs
+            .values()
+            .all(|log| log.leading == Some(generation))
+    }
 }
 
 /// The generations in which a log last reported each step.
 #[derive(Debug, Default)]
-struct Reached {
+pub(super) struct Reached {
     leading: Option<Generation>,
     seated: Option<Generation>,
 }
@@ -130,6 +160,10 @@ impl Cluster {
             me,
             catalogue,
             hold,
+            lease: Lease::new(),
+            forwarded: super::tracker(),
+            takeovers: AtomicU64::default(),
+            handovers: AtomicU64::default(),
             requests,
             state: Mutex::default(),
             started_leading: Notify::new(),
@@ -167,22 +201,61 @@ impl Cluster {
             let (id, owner) = Self::leader(&catalogue, key)?;
             return Err(NotServed::Elsewhere(id, owner));
         }
-        let leads = |log: &Reached| log.leading == Some(assignment.generation);
         match (lock(&self.state).shards.get(key), is_replicated(assignment)) {
+            (None, false) if self.newer_sets(key, assignment).is_some() => Err(NotServed::Outdated),
             (None, false) => Ok(Role::Alone),
-            (Some(shard), true) if shard.logs.values().all(leads) => {
+            (Some(shard), true) if shard.leads(assignment.generation) => {
                 Ok(Role::Leader(assignment.generation))
             }
             _ => Err(NotServed::TakingOver),
         }
     }
 
-    /// Like [`Cluster::role`], but holds the request while the shard has no leader that this broker can reach.
-    pub(crate) async fn wait_for_leader(&self, key: &ShardKey) -> Result<Role, NotServed> {
+    /// The sets that this broker remembers, if the assignment is older.
+    pub(super) fn newer_sets(&self, key: &ShardKey, assignment: &Assignment) -> Option<Sets> {
+        let known = self.replicas.sets(&key.log("data"));
+        known.filter(|known| known.supersedes(&sets_of(assignment)))
+    }
+
+    /// Tells a control plane that was restored from a backup which brokers hold a shard.
+    pub(super) fn recall(&self, key: &ShardKey, sets: &Sets) {
+        tracing::warn!(resource = %key.resource, shard = key.shard.0, "the control plane has outdated replicas of a shard, and is told the current ones");
+        let brokers = |ids: &[MemberId]| ids.iter().map(|id| BrokerId(id.0)).collect();
+        let recall = ShardChange::Recall {
+            leader: BrokerId(sets.leader.0),
+            replicas: brokers(&sets.replicas),
+            joining: brokers(&sets.joining),
+        };
+        self.ask(key, sets.generation, recall);
+    }
+
+    pub(super) fn ask(&self, key: &ShardKey, generation: Generation, change: ShardChange) {
+        // The receiver is gone only during shutdown.
+        let _ = self.requests.send(ShardRequest {
+            resource: key.resource.clone(),
+            incarnation: key.incarnation,
+            shard: key.shard,
+            generation,
+            change,
+        });
+    }
+
+    /// Whether the catalogue could be brought up to date.
+    pub(crate) async fn refresh(&self) -> bool {
+        let refreshed = tokio::time::timeout(self.hold, Box::pin(self.catalogue.refresh()));
+        matches!(refreshed.await, Ok(Ok(_)))
+    }
+
+    /// Asks for this broker's `role`, and holds the request while the shard has no leader that this broker can reach.
+    pub(super) async fn wait_for_leader(
+        &self,
+        key: &ShardKey,
+        role: impl Fn() -> Result<Role, NotServed>,
+    ) -> Result<Role, NotServed> {
         let mut held = false;
         loop {
             let started = self.started_leading.notified();
-            let role = self.role(key);
+            let role = role();
             let settled = match &role {
                 Ok(_) => true,
                 Err(NotServed::Elsewhere(leader, _)) => self.reaches(*leader),
@@ -213,6 +286,24 @@ impl Cluster {
         self.replicas.is_connected(MemberId(broker.0))
     }
 
+    pub(super) fn reaches_control_plane(&self) -> bool {
+        *self.catalogue.state().borrow() == FollowerState::Following
+    }
+
+    /// Whether this broker has peers, and hears neither any of them nor the control plane.
+    pub(crate) async fn is_isolated(&self) -> bool {
+        let is_alone = || {
+            let catalogue = self.catalogue.current();
+            let mut peers = catalogue
+                .cluster()
+                .brokers()
+                .filter(|broker| broker.id != self.me)
+                .peekable();
+            peers.peek().is_some() && peers.all(|broker| !self.reaches(broker.id))
+        };
+        is_alone() && !self.refresh().await && is_alone()
+    }
+
     /// The shards whose replicas were opened, written or closed since the last call.
     pub(crate) fn take_changed(&self) -> HashSet<ShardKey> {
         let logs = self.replicas.take_changed();
@@ -235,6 +326,7 @@ impl Cluster {
             )
         });
         self.replicas.set_peers(peers.collect());
+        self.announce();
     }
 
     /// Starts or updates the replicas of a shard's logs.
@@ -244,25 +336,50 @@ impl Cluster {
         logs: Vec<(LogId, Storage)>,
         assignment: &Assignment,
     ) {
-        let members = |ids: &[BrokerId]| ids.iter().map(|id| MemberId(id.0)).collect();
+        let (leader, catalogue) = (assignment.leader, self.catalogue.current());
+        let Sets {
+            generation,
+            replicas,
+            joining,
+            ..
+        } = sets_of(assignment);
+        let count = assignment.losses;
         let assignment = felix_replication::Assignment {
-            generation: assignment.generation,
-            leader: MemberId(assignment.leader.0),
-            replicas: members(&assignment.replicas),
-            joining: members(&assignment.joining),
+            generation,
+            leader: MemberId(leader.0),
+            replicas,
+            joining,
+            loss: assignment
+                .loss_generation
+                .map(|generation| Loss { generation, count }),
         };
         let State { shards, by_log, .. } = &mut *lock(&self.state);
         let shard = shards.entry(key.clone()).or_default();
-        shard.generation = shard.generation.max(assignment.generation);
+        let previous = shard.leader.replace(leader);
+        if previous == Some(self.me) && leader != self.me && shard.leads(shard.generation) {
+            self.handovers.fetch_add(1, Ordering::Relaxed);
+        }
+        shard.generation = generation;
+        let is_alive = |id: BrokerId| catalogue.cluster().is_live(id) && self.reaches(id);
+        let assign = if previous.is_some_and(is_alive) {
+            Replicas::hand_over
+        } else {
+            Replicas::assign
+        };
         for (log, storage) in logs {
-            self.replicas
-                .assign(&log, MemberId(self.me.0), storage, assignment.clone());
+            assign(
+                &self.replicas,
+                &log,
+                MemberId(self.me.0),
+                storage,
+                assignment.clone(),
+            );
             by_log.insert(Arc::clone(&log), key.clone());
             shard.logs.entry(log).or_default();
         }
     }
 
-    /// The newest generation in which this broker was a replica of the shard.
+    /// The generation that this broker's replicas of the shard were last given, if it has any.
     pub(super) fn generation(&self, key: &ShardKey) -> Option<Generation> {
         lock(&self.state)
             .shards
@@ -270,8 +387,8 @@ impl Cluster {
             .map(|shard| shard.generation)
     }
 
-    /// Closes the replicas of a shard's logs and returns their ids. Their promises stay.
-    pub(super) async fn stop_replicating(&self, key: &ShardKey) -> Vec<LogId> {
+    /// Closes the replicas of a shard's logs. Their promises stay.
+    pub(super) async fn stop_replicating(&self, key: &ShardKey) {
         let logs = lock(&self.state)
             .shards
             .get(key)
@@ -285,7 +402,14 @@ impl Cluster {
         state.shards.remove(key);
         state.stopped.push(key.clone());
         state.leaderless.remove(key);
-        logs
+        self.started_leading.notify_waiters();
+    }
+
+    /// Drops the promises of a shard that was deleted.
+    pub(super) async fn forget(&self, key: &ShardKey) {
+        for kind in ["data", "groups"] {
+            self.replicas.delete(&key.log(kind)).await;
+        }
     }
 
     /// Acts on a replica's event. Returns the shard if this broker's role in it may have changed.
@@ -294,21 +418,15 @@ impl Cluster {
         let key = by_log.get(log)?;
         let shard = shards.get_mut(key)?;
         let current = shard.generation;
-        let ask = |change| {
-            // The receiver is gone only during shutdown.
-            let _ = self.requests.send(ShardRequest {
-                resource: key.resource.clone(),
-                incarnation: key.incarnation,
-                shard: key.shard,
-                generation: current,
-                change,
-            });
-        };
+        let ask = |change| self.ask(key, current, change);
         tracing::debug!(%log, ?event, "replica event");
         match event {
             Event::Leading { generation } => {
                 shard.logs.get_mut(log)?.leading = Some(generation);
-                self.started_leading.notify_waiters();
+                if shard.leads(generation) {
+                    self.takeovers.fetch_add(1, Ordering::Relaxed);
+                    self.started_leading.notify_waiters();
+                }
                 return Some(key.clone());
             }
             Event::Deposed { .. } => {
@@ -337,6 +455,19 @@ impl Cluster {
 }
 
 /// A shard with one copy skips replication: its offsets have no gaps and it restarts without the control plane's help.
+/// One that has lost records does not, because it needs a start record to skip their offsets.
 pub(super) fn is_replicated(assignment: &Assignment) -> bool {
-    assignment.replicas.len() > 1 || !assignment.joining.is_empty()
+    assignment.replicas.len() > 1
+        || !assignment.joining.is_empty()
+        || assignment.loss_generation.is_some()
+}
+
+pub(super) fn sets_of(assignment: &Assignment) -> Sets {
+    let members = |ids: &[BrokerId]| ids.iter().map(|id| MemberId(id.0)).collect();
+    Sets {
+        generation: assignment.generation,
+        leader: MemberId(assignment.leader.0),
+        replicas: members(&assignment.replicas),
+        joining: members(&assignment.joining),
+    }
 }

@@ -1,12 +1,15 @@
 //! Holds the settings and the open shards of one stream or cache.
 
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use felix_model::ShardIndex;
+use felix_model::{Generation, ShardIndex};
 use felix_wire::error::{Code, Failure};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::lease::Tenure;
 use super::spec::Spec;
 
 /// One incarnation of a stream or cache. Requests may keep it until it is gone.
@@ -14,6 +17,7 @@ use super::spec::Spec;
 pub(crate) struct Handle<S: Spec> {
     spec: RwLock<Arc<S>>,
     gone: AtomicBool,
+    is_in_memory: bool,
     slots: Slots<S>,
 }
 
@@ -29,6 +33,9 @@ impl<S: Spec> Slots<S> {
         let slot = |_| Slot {
             actor: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
+            admitted: super::tracker(),
+            generation: AtomicU32::default(),
+            revision: AtomicU64::default(),
             state: S::PerShard::default(),
         };
         Self {
@@ -56,13 +63,26 @@ impl<S: Spec> Slots<S> {
 struct Slot<S: Spec> {
     actor: RwLock<Option<Arc<S::Shard>>>,
     opening: tokio::sync::Mutex<()>,
+    admitted: TaskTracker,
+    /// The [`Tenure`] of an in-memory shard in a cluster.
+    generation: AtomicU32,
+    revision: AtomicU64,
     state: S::PerShard,
+}
+
+/// An open shard for one request. A planned change of leader waits until the token is dropped, so keep it until the
+/// request is in the shard, and do not open a shard meanwhile.
+#[derive(Debug)]
+pub(crate) struct Admission<T> {
+    pub(crate) actor: Arc<T>,
+    pub(crate) token: TaskTrackerToken,
 }
 
 impl<S: Spec> Handle<S> {
     pub(super) fn new(spec: S) -> Arc<Self> {
         Arc::new(Self {
             gone: AtomicBool::new(false),
+            is_in_memory: spec.sync().is_none(),
             slots: Slots::new(spec.shards() as usize),
             spec: RwLock::new(Arc::new(spec)),
         })
@@ -100,6 +120,45 @@ impl<S: Spec> Handle<S> {
     pub(crate) fn open_actor(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
         let actor = self.slot(shard)?.actor.read();
         actor.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Admits a request, unless `actor` was closed meanwhile.
+    pub(super) fn admit(
+        &self,
+        shard: ShardIndex,
+        actor: Arc<S::Shard>,
+    ) -> Option<Admission<S::Shard>> {
+        let slot = self.slot(shard)?;
+        let token = slot.admitted.token();
+        let current = slot.actor.read().unwrap_or_else(PoisonError::into_inner);
+        Arc::ptr_eq(current.as_ref()?, &actor).then_some(Admission { actor, token })
+    }
+
+    /// Waits until no request is between its admission and the shard.
+    pub(super) async fn admitted(&self, shard: ShardIndex) {
+        if let Some(slot) = self.slot(shard) {
+            slot.admitted.wait().await;
+        }
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.is_in_memory
+    }
+
+    pub(super) fn tenure(&self, shard: ShardIndex) -> Tenure {
+        self.slot(shard)
+            .map_or_else(Tenure::default, |slot| Tenure {
+                generation: Generation(slot.generation.load(Ordering::Acquire)),
+                revision: slot.revision.load(Ordering::Acquire),
+            })
+    }
+
+    pub(super) fn set_tenure(&self, shard: ShardIndex, tenure: Tenure) {
+        if let Some(slot) = self.slot(shard) {
+            slot.generation
+                .store(tenure.generation.0, Ordering::Release);
+            slot.revision.store(tenure.revision, Ordering::Release);
+        }
     }
 
     pub(super) fn open_actors(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {

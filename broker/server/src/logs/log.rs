@@ -269,6 +269,22 @@ impl Log {
         Ok(self.handle.flush()?.min(committed))
     }
 
+    /// Waits until a majority holds every earlier write, or leadership has ended. A single copy does not wait. Blocking.
+    pub(crate) fn wait_for_majority(&self) {
+        if let Some(quorum) = &self.progress.quorum {
+            quorum.wait();
+        }
+    }
+
+    /// Waits until every earlier write is reported as committed or failed.
+    pub(super) async fn settle(self) {
+        let settling = tokio::task::spawn_blocking(move || match self.leader {
+            Some(_) => self.wait_for_majority(),
+            None => drop(self.handle.flush()),
+        });
+        let _ = settling.await;
+    }
+
     pub(crate) fn role(&self) -> Role {
         self.leader
             .as_ref()

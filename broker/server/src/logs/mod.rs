@@ -8,6 +8,10 @@ pub(crate) mod cluster;
 mod commit_wait;
 pub(crate) mod coordinator;
 pub(crate) mod handle;
+mod handover;
+mod health;
+mod lease;
+mod leftovers;
 pub(crate) mod listing;
 pub(crate) mod log;
 pub(crate) mod mailbox;
@@ -22,9 +26,17 @@ pub(crate) mod work_queue;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_journal::SyncMode;
+use tokio_util::task::TaskTracker;
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Counts requests under way, one token each. Waiting on it ends whenever there is none.
+pub(crate) fn tracker() -> TaskTracker {
+    let tracker = TaskTracker::new();
+    tracker.close();
+    tracker
 }
 
 /// Milliseconds between flushes of streams with `sync: periodic`.

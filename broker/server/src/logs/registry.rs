@@ -4,17 +4,15 @@
 
 use std::collections::HashMap;
 use std::fmt::Debug;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use felix_engine::CloseReason;
-use felix_journal::durable;
-use felix_model::{Incarnation, ShardIndex};
+use felix_model::ShardIndex;
 
-use super::cluster::Role;
-use super::handle::Handle;
+use super::handle::{Admission, Handle};
+use super::leftovers::Files;
 use super::lock;
 use super::log::{LogSpec, Opened, RecoveryError, Store};
 use super::open_failed::OpenFailed;
@@ -23,6 +21,9 @@ use crate::metrics::Metrics;
 
 /// The first and the longest pause before a closed shard is opened again.
 const REOPEN_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// How long a shard that moves waits for requests that were admitted and have not reached it yet.
+const ADMITTED_WAIT: Duration = Duration::from_secs(2);
 
 /// An open shard with its stream or cache.
 pub(crate) type Served<S> = (Arc<Handle<S>>, ShardIndex, Arc<<S as Spec>::Shard>);
@@ -34,7 +35,7 @@ pub(crate) struct Registry<S: Spec> {
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) common: S::Common,
-    handles: Mutex<HashMap<S::Id, Arc<Handle<S>>>>,
+    pub(super) handles: Mutex<HashMap<S::Id, Arc<Handle<S>>>>,
     stopping: AtomicBool,
 }
 
@@ -76,7 +77,7 @@ impl<S: Spec> Registry<S> {
                 }
                 return Arc::clone(handle);
             }
-            self.delete(handle);
+            self.end(handle, Files::Remove);
         }
         let handle = Handle::new(spec);
         handles.insert(handle.spec().id().clone(), Arc::clone(&handle));
@@ -116,19 +117,51 @@ impl<S: Spec> Registry<S> {
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
     ) -> Result<Arc<S::Shard>, OpenFailed> {
-        if let Some(actor) = handle.open_actor(shard) {
-            return Ok(actor);
+        match handle.open_actor(shard) {
+            Some(actor) if self.has_lease(handle, shard) => Ok(actor),
+            Some(_) | None => Box::pin(self.open_when_led(handle, shard)).await,
         }
-        if let Some(cluster) = self.cluster()
-            && !handle.is_gone()
-        {
-            Box::pin(cluster.wait_for_leader(&handle.spec().key(shard))).await?;
+    }
+
+    /// Like [`Registry::open`], for a request that a planned change of leader must not refuse.
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) -> Result<Admission<S::Shard>, OpenFailed> {
+        loop {
+            if let Some(admission) = handle.admit(shard, self.open(handle, shard).await?) {
+                return Ok(admission);
+            }
         }
-        // Its own task: a client that disconnects must not cancel an opening halfway.
-        let opening = self
-            .runtime
-            .spawn(Arc::clone(self).open_once(Arc::clone(handle), shard));
-        opening.await.map_err(|_| OpenFailed::Interrupted)?
+    }
+
+    async fn open_when_led(
+        self: &Arc<Self>,
+        handle: &Arc<Handle<S>>,
+        shard: ShardIndex,
+    ) -> Result<Arc<S::Shard>, OpenFailed> {
+        let (began, spec) = (Instant::now(), handle.spec());
+        loop {
+            let cluster = self.cluster().filter(|_| !handle.is_gone());
+            if let Some(cluster) = cluster {
+                let role = || self.role(&spec, shard);
+                cluster.wait_for_leader(&spec.key(shard), role).await?;
+            }
+            // Its own task: a client that disconnects must not cancel an opening halfway.
+            let opening = self
+                .runtime
+                .spawn(Arc::clone(self).open_once(Arc::clone(handle), shard));
+            match opening.await.map_err(|_| OpenFailed::Interrupted)? {
+                // The assignment changed meanwhile.
+                Err(OpenFailed::NotServed(_))
+                    if cluster.is_some_and(|cluster| began.elapsed() < cluster.hold) =>
+                {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+                opened => return opened,
+            }
+        }
     }
 
     async fn open_once(
@@ -144,6 +177,7 @@ impl<S: Spec> Registry<S> {
         if handle.is_gone() || opening.is_none() {
             return Err(OpenFailed::Gone(S::NOUN));
         }
+        self.renew_tenure(&handle, shard).await?;
         if let Some(actor) = handle.open_actor(shard) {
             return Ok(actor);
         }
@@ -197,7 +231,7 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Closes a shard if `stale` says so, and opens it again so that its schedules and expiries go on.
-    fn reopen_if(
+    pub(super) fn reopen_if(
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
@@ -250,6 +284,14 @@ impl<S: Spec> Registry<S> {
             return true;
         };
         S::open_gauge(&self.metrics).decrement(1.0);
+        if reason == CloseReason::Moved {
+            let _ = tokio::time::timeout(ADMITTED_WAIT, handle.admitted(shard)).await;
+            // Stopping the groups refuses the requests that wait for their log. New records make such requests.
+            if let (Some(data), Some(groups)) = (actor.log(), actor.group_log()) {
+                data.settle().await;
+                groups.settle().await;
+            }
+        }
         let groups_flushed = match actor.stop_groups() {
             Some(log) => log.close().await,
             None => true,
@@ -279,88 +321,6 @@ impl<S: Spec> Registry<S> {
             }
         }
         unflushed
-    }
-
-    /// Ends the readers and removes the logs of what the catalogue deleted.
-    pub(crate) fn deleted(self: &Arc<Self>, id: &S::Id, incarnation: Incarnation) {
-        let mut handles = lock(&self.handles);
-        if handles
-            .get(id)
-            .is_some_and(|handle| handle.spec().incarnation() == incarnation)
-            && let Some(handle) = handles.remove(id)
-        {
-            self.delete(&handle);
-        }
-    }
-
-    fn delete(self: &Arc<Self>, handle: &Arc<Handle<S>>) {
-        handle.set_gone();
-        for (_, actor) in handle.open_actors() {
-            drop(actor.close(CloseReason::Deleted));
-        }
-        let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
-        self.runtime.spawn(async move {
-            for shard in handle.indexes() {
-                let _opening = handle.opening(shard).await;
-                registry.close(&handle, shard, CloseReason::Deleted).await;
-                if let Some(cluster) = registry.cluster() {
-                    for log in cluster.stop_replicating(&handle.spec().key(shard)).await {
-                        cluster.replicas.delete(&log).await;
-                    }
-                }
-            }
-            tokio::task::spawn_blocking(move || registry.remove_directory(&handle.spec()));
-        });
-    }
-
-    fn remove_directory(&self, spec: &S) {
-        let Some(store) = &self.store else { return };
-        let log = spec.directory(&store.root, ShardIndex::ZERO);
-        let Some(directory) = log.parent().and_then(Path::parent) else {
-            return;
-        };
-        let (name, noun) = (spec.id(), S::NOUN);
-        match durable::remove_tree(store.disk.as_ref(), directory) {
-            Ok(()) => tracing::info!(%name, "the log of a deleted {noun} was removed"),
-            Err(error) if error.is_missing() => {}
-            Err(error) => {
-                tracing::warn!(%name, %error, "the log of a deleted {noun} could not be removed")
-            }
-        }
-    }
-
-    /// Opens every shard on disk, so that damage shows at start. Returns how many logs the catalogue does not know.
-    pub(crate) async fn verify_all(self: &Arc<Self>, known: impl Fn(&S::Id) -> Option<S>) -> u32 {
-        let Some(store) = self.store.clone() else {
-            return 0;
-        };
-        let walk = tokio::task::spawn_blocking(move || {
-            S::on_disk(&store)
-                .inspect_err(|error| tracing::error!(%error, "the data directory cannot be listed"))
-        });
-        let Ok(Ok(logs)) = walk.await else { return 0 };
-        let mut orphans = 0;
-        for found in logs {
-            if let Some(spec) =
-                known(&found.id).filter(|spec| spec.incarnation() == found.incarnation)
-            {
-                // Replicas open their own logs. Damage is logged and listed where it is found.
-                if self.role(&spec, found.shard).ok() == Some(Role::Alone) {
-                    let _ = self.open(&self.handle(spec), found.shard).await;
-                }
-            } else {
-                let (name, incarnation, shard) =
-                    (S::label(&found.id), found.incarnation.0, found.shard.0);
-                tracing::warn!(
-                    name,
-                    incarnation,
-                    shard,
-                    "orphan: the catalogue does not know this log; it is kept"
-                );
-                orphans += 1;
-            }
-        }
-        orphans
     }
 
     /// Whether the broker is shutting down, so that background work should end.

@@ -93,6 +93,10 @@ pub(crate) trait OpenShard: Debug + Send + Sync + 'static {
     fn marks(&self) -> Marks;
     /// Refuses new requests and ends the readers. Resolves when every write in flight is settled.
     fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()>;
+    /// The log of the shard's consumer groups, while they are open.
+    fn group_log(&self) -> Option<Log> {
+        None
+    }
     /// Stops the shard's consumer groups and returns their log for closing.
     fn stop_groups(&self) -> Option<Log> {
         None

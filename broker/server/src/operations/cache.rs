@@ -145,8 +145,8 @@ pub(crate) async fn ask(
     for (shard, asked) in by_shard {
         match (&router.forward, &router.caches) {
             (Some(forward), caches) => forward.forward(caches, handle, shard, asked).await,
-            (None, caches) => match caches.open(handle, shard).await {
-                Ok(actor) => serve(&actor, asked).await,
+            (None, caches) => match caches.admit(handle, shard).await {
+                Ok(admission) => serve(&admission.actor, asked).await,
                 Err(why) => refuse(asked, &why.failure()),
             },
         }

@@ -21,6 +21,7 @@ use super::publish::reserve;
 use super::quotas::User;
 use super::shared::Shared;
 use crate::errors::{NotPublished, closed, not_appended};
+use crate::logs::handle::Admission;
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::marker::Marker;
@@ -130,7 +131,7 @@ pub(crate) async fn call(
             check_stream(principal, Action::StreamSubscribe, id)?;
             check(&entity, &key)?;
             let target = target(shared, principal, id, &entity, shard).await?;
-            get(target.actor, entity, key).await
+            get(target.admission.actor, entity, key).await
         }
         Op::List {
             entity,
@@ -143,7 +144,7 @@ pub(crate) async fn call(
             check(&entity, &prefix)?;
             let target = target(shared, principal, id, &entity, shard).await?;
             let limit = if limit == 0 { LIST_MAX } else { limit };
-            list(target.actor, entity, prefix, after, limit).await
+            list(target.admission.actor, entity, prefix, after, limit).await
         }
     }
 }
@@ -165,7 +166,7 @@ struct Target {
     handle: Arc<StreamHandle>,
     spec: Arc<StreamSpec>,
     shard: ShardIndex,
-    actor: Arc<StreamActor>,
+    admission: Admission<StreamActor>,
 }
 
 async fn target(
@@ -188,12 +189,12 @@ async fn target(
         Some(shard) => handle.index(shard)?,
         None => spec.routing.shard(Some(entity), spec.shards),
     };
-    let actor = shared.shards.open(&handle, shard).await?;
+    let admission = shared.shards.admit(&handle, shard).await?;
     Ok(Target {
         handle,
         spec,
         shard,
-        actor,
+        admission,
     })
 }
 
@@ -219,7 +220,7 @@ pub(crate) async fn submit(
         handle,
         spec,
         shard,
-        actor,
+        admission,
     } = target(shared, principal, id, &op.commit.entity, shard).await?;
     let options = state_snapshot::options(&spec);
     // Before the marker: what is refused anyway leaves nothing behind.
@@ -252,7 +253,7 @@ pub(crate) async fn submit(
         done(outcome.map_err(|refused| refusal(&refused)));
         drop(grant);
     };
-    actor.commit(op, options, Box::new(counted));
+    admission.actor.commit(op, options, Box::new(counted));
     Ok(())
 }
 

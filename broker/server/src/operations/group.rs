@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::permissions::check_group;
 use super::quotas::User;
 use super::shared::Shared;
+use crate::logs::handle::Admission;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::logs::work_queue::shard::{QueueActor, Reply};
 
@@ -63,7 +64,10 @@ pub(crate) async fn call(
         let written = shared.used(&id.tenant).write(by, batch.len() as u64, 1);
         written.map_err(|exceeded| shared.exceeded(exceeded))?;
     }
-    let actor = open_actor(shared, handle, shard).await?;
+    let Admission {
+        actor,
+        token: _token,
+    } = open_actor(shared, handle, shard).await?;
     let waits =
         matches!(&ask, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0);
     let reply = reply();
@@ -91,18 +95,28 @@ async fn open_actor(
     shared: &Arc<Shared>,
     handle: &Arc<StreamHandle>,
     shard: u32,
-) -> Result<Arc<QueueActor>, Failure> {
+) -> Result<Admission<QueueActor>, Failure> {
     let spec = handle.spec();
     let index = handle.index(shard)?;
     check_durable(&spec)?;
-    if let Some(groups) = handle.open_actor(index).and_then(|actor| actor.groups()) {
-        return Ok(groups);
+    loop {
+        let Admission {
+            actor: stream,
+            token,
+        } = shared.shards.admit(handle, index).await?;
+        if let Some(actor) = stream.groups() {
+            return Ok(Admission { actor, token });
+        }
+        drop(token);
+        // If the shard was closed meanwhile, the next round finds out where it is.
+        if let Err(error) = shared.shards.open_groups(handle, index).await
+            && handle
+                .open_actor(index)
+                .is_some_and(|open| Arc::ptr_eq(&open, &stream))
+        {
+            return Err(error.failure());
+        }
     }
-    shared
-        .shards
-        .open_groups(handle, index)
-        .await
-        .map_err(|error| error.failure())
 }
 
 pub(super) fn check_durable(spec: &StreamSpec) -> Result<(), Failure> {

@@ -181,6 +181,9 @@ impl Shared {
     pub(crate) fn refresh_gauges(&self) {
         self.caches.refresh_gauges();
         let metrics = &self.metrics;
+        if let Some(cluster) = self.shards.cluster() {
+            cluster.measure(&metrics.replication);
+        }
         let paths = self.paths.measure();
         metrics.path_mtu.set(as_gauge(paths.mtu_bytes));
         metrics.path_black_holes.absolute(paths.black_holes);

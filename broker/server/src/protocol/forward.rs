@@ -1,12 +1,14 @@
 //! Forwards a client's publishes and cache calls to the broker that leads their shard.
 //!
 //! Each client stream gets its own tunnel to each leader, so its requests keep their order. A tunnel speaks the
-//! client protocol with the client's token, and the leader checks the permissions again. Nothing is forwarded twice.
+//! client protocol with the client's token, and the leader checks the permissions again. A request that reaches a
+//! broker just after its shard has moved is passed on in the same way.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use felix_meta::BrokerId;
@@ -20,13 +22,17 @@ use felix_wire::frame::Incoming;
 use felix_wire::message::Message;
 use felix_wire::negotiate::{Features, Offer};
 use tokio::sync::{Mutex, mpsc};
+use tokio_util::task::TaskTracker;
 
 use super::login::Login;
 use crate::logs::cluster::{NotServed, RECHECK};
-use crate::logs::handle::Handle;
+use crate::logs::handle::{Admission, Handle};
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::registry::Registry;
 use crate::logs::spec::Spec;
+
+/// In place of a revision, until a client stream forwards its first request.
+const NEVER: u64 = u64::MAX;
 
 /// Opens tunnels to other brokers. The transport implements it.
 pub(crate) trait Dialer: Debug + Send + Sync {
@@ -35,6 +41,7 @@ pub(crate) trait Dialer: Debug + Send + Sync {
         &self,
         broker: BrokerId,
         auth: Bytes,
+        unanswered: TaskTracker,
     ) -> Pin<Box<dyn Future<Output = Result<Tunnel, Failure>> + Send + '_>>;
 }
 
@@ -43,6 +50,8 @@ pub(crate) trait Dialer: Debug + Send + Sync {
 pub(crate) struct Tunnel {
     pub(crate) requests: mpsc::Sender<Forwarded>,
     pub(crate) closed: tokio_util::sync::CancellationToken,
+    /// Count the unanswered requests of the client stream and of the whole broker.
+    pub(crate) unanswered: [TaskTracker; 2],
 }
 
 /// Gets the leader's answer.
@@ -60,7 +69,7 @@ type Encode =
 
 /// Where a request is carried out.
 pub(crate) enum Destination<T> {
-    Here(Arc<T>),
+    Here(Admission<T>),
     Leader(Tunnel, Owner),
 }
 
@@ -71,6 +80,11 @@ pub(crate) struct Forwarder {
     login: Arc<Login>,
     /// Each with the serial of the login when it was opened.
     tunnels: Mutex<HashMap<BrokerId, (u64, Tunnel)>>,
+    unanswered: TaskTracker,
+    /// The unanswered requests were routed by this revision of the catalogue, or a later one.
+    routed_by: AtomicU64,
+    /// Whether the requests come from another broker.
+    is_relay: bool,
 }
 
 /// Opens a shard here, or finds the way to its leader. Without a forwarder, another leader means `not_leader`.
@@ -80,22 +94,44 @@ pub(crate) async fn route<S: Spec>(
     handle: &Arc<Handle<S>>,
     shard: ShardIndex,
 ) -> Result<Destination<S::Shard>, Failure> {
+    let Some((forwarder, cluster)) = forwarder.zip(registry.cluster()) else {
+        return Ok(Destination::Here(registry.admit(handle, shard).await?));
+    };
+    let revision = || cluster.catalogue.current().revision().0;
+    let mut is_refreshed = !forwarder.is_relay;
     loop {
-        let (forwarder, leader, owner) = match (registry.open(handle, shard).await, forwarder) {
-            (Err(OpenFailed::NotServed(NotServed::Elsewhere(leader, owner))), Some(forwarder)) => {
-                (forwarder, leader, owner)
-            }
-            (opened, _) => return Ok(Destination::Here(opened?)),
+        // Most streams forward nothing, and do not pay for reading the catalogue.
+        let has_forwarded = forwarder.routed_by.load(Ordering::Relaxed) != NEVER;
+        let before = if has_forwarded { revision() } else { 0 };
+        let admitted = registry.admit(handle, shard).await;
+        if !forwarder.unanswered.is_empty()
+            && forwarder.routed_by.load(Ordering::Relaxed) != revision()
+        {
+            // The leader may have changed, and this request must not overtake those sent to the previous one.
+            drop(admitted);
+            Box::pin(forwarder.unanswered.wait()).await;
+            continue;
+        }
+        let Err(OpenFailed::NotServed(NotServed::Elsewhere(leader, owner))) = admitted else {
+            return Ok(Destination::Here(admitted?));
         };
+        // Two brokers with different catalogues would otherwise pass the request back and forth.
+        if !is_refreshed && !Box::pin(forwarder.has_tunnel(leader)).await {
+            is_refreshed = Box::pin(cluster.refresh()).await;
+            if is_refreshed {
+                continue;
+            }
+            return Err(Failure::not_leader(owner));
+        }
         let failure = match Box::pin(forwarder.tunnel(leader)).await {
-            Ok(tunnel) => return Ok(Destination::Leader(tunnel, owner)),
+            Ok(tunnel) => {
+                forwarder.routed_by.store(before, Ordering::Relaxed);
+                return Ok(Destination::Leader(tunnel, owner));
+            }
             Err(failure) => failure,
         };
-        let key = handle.spec().key(shard);
         if failure.code() != Some(Code::ShardUnavailable)
-            || !registry
-                .cluster()
-                .is_some_and(|cluster| cluster.may_hold(&key))
+            || !cluster.may_hold(&handle.spec().key(shard))
         {
             return Err(failure);
         }
@@ -105,11 +141,33 @@ pub(crate) async fn route<S: Spec>(
 
 impl Forwarder {
     pub(crate) fn new(dialer: &Arc<dyn Dialer>, login: &Arc<Login>) -> Arc<Self> {
+        Arc::new(Self::unshared(dialer, login))
+    }
+
+    /// A forwarder for the same client, whose requests arrive through a tunnel.
+    pub(crate) fn relay(&self) -> Arc<Self> {
         Arc::new(Self {
+            is_relay: true,
+            ..Self::unshared(&self.dialer, &self.login)
+        })
+    }
+
+    fn unshared(dialer: &Arc<dyn Dialer>, login: &Arc<Login>) -> Self {
+        Self {
             dialer: Arc::clone(dialer),
             login: Arc::clone(login),
             tunnels: Mutex::default(),
-        })
+            unanswered: crate::logs::tracker(),
+            routed_by: AtomicU64::new(NEVER),
+            is_relay: false,
+        }
+    }
+
+    async fn has_tunnel(&self, leader: BrokerId) -> bool {
+        let tunnels = self.tunnels.lock().await;
+        tunnels
+            .get(&leader)
+            .is_some_and(|(_, tunnel)| !tunnel.requests.is_closed())
     }
 
     async fn tunnel(&self, leader: BrokerId) -> Result<Tunnel, Failure> {
@@ -121,7 +179,13 @@ impl Forwarder {
         {
             return Ok(tunnel.clone());
         }
-        if let Some((_, Tunnel { requests, closed })) = tunnels.remove(&leader) {
+        if let Some((
+            _,
+            Tunnel {
+                requests, closed, ..
+            },
+        )) = tunnels.remove(&leader)
+        {
             // Requests under a renewed token must not overtake those under the old one.
             drop(requests);
             closed.cancelled().await;
@@ -139,7 +203,11 @@ impl Forwarder {
         );
         let tunnel = self
             .dialer
-            .dial(leader, Message::from(auth).encode())
+            .dial(
+                leader,
+                Message::from(auth).encode(),
+                self.unanswered.clone(),
+            )
             .await?;
         tunnels.insert(leader, (serial, tunnel.clone()));
         Ok(tunnel)
@@ -149,6 +217,11 @@ impl Forwarder {
 impl Tunnel {
     /// Queues a request behind the earlier ones, waiting for room.
     pub(crate) async fn send(&self, encode: Encode, on_answer: OnAnswer) {
+        let tokens = self.unanswered.each_ref().map(TaskTracker::token);
+        let on_answer: OnAnswer = Box::new(move |answer| {
+            on_answer(answer);
+            drop(tokens);
+        });
         if let Err(unsent) = self.requests.send(Forwarded { encode, on_answer }).await {
             (unsent.0.on_answer)(Err(unreachable()));
         }

@@ -32,7 +32,7 @@ impl Forward for Forwarder {
         Box::pin(async move {
             let tunnel = match route(Some(self), caches, handle, shard).await {
                 Ok(Destination::Leader(tunnel, _)) => tunnel,
-                Ok(Destination::Here(actor)) => return serve(&actor, requests).await,
+                Ok(Destination::Here(admission)) => return serve(&admission.actor, requests).await,
                 Err(failure) => return refuse(requests, &failure),
             };
             let id = &handle.spec().id;

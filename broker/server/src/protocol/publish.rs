@@ -19,6 +19,7 @@ use super::stream::{Route, StreamState};
 use super::{forward, forward_publish};
 use crate::errors::{NotPublished, closed, leadership_lost, not_appended};
 use crate::logs::cluster::Role;
+use crate::logs::handle::Admission;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::publish::{Admitted, Content, append, draft, measure, produced};
@@ -164,8 +165,10 @@ async fn try_publish(
     let forwards = request.expected.is_none()
         && (request.producer.is_none() || stream.peer.extensions.contains(Extension::Requests));
     let forwarder = stream.forwarder.as_deref().filter(|_| forwards);
-    let actor = match forward::route(forwarder, &shared.shards, &handle, shard).await? {
-        Destination::Here(actor) => actor,
+    let Admission { actor, token } = match forward::route(forwarder, &shared.shards, &handle, shard)
+        .await?
+    {
+        Destination::Here(admission) => admission,
         Destination::Leader(tunnel, owner) => {
             let answer = take(answer);
             let encode =
@@ -221,6 +224,7 @@ async fn try_publish(
         true
     })
     .await?;
+    drop(token);
     if early && let Some(answer) = take(answer) {
         answer.send(Ok(None));
     }

@@ -61,38 +61,12 @@ pub(crate) async fn follow_changes(service: &Service) {
         // First, so that what is revoked with a tenant that is deleted is told so.
         service.enforce(&before, &after);
         shared.quotas.follow(&after);
-        for handle in shared.shards.handles() {
-            let known = handle.spec();
-            let id = &known.id;
-            let (tenant, namespace, stream) = (
-                id.tenant.as_str(),
-                id.namespace.as_str(),
-                id.stream.as_str(),
-            );
-            match after.stream(tenant, namespace, stream) {
-                Some(record) => drop(shared.shards.handle(spec(record, &after))),
-                // Only what the catalogue had and has no longer was deleted; a name it never had is an orphan.
-                None if before.stream(tenant, namespace, stream).is_some() => {
-                    shared.shards.deleted(id, known.incarnation);
-                }
-                None => {}
-            }
-        }
-        for handle in shared.caches.handles() {
-            let known = handle.spec();
-            let (tenant, namespace, cache) = (
-                known.id.tenant.as_str(),
-                known.id.namespace.as_str(),
-                known.id.cache.as_str(),
-            );
-            match after.cache(tenant, namespace, cache) {
-                Some(record) => drop(shared.caches.handle(CacheSpec::of(record))),
-                None if before.cache(tenant, namespace, cache).is_some() => {
-                    shared.caches.deleted(&known.id, known.incarnation);
-                }
-                None => {}
-            }
-        }
+        shared
+            .shards
+            .follow_catalogue((&before, &after), stream_spec);
+        shared
+            .caches
+            .follow_catalogue((&before, &after), cache_spec);
         apply_assignments(shared, before.cluster(), &after);
         before = after;
     }
@@ -118,11 +92,14 @@ impl Shared {
     /// Opens every shard that has a directory.
     pub(crate) async fn verify_shards(&self) {
         let catalogue = self.names.catalogue();
-        let known = |id: &StreamId| stream_spec(&catalogue, id);
-        let orphans = self.shards.verify_all(known).await;
+        let orphans = self
+            .shards
+            .verify_all(&catalogue, stream_spec, ResourceId::Stream)
+            .await;
         self.metrics.shards_orphaned.set(f64::from(orphans));
-        let known = |id: &CacheId| cache_spec(&catalogue, id);
-        self.caches.verify_all(known).await;
+        self.caches
+            .verify_all(&catalogue, cache_spec, ResourceId::Cache)
+            .await;
     }
 }
 

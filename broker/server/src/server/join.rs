@@ -97,6 +97,7 @@ fn options(store: &Store, listen: SocketAddr, commit_deadline: Duration) -> Opti
         disk: Arc::clone(&store.disk),
         snapshots: Arc::new(SnapshotFiles(Arc::clone(&store.disk))),
         commit_deadline,
+        protocol: felix_replication::PROTOCOL,
     }
 }
 
@@ -122,7 +123,8 @@ impl Member {
                 }
             }
         };
-        tokio::join!(events, send_requests(&self.membership, self.requests));
+        let requests = send_requests(&self.membership, self.requests);
+        tokio::join!(events, requests, self.cluster.keep_lease());
     }
 }
 

@@ -4,6 +4,7 @@ mod admin;
 mod backup;
 mod file_limit;
 mod follow;
+mod isolation;
 mod join;
 
 use std::net::SocketAddr;
@@ -39,7 +40,7 @@ use crate::transport::in_process::InProcess;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tunnel};
 
-/// How often replicas are checked for damage that reads found.
+/// How often replicas are checked for damage that reads found, and shards are measured.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A takeover replays about this much of a log.
@@ -227,6 +228,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         running
             .tasks
             .spawn(running.leave.clone().run_until_cancelled_owned(membership));
+        running.until_stopped(isolation::shed_clients(Arc::clone(&running.shared)));
         running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
     }
     if let Some(credential) = credential {
@@ -303,20 +305,28 @@ impl Running {
         self.metrics_address
     }
 
-    /// Stops taking clients, answers what was accepted, makes it durable and closes.
+    /// Hands its shards to other brokers, stops taking clients, answers what was accepted, makes it durable and closes.
     pub async fn shutdown(self) -> Stopped {
+        let cluster = self.shared.shards.cluster();
+        if let Some(cluster) = cluster {
+            Box::pin(cluster.hand_over_all()).await;
+        }
         self.shared.draining.store(true, Ordering::Relaxed);
         tracing::info!("draining");
-        let drained = tokio::time::timeout(DRAIN_TIMEOUT, self.shared.queue.idle())
-            .await
-            .is_ok();
+        let answered = async {
+            self.shared.queue.idle().await;
+            if let Some(cluster) = cluster {
+                cluster.forwarded.wait().await;
+            }
+        };
+        let drained = tokio::time::timeout(DRAIN_TIMEOUT, answered).await.is_ok();
         let shared = &self.shared;
         let closing = tokio::time::timeout(DRAIN_TIMEOUT, async {
             shared.shards.close_all().await + shared.caches.close_all().await
         });
         let unflushed_logs = closing.await.unwrap_or(usize::MAX);
         self.leave.cancel();
-        if let Some(cluster) = shared.shards.cluster() {
+        if let Some(cluster) = cluster {
             cluster.replicas.stop().await;
         }
         self.endpoint.close(VarInt::from_u32(0), b"shutting down");
@@ -360,6 +370,10 @@ impl Running {
         self.every(REPAIR_INTERVAL, |shared| {
             shared.shards.repair_damaged();
             shared.caches.repair_damaged();
+            shared.shards.close_left_behind();
+            shared.caches.close_left_behind();
+            shared.shards.report_shards();
+            shared.caches.report_shards();
         });
         self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
         self.every(RETENTION_INTERVAL, |shared| {

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::errors::leadership_lost;
 use crate::limits::AUTHENTICATION_TIMEOUT;
@@ -72,6 +73,7 @@ impl Dialer for Peers {
         &self,
         broker: BrokerId,
         auth: Bytes,
+        unanswered: TaskTracker,
     ) -> Pin<Box<dyn Future<Output = Result<Tunnel, Failure>> + Send + '_>> {
         Box::pin(async move {
             let permit = Arc::clone(&self.sockets).try_acquire_owned().map_err(|_| {
@@ -95,7 +97,12 @@ impl Dialer for Peers {
                 relay(socket, queued, peer_lost(&cluster, broker)).await;
                 drop((permit, guard));
             });
-            Ok(Tunnel { requests, closed })
+            let unanswered = [unanswered, self.cluster.forwarded.clone()];
+            Ok(Tunnel {
+                requests,
+                closed,
+                unanswered,
+            })
         })
     }
 }
@@ -243,7 +250,7 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
     session.open(grant.peer);
     write(&mut socket, &grant.answer.encode()).await?;
     let mut state = StreamState::new(&conn, login, used, grant.peer);
-    state.forwarder = None;
+    state.forwarder = state.forwarder.take().map(|client| client.relay());
     let (mut answers, mut finished) = (Vec::new(), false);
     loop {
         if state.login.serial() != state.seen() {

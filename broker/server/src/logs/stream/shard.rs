@@ -411,6 +411,10 @@ impl OpenShard for StreamActor {
         receiver
     }
 
+    fn group_log(&self) -> Option<Log> {
+        self.groups().map(|groups| groups.group_log())
+    }
+
     fn stop_groups(&self) -> Option<Log> {
         self.take_groups().map(|groups| groups.close())
     }

@@ -216,6 +216,9 @@ impl Streams {
         actor.set_owes_groups(false);
         // What recovery decided is carried out, and timers are set.
         groups.hear(Input::Timeout);
+        // Positions above a lost end were just cut back. If new records were committed first, the next leader would
+        // take them for finished.
+        group_log.wait_for_majority();
         if cut.is_some() {
             forget_cut(store, &group_log, &cut_path);
         }

@@ -137,7 +137,7 @@ async fn describe_replica(cluster: &Cluster, key: &ShardKey, view: &mut ShardVie
         leader: name(assignment.leader),
         replicas: assignment.replicas.iter().copied().map(name).collect(),
         draining: false,
-        successor: None,
+        successor: assignment.successor.map(name),
     });
     let Some(status) = cluster.replicas.status(&key.log("data")).await else {
         return;

@@ -1,0 +1,152 @@
+//! Asks the control plane for a planned change of leader once another replica has caught up.
+//!
+//! The change itself is an ordinary new generation; `assign.rs` finishes the requests in flight.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_meta::{Assignment, BrokerId, ShardChange};
+use felix_replication::{MemberId, Status};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{Cluster, Role, ShardKey};
+use super::lock;
+
+/// A replica that is less than this far behind has caught up. It is also the pause between two checks.
+const NEAR: Duration = Duration::from_millis(100);
+
+/// How long a broker that has handed over goes on forwarding, while its clients learn of the new leaders.
+const LINGER: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// Hands a shard to the successor that its assignment names, in the background.
+    pub(super) fn hand_to_successor(self: &Arc<Self>, key: ShardKey) {
+        if self.successor(&key).is_none() || self.set_handing_over(&key, true) != Some(false) {
+            return;
+        }
+        let cluster = Arc::downgrade(self);
+        tokio::spawn(async move {
+            while let Some(cluster) = cluster.upgrade() {
+                if cluster.successor(&key).is_none() {
+                    cluster.set_handing_over(&key, false);
+                    // Another may have been named since the check.
+                    return cluster.hand_to_successor(key);
+                }
+                let named = |shard: &Assignment| Vec::from_iter(shard.successor);
+                let _ = timeout(cluster.hold, cluster.hand_over(&key, named)).await;
+                drop(cluster);
+                sleep(NEAR).await;
+            }
+        });
+    }
+
+    /// Hands over every shard that another broker can lead. Gives up when none has moved for the time of a hold.
+    pub(crate) async fn hand_over_all(self: &Arc<Self>) {
+        let keys: Vec<_> = lock(&self.state).shards.keys().cloned().collect();
+        let mut shards = JoinSet::new();
+        for key in keys {
+            let cluster = Arc::clone(self);
+            shards.spawn(async move {
+                cluster
+                    .hand_over(&key, |shard| shard.replicas.clone())
+                    .await
+            });
+        }
+        let mut moved = 0_u32;
+        while let Ok(Some(outcome)) = timeout(self.hold, shards.join_next()).await {
+            moved += u32::from(matches!(outcome, Ok(Some(()))));
+        }
+        if moved > 0 || !shards.is_empty() {
+            tracing::info!(
+                moved,
+                left = shards.len(),
+                "handed shards over to other brokers"
+            );
+            sleep(LINGER).await;
+        }
+    }
+
+    fn successor(&self, key: &ShardKey) -> Option<BrokerId> {
+        let catalogue = self.catalogue.current();
+        key.assignment(&catalogue)
+            .filter(|shard| shard.leader == self.me)?
+            .successor
+    }
+
+    /// Returns the earlier value, if this broker has a replica.
+    fn set_handing_over(&self, key: &ShardKey, value: bool) -> Option<bool> {
+        let mut state = lock(&self.state);
+        Some(std::mem::replace(
+            &mut state.shards.get_mut(key)?.is_handing_over,
+            value,
+        ))
+    }
+
+    /// Waits for one of the candidates to catch up, asks for it, and waits until this broker has let go. `None` when
+    /// this broker does not lead, or when the candidates or the control plane cannot be reached.
+    async fn hand_over(
+        &self,
+        key: &ShardKey,
+        candidates: fn(&Assignment) -> Vec<BrokerId>,
+    ) -> Option<()> {
+        let mut earlier = None;
+        let (to, generation) = loop {
+            let (now, catalogue) = (self.statuses(key).await?, self.catalogue.current());
+            let Ok(Role::Leader(generation)) = self.role(key) else {
+                return None;
+            };
+            let mut able = candidates(key.assignment(&catalogue)?);
+            able.retain(|id| catalogue.cluster().is_live(*id) && self.can_hand_to(*id));
+            if able.is_empty() {
+                return None;
+            }
+            able.retain(|id| has_reached(*id, &now, earlier.as_ref().unwrap_or(&now)));
+            // By chance, so that the shards spread over the brokers.
+            let chance = RandomState::new();
+            if let Some(to) = able.into_iter().min_by_key(|id| chance.hash_one(id)) {
+                break (to, generation);
+            }
+            earlier = Some(now);
+            sleep(NEAR).await;
+        };
+        self.ask(key, generation, ShardChange::HandOver { to });
+        while self.generation(key) == Some(generation) {
+            if !self.can_hand_to(to) {
+                return None;
+            }
+            sleep(NEAR).await;
+        }
+        Some(())
+    }
+
+    fn can_hand_to(&self, broker: BrokerId) -> bool {
+        self.reaches(broker) && self.reaches_control_plane()
+    }
+
+    /// The state of each of the shard's logs, always in the same order.
+    async fn statuses(&self, key: &ShardKey) -> Option<Vec<Status>> {
+        let mut logs: Vec<_> = lock(&self.state)
+            .shards
+            .get(key)?
+            .logs
+            .keys()
+            .cloned()
+            .collect();
+        logs.sort();
+        let mut statuses = Vec::new();
+        for log in logs {
+            statuses.push(self.replicas.status(&log).await?);
+        }
+        Some(statuses)
+    }
+}
+
+/// Whether a broker now holds everything that was committed earlier.
+fn has_reached(broker: BrokerId, now: &[Status], earlier: &[Status]) -> bool {
+    now.iter().zip(earlier).all(|(now, earlier)| {
+        let mut followers = now.followers.iter();
+        followers.any(|(id, end)| *id == MemberId(broker.0) && *end >= earlier.committed)
+    })
+}

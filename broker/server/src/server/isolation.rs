@@ -1,0 +1,36 @@
+//! Sends clients away from a broker that is cut off from its whole cluster.
+//!
+//! Its connections stay healthy, so its clients would otherwise wait in silence for shards that have moved. It refuses
+//! nobody, because it may just as well be the last broker standing.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::operations::shared::Shared;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a broker must be isolated before it acts, and again before each repetition.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+/// Runs until it is dropped.
+pub(super) async fn shed_clients(shared: Arc<Shared>) {
+    let Some(cluster) = shared.shards.cluster() else {
+        return;
+    };
+    let mut since = Instant::now();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if !cluster.is_isolated().await {
+            since = Instant::now();
+        } else if since.elapsed() > PATIENCE {
+            tracing::warn!(
+                "this broker reaches neither the control plane nor another broker; it closes its client connections"
+            );
+            shared.shards.confirm_all();
+            shared.caches.confirm_all();
+            shared.paths.close_all(b"cut off from the cluster");
+            since = Instant::now();
+        }
+    }
+}
