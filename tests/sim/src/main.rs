@@ -57,7 +57,7 @@ enum Command {
         #[arg(long)]
         print: bool,
     },
-    /// Runs seeds with a replicated log on three and five brokers. Fails at the first broken rule.
+    /// Runs seeds with replicated logs on three and five brokers, and with each kind of data on them. Fails at the first broken rule.
     Cluster {
         /// How many seeds.
         #[arg(long, default_value_t = 1_000)]
@@ -189,10 +189,12 @@ fn ledgers(seeds: u64, seed: u64) -> ExitCode {
 }
 
 fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {
-    let mut tally = cluster::Tally::default();
+    let (mut tally, mut answered, mut failovers) = (cluster::Tally::default(), 0, 0);
     for plan in plans {
-        let outcome = cluster::run(plan);
-        if let Some(violation) = outcome.violations.first() {
+        let (outcome, data) = (cluster::run(plan), readings::run_replicated(plan));
+        let of_log = outcome.violations.iter().map(ToString::to_string);
+        let of_data = data.violations.iter().map(ToString::to_string);
+        if let Some(violation) = of_log.chain(of_data).next() {
             println!("{violation}");
             println!(
                 "replay with: felix-sim cluster --seed {} --print",
@@ -201,8 +203,13 @@ fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {
             return ExitCode::FAILURE;
         }
         tally += outcome.tally;
+        answered += data.tally.acked;
+        failovers += data.tally.crashes();
     }
     println!("no rule was broken: {tally:?}");
+    println!(
+        "caches, groups and commits answered {answered} requests across {failovers} failovers"
+    );
     ExitCode::SUCCESS
 }
 

@@ -1,8 +1,9 @@
 //! Replication under a sample of seeds, with deliberate defects, and in the cases that shaped its rules.
 
-use felix_engine::replica::{MemberId, Phase};
+use felix_engine::replica::{Event, MemberId, Phase};
 use felix_model::{Generation, Offset};
 use felix_sim::cluster::{Check, Cluster, Plan, Tally, Twin, run};
+use felix_sim::readings::run_replicated;
 
 const A: MemberId = MemberId(1);
 const B: MemberId = MemberId(2);
@@ -24,6 +25,7 @@ fn three_and_five_brokers_keep_every_rule_under_a_sample_of_seeds() {
         tally.copies,
         tally.set_changes,
         tally.reads,
+        tally.moves,
     ];
     assert!(counts.iter().all(|count| *count > 20), "{tally:?}");
     assert_eq!(run(Plan::of(7)), run(Plan::of(7)));
@@ -40,6 +42,7 @@ fn every_check_catches_a_broken_twin() {
         (Twin::KeepsGeneration, Check::Live),
         (Twin::AltersRecords, Check::Equal),
         (Twin::Chatters, Check::Quiet),
+        (Twin::HandsOverAtOnce, Check::Seamless),
     ] {
         let mut found = (1..500).flat_map(|seed| {
             run(Plan {
@@ -50,6 +53,116 @@ fn every_check_catches_a_broken_twin() {
         });
         assert!(found.any(|violation| violation.check == check), "{twin:?}");
     }
+}
+
+#[test]
+fn caches_counters_groups_and_commits_keep_their_rules_across_failovers() {
+    let (mut answered, mut failovers) = ([0; 4], [0; 4]);
+    for seed in 0..24 {
+        let outcome = run_replicated(Plan::of(seed));
+        assert_eq!(outcome.violations, [], "seed {seed}");
+        answered[seed as usize / 2 % 4] += outcome.tally.acked;
+        failovers[seed as usize / 2 % 4] += outcome.tally.crashes();
+    }
+    assert!(answered.iter().all(|count| *count > 20), "{answered:?}");
+    assert!(failovers.iter().all(|count| *count > 5), "{failovers:?}");
+}
+
+#[test]
+fn the_clients_of_each_kind_of_data_notice_a_leader_that_acknowledges_alone() {
+    use felix_sim::Check::{Atomic, Group, Linear, Team};
+    for (kind, check) in (0..).zip([Linear, Group, Atomic, Team]) {
+        let mut found = (0..200).flat_map(|round| {
+            let twin = Some(Twin::AcksAlone);
+            run_replicated(Plan {
+                twin,
+                ..Plan::of(round * 8 + kind * 2)
+            })
+            .violations
+        });
+        assert!(found.any(|violation| violation.check == check), "{check:?}");
+    }
+}
+
+#[test]
+fn a_handover_goes_ahead_when_the_previous_leader_never_lets_go() {
+    let mut cluster = led_by_a(3);
+    cluster.kill(A);
+    cluster.plan(|next| next.leader = B);
+    cluster.run_for(1_400);
+    assert_eq!(cluster.status(B).phase, Phase::Following);
+    cluster.run_for(200);
+    assert_eq!(cluster.status(B).phase, Phase::Leading);
+    assert_recovers(cluster);
+}
+
+#[test]
+fn a_member_is_not_removed_while_the_brokers_that_hold_a_write_are_down() {
+    let mut cluster = Cluster::new(Plan {
+        brokers: 5,
+        ..Plan::of(1)
+    });
+    cluster.assign(|first| first.replicas = vec![A, B, C, D, E]);
+    cluster.run_for(100);
+    [D, E].into_iter().for_each(|id| cluster.isolate(id));
+    write(&mut cluster, A);
+    assert_eq!(cluster.tally().committed, 2);
+    [A, B, C].into_iter().for_each(|id| cluster.kill(id));
+    cluster.heal();
+    cluster.assign(|next| (next.leader, next.joining) = (E, vec![C, D, E]));
+    cluster.run_for(60_000);
+    cluster.answer_requests();
+    assert_eq!(cluster.status(E).phase, Phase::Fencing);
+    assert_eq!(cluster.assignment().replicas, [A, B, C, D, E]);
+    assert_recovers(cluster);
+}
+
+/// Figure 8 of the Raft paper.
+#[test]
+fn an_inherited_record_on_a_majority_is_not_acknowledged_while_a_later_leader_can_still_replace_it()
+{
+    let mut cluster = led_by_a(3);
+    cluster.isolate(A);
+    write(&mut cluster, A);
+    // C starts generation 2 at the same offset, and its start record reaches nobody.
+    cluster.assign(|next| next.leader = C);
+    run_until(&mut cluster, |cluster| cluster.status(C).end == Offset(2));
+    cluster.kill(C);
+    cluster.heal();
+    // A returns, and dies when B holds the old record but not yet A's start record.
+    cluster.assign(|next| next.leader = A);
+    run_until(&mut cluster, |cluster| cluster.status(B).end == Offset(2));
+    assert_eq!(cluster.status(A).phase, Phase::Starting);
+    cluster.kill(B);
+    cluster.run_for(100);
+    assert_eq!(cluster.tally().committed, 1, "two of three hold the record");
+    cluster.kill(A);
+    cluster.restart(B);
+    cluster.restart(C);
+    elect(&mut cluster, C);
+    assert_eq!(
+        cluster.tally().truncations,
+        1,
+        "B's copy of it was replaced"
+    );
+    assert_recovers(cluster);
+}
+
+#[test]
+fn replicas_that_are_killed_again_and_again_under_load_end_up_equal() {
+    let mut cluster = led_by_a(3);
+    for (round, victim) in [A, B, C].repeat(40).into_iter().enumerate() {
+        for _ in 0..20 + round % 7 {
+            [A, B, C].into_iter().for_each(|id| cluster.write(id));
+            cluster.run_for(1);
+        }
+        cluster.kill(victim);
+        cluster.restart(victim);
+        cluster.run_for(1);
+        cluster.answer_requests();
+    }
+    assert!(cluster.tally().committed > 500, "{:?}", cluster.tally());
+    assert_recovers(cluster);
 }
 
 #[test]
@@ -113,6 +226,23 @@ fn a_seated_that_arrives_after_a_change_of_leader_changes_nothing() {
     );
     cluster.answer_requests();
     assert_eq!(cluster.assignment().replicas, [A, B, C]);
+    assert_recovers(cluster);
+}
+
+#[test]
+fn a_seated_that_arrives_twice_does_not_complete_the_next_change() {
+    let mut cluster = led_by_a(5);
+    cluster.assign(|next| next.joining = vec![A, B, D]);
+    cluster.run_for(100);
+    let generation = cluster.assignment().generation;
+    cluster.answer_requests();
+    cluster.isolate(C);
+    cluster.isolate(E);
+    cluster.assign(|next| next.joining = vec![A, C, E]);
+    cluster.request(A, Event::Seated { generation });
+    cluster.run_for(100);
+    cluster.answer_requests();
+    assert_eq!(cluster.assignment().replicas, [A, B, D]);
     assert_recovers(cluster);
 }
 
@@ -217,6 +347,16 @@ fn elect(cluster: &mut Cluster, leader: MemberId) {
 fn write(cluster: &mut Cluster, leader: MemberId) {
     cluster.write(leader);
     cluster.run_for(100);
+}
+
+fn run_until(cluster: &mut Cluster, is_reached: impl Fn(&Cluster) -> bool) {
+    for _ in 0..5_000 {
+        if is_reached(cluster) {
+            return;
+        }
+        cluster.run_for(1);
+    }
+    panic!("not reached: {:?}", [A, B, C].map(|id| cluster.status(id)));
 }
 
 fn assert_recovers(mut cluster: Cluster) {

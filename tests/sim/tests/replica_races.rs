@@ -100,6 +100,7 @@ fn opened(
         leader: MemberId(1),
         replicas,
         joining,
+        loss: None,
     };
     let promise = Promise {
         generation: Generation(1),

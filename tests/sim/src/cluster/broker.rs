@@ -31,6 +31,8 @@ pub(super) struct Broker {
     pub(super) effects_left: Option<u64>,
     pub(super) replica: Option<Replica>,
     wakes_at: Option<TimeMs>,
+    /// It takes no more writes in this generation, because another is planned.
+    closed: Generation,
     /// How far it has acknowledged in its current generation.
     pub(super) committed: usize,
     /// Each read's round, and whether its value was out of date when it began.
@@ -50,6 +52,7 @@ impl Broker {
             effects_left: None,
             replica: None,
             wakes_at: None,
+            closed: Generation::ZERO,
             committed: 0,
             reads: Vec::new(),
             copies: BTreeMap::new(),
@@ -58,6 +61,10 @@ impl Broker {
 
     pub(super) fn is_serving(&self) -> bool {
         self.replica.as_ref().is_some_and(Replica::is_serving)
+    }
+
+    pub(super) fn takes_writes(&self) -> bool {
+        self.is_serving() && self.closed != self.disk.promise.generation
     }
 
     pub(super) fn kill(&mut self) {
@@ -70,11 +77,13 @@ impl Broker {
             Step::Input(input) => Some(input),
             Step::Learn => self.learn(world),
             Step::Written => Some(self.written(world)),
-            Step::Write => self.is_serving().then(|| {
+            Step::Write(value) => self.takes_writes().then(|| {
+                let value =
+                    value.unwrap_or_else(|| world.random.next().to_be_bytes().to_vec().into());
                 Input::Propose(record(
                     self.disk.log.len(),
                     self.disk.promise.generation,
-                    world.random.next(),
+                    &value,
                 ))
             }),
             Step::Read => {
@@ -101,8 +110,19 @@ impl Broker {
             }
             return None;
         }
-        if self.replica.is_some() {
-            return Some(Input::Assign(assignment));
+        if let Some(replica) = &self.replica {
+            if world.planned != assignment.generation || world.is(Twin::HandsOverAtOnce) {
+                return Some(Input::Assign(assignment));
+            }
+            if replica.is_serving() && assignment.generation > self.disk.promise.generation {
+                self.closed = self.disk.promise.generation;
+                if replica.committed_end().is_none() {
+                    let pause = if world.is_faulty { 20 } else { 1 };
+                    world.schedule(pause, self.id, Step::Learn);
+                    return None;
+                }
+            }
+            return Some(Input::HandOver(assignment));
         }
         let mut promise = self.disk.promise.clone();
         if world.is(Twin::IgnoresLoss) {
@@ -210,6 +230,10 @@ impl Broker {
             Effect::Confirmed(round) => self.answer_reads(world, round),
             Effect::Event(event) => {
                 world.tally.takeovers += u64::from(matches!(event, Event::Leading { .. }));
+                if matches!(event, Event::Deposed { .. }) {
+                    let failed = self.disk.log.len().saturating_sub(self.committed);
+                    world.tally.failed_writes += failed as u64;
+                }
                 world.requests.push((self.id, event));
             }
         }
@@ -221,7 +245,7 @@ impl Broker {
             |header: BatchHeader| header.is_control() && header.generation() == Some(generation);
         if self.disk.promise.leader != Some(self.id) {
             if world.is(Twin::AltersRecords) {
-                batch = record(self.disk.log.len(), generation, 0);
+                batch = record(self.disk.log.len(), generation, b"other");
             }
         } else if BatchHeader::parse(&batch).is_ok_and(is_start) {
             world.checker.start(generation);
@@ -272,9 +296,9 @@ impl Broker {
     }
 }
 
-pub(super) fn record(offset: usize, generation: Generation, value: u64) -> Bytes {
+pub(super) fn record(offset: usize, generation: Generation, value: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    let pushed = builder.push(0, None, Some(&value.to_be_bytes()), &[]);
+    let pushed = builder.push(0, None, Some(value), &[]);
     let mut batch = pushed.and_then(|()| builder.finish()).unwrap_or_default();
     felix_model::patch(&mut batch, Offset(offset as u64), generation);
     batch.freeze()

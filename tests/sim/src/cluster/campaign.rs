@@ -34,6 +34,10 @@ pub struct Tally {
     pub copies: u64,
     /// Changes of the set completed.
     pub set_changes: u64,
+    /// Planned changes of the leader or the set that were begun under faults.
+    pub moves: u64,
+    /// Writes that a leader had in flight when it was deposed.
+    pub failed_writes: u64,
     /// Messages sent.
     pub messages: u64,
 }
@@ -46,6 +50,8 @@ impl std::ops::AddAssign for Tally {
         self.truncations += other.truncations;
         self.copies += other.copies;
         self.set_changes += other.set_changes;
+        self.moves += other.moves;
+        self.failed_writes += other.failed_writes;
         self.messages += other.messages;
     }
 }
@@ -67,6 +73,8 @@ enum Action {
     Shrink,
     Elect,
     ChangeSet,
+    Move,
+    RestoreLedger,
     Restart,
     Heal,
 }
@@ -74,9 +82,7 @@ enum Action {
 /// Runs one seed.
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
-    let mut cluster = Cluster::new(plan);
-    cluster.create_log();
-    cluster.world.is_faulty = true;
+    let mut cluster = Cluster::faulty(plan);
     for _ in 0..ROUNDS {
         cluster.round();
     }
@@ -88,6 +94,14 @@ pub fn run(plan: Plan) -> Outcome {
 }
 
 impl Cluster {
+    /// A cluster with a log, ready for [`Cluster::round`].
+    pub(crate) fn faulty(plan: Plan) -> Self {
+        let mut cluster = Self::new(plan);
+        cluster.create_log();
+        cluster.world.is_faulty = true;
+        cluster
+    }
+
     fn ids(&self) -> Vec<MemberId> {
         self.brokers.keys().copied().collect()
     }
@@ -109,7 +123,7 @@ impl Cluster {
             .and_modify(|Broker { disk, .. }| {
                 disk.single_copy_generation = Generation(4);
                 disk.log = (0..30)
-                    .map(|offset| record(offset, Generation(4), 0))
+                    .map(|offset| record(offset, Generation(4), b"old"))
                     .collect();
                 (disk.written, disk.flushed) = (30, 30);
                 self.world.checker.committed = disk
@@ -121,7 +135,8 @@ impl Cluster {
         self.assign(|first| (first.replicas, first.joining) = (vec![MemberId(1)], all));
     }
 
-    fn round(&mut self) {
+    /// Some load, some time, and perhaps a fault or a repair.
+    pub(crate) fn round(&mut self) {
         use Action::*;
         for id in self.ids() {
             for _ in 0..self.world.random.pick([0, 0, 1, 1, 4]) {
@@ -147,8 +162,9 @@ impl Cluster {
                 Lose(Fault::Damaged),
                 SwapDisk,
                 Restore,
+                RestoreLedger,
             ]),
-            5..12 => random.pick([Elect, Elect, Elect, ChangeSet, Shrink, BackUp]),
+            5..12 => random.pick([Elect, Elect, Elect, ChangeSet, Move, Move, Shrink, BackUp]),
             12..22 => random.pick([Restart, Restart, Restart, Heal]),
             _ => return,
         };
@@ -220,6 +236,8 @@ impl Cluster {
             }
             Action::Elect => self.elect(),
             Action::ChangeSet => self.change_set(),
+            Action::Move => self.move_shard(id),
+            Action::RestoreLedger => self.restore_ledger(),
             Action::Restart => {
                 let down: Vec<_> = self
                     .brokers
@@ -285,6 +303,52 @@ impl Cluster {
         }
     }
 
+    /// Takes one step of a move: gives a broker a copy, hands the lead to it, or takes its copy away.
+    fn move_shard(&mut self, id: MemberId) {
+        let hands_over = self.world.random.percent(60);
+        self.world.tally.moves += 1;
+        self.plan(|next| {
+            next.joining.clone_from(&next.replicas);
+            if !next.replicas.contains(&id) {
+                next.joining.push(id);
+            } else if hands_over || id == next.leader || next.replicas.len() <= 3 {
+                (next.leader, next.joining) = (id, Vec::new());
+            } else {
+                next.joining.retain(|other| *other != id);
+            }
+        });
+    }
+
+    /// The control plane forgets the last generations. The brokers' shell recalls the sets, so those stay.
+    fn restore_ledger(&mut self) {
+        if self.assignment().joining.is_empty() {
+            let generation = &mut self.world.assignment.generation;
+            generation.0 = generation.0.saturating_sub(3);
+            self.elect();
+        }
+    }
+
+    /// Hands the lead to every broker in turn while all of them are sent writes.
+    fn check_handovers(&mut self) {
+        let before = self.tally();
+        for id in self.ids() {
+            self.plan(|next| next.leader = id);
+            for _ in 0..60 {
+                self.ids().into_iter().for_each(|id| self.write(id));
+                self.run_for(1);
+            }
+            if self.serving().map(|(_, leader)| leader) != Some(id) {
+                let detail = format!("{id:?} does not lead 60 ms after a handover");
+                return self.world.checker.fail(Check::Seamless, detail);
+            }
+        }
+        let failed = self.tally().failed_writes - before.failed_writes;
+        if failed > 0 {
+            let detail = format!("handovers failed {failed} writes");
+            self.world.checker.fail(Check::Seamless, detail);
+        }
+    }
+
     /// Ends all faults and checks that every broker gets the same log and then falls silent.
     pub fn recover(&mut self) {
         self.world.is_faulty = false;
@@ -307,8 +371,12 @@ impl Cluster {
             self.read(leader);
             self.run_for(1_000);
         }
+        if self.serving().is_some() {
+            self.check_handovers();
+            self.run_for(1_000);
+        }
         let before = self.tally();
-        self.write(leader);
+        self.write(self.assignment().leader);
         self.run_for(100);
         let after = self.tally();
         self.run_for(60_000);

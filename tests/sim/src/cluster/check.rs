@@ -20,6 +20,8 @@ pub enum Check {
     Equal,
     /// An idle log sends nothing.
     Quiet,
+    /// Without faults, a planned change of leader fails no write.
+    Seamless,
 }
 
 /// A broken rule.
@@ -51,6 +53,8 @@ pub enum Twin {
     AltersRecords,
     /// A leader confirms itself all the time.
     Chatters,
+    /// The next leader does not wait for the previous one.
+    HandsOverAtOnce,
 }
 
 #[derive(Debug, Default)]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
+use bytes::Bytes;
 use felix_engine::replica::{Assignment, Event, Input, MemberId, Message, Replica, Status};
 use felix_model::{Generation, TimeMs};
 
@@ -48,7 +49,8 @@ pub(super) enum Step {
     Learn,
     /// Its disk finishes one write.
     Written,
-    Write,
+    /// A client writes this value, or a random one.
+    Write(Option<Bytes>),
     Read,
     Wake,
 }
@@ -62,6 +64,8 @@ pub(super) struct World {
     /// While set, messages are lost, repeated and reordered, and disks are sometimes slow.
     pub(super) is_faulty: bool,
     pub(super) assignment: Assignment,
+    /// The latest generation that began while the previous leader was thought to be alive.
+    pub(super) planned: Generation,
     /// Events on their way to the control plane.
     pub(super) requests: Vec<(MemberId, Event)>,
     pub(super) checker: Checker,
@@ -92,7 +96,9 @@ impl Cluster {
                 leader: MemberId(1),
                 replicas: Vec::new(),
                 joining: Vec::new(),
+                loss: None,
             },
+            planned: Generation::ZERO,
             requests: Vec::new(),
             checker: Checker::default(),
             tally: Tally::default(),
@@ -139,16 +145,29 @@ impl Cluster {
         self.announce();
     }
 
+    /// Like [`Cluster::assign`], while the leader is thought to be alive. It finishes its writes first.
+    pub fn plan(&mut self, change: impl FnOnce(&mut Assignment)) {
+        self.world.planned = Generation(self.world.assignment.generation.0 + 1);
+        self.assign(change);
+    }
+
     fn announce(&mut self) {
         for id in self.brokers.keys() {
             let is_late = self.world.is_faulty && self.world.random.percent(25);
             let delay = if is_late {
                 self.world.random.below(4_000)
+            } else if self.world.planned == self.world.assignment.generation {
+                self.world.random.between(1, 20)
             } else {
                 1
             };
             self.world.schedule(delay, *id, Step::Learn);
         }
+    }
+
+    /// Sends the control plane a request in a broker's name.
+    pub fn request(&mut self, from: MemberId, event: Event) {
+        self.world.requests.push((from, event));
     }
 
     /// Lets the control plane answer what brokers have asked so far.
@@ -180,7 +199,37 @@ impl Cluster {
 
     /// Sends a broker a write, which it takes if it serves.
     pub fn write(&mut self, id: MemberId) {
-        self.world.schedule(0, id, Step::Write);
+        self.world.schedule(0, id, Step::Write(None));
+    }
+
+    /// The broker that serves the highest generation, with that generation.
+    pub(crate) fn serving(&self) -> Option<(Generation, MemberId)> {
+        let serving = self
+            .brokers
+            .iter()
+            .filter(|(_, broker)| broker.is_serving());
+        serving
+            .map(|(id, broker)| (broker.disk.promise.generation, *id))
+            .max()
+    }
+
+    /// Writes a value at once, and returns how long the log is with it. `None` if the broker takes no write now.
+    pub(crate) fn propose(&mut self, id: MemberId, value: Bytes) -> Option<usize> {
+        let broker = self.brokers.get_mut(&id)?;
+        if !broker.takes_writes() || broker.paused_until > self.world.now {
+            return None;
+        }
+        let length = broker.disk.log.len() + 1;
+        broker.step(&mut self.world, Step::Write(Some(value)));
+        Some(length)
+    }
+
+    /// The batches that a serving broker has acknowledged or inherited.
+    pub(crate) fn committed(&self, id: MemberId) -> &[Bytes] {
+        let broker = self.brokers.get(&id);
+        broker
+            .and_then(|broker| broker.disk.log.get(..broker.committed))
+            .unwrap_or_default()
     }
 
     /// Sends a broker a read, which it takes if it serves.

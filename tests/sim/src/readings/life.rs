@@ -1,5 +1,7 @@
 //! How a broker lives, crashes, and comes back, whatever it serves.
 
+pub(super) mod replicated;
+
 use felix_journal::Disk;
 use felix_journal::disk::{CallKind, Fault};
 use felix_model::TimeMs;
@@ -69,13 +71,7 @@ struct Life<R> {
 
 /// Lives through what the plan says.
 pub(super) fn run<R: Reading>(plan: Plan) -> Outcome {
-    let mut machine = Machine::new(plan);
-    let reading = R::new(&mut machine);
-    let mut life = Life {
-        machine,
-        reading,
-        is_serving: false,
-    };
+    let mut life = Life::<R>::new(plan);
     let lives = life.machine.random.between(2, 6);
     for _ in 0..lives {
         life.live();
@@ -86,27 +82,41 @@ pub(super) fn run<R: Reading>(plan: Plan) -> Outcome {
     if !life.is_over() {
         life.settle();
     }
-    let Life {
-        mut machine,
-        mut reading,
-        ..
-    } = life;
-    if machine.findings.is_empty() {
-        reading.judge(&mut machine);
-    }
-    machine.injector.leave();
-    machine.tally.faults = machine.injector.done();
-    machine.tally.runs = 1;
-    machine.tally.virtual_ms = machine.now.0;
-    machine.tally.events = machine.transcript.lines();
-    Outcome {
-        violations: machine.findings.take(),
-        tally: machine.tally,
-        hash: machine.transcript.hash(),
-    }
+    life.finish()
 }
 
 impl<R: Reading> Life<R> {
+    fn new(plan: Plan) -> Self {
+        let mut machine = Machine::new(plan);
+        let reading = R::new(&mut machine);
+        Self {
+            machine,
+            reading,
+            is_serving: false,
+        }
+    }
+
+    fn finish(self) -> Outcome {
+        let Life {
+            mut machine,
+            mut reading,
+            ..
+        } = self;
+        if machine.findings.is_empty() {
+            reading.judge(&mut machine);
+        }
+        machine.injector.leave();
+        machine.tally.faults = machine.injector.done();
+        machine.tally.runs = 1;
+        machine.tally.virtual_ms = machine.now.0;
+        machine.tally.events = machine.transcript.lines();
+        Outcome {
+            violations: machine.findings.take(),
+            tally: machine.tally,
+            hash: machine.transcript.hash(),
+        }
+    }
+
     fn is_over(&self) -> bool {
         !self.machine.findings.is_empty()
     }

@@ -99,3 +99,18 @@ pub fn run(plan: Plan) -> Outcome {
         Kind::Teams => life::run::<teams::Teams>(plan),
     }
 }
+
+/// Runs one kind of data on replicated logs. Consecutive seeds cover every kind on three and five brokers.
+#[must_use]
+pub fn run_replicated(clusters: crate::cluster::Plan) -> Outcome {
+    let of = |kind| Plan {
+        is_printed: clusters.is_printed,
+        ..Plan::of(clusters.seed, kind, Mode::OnCommit)
+    };
+    match clusters.seed / 2 % 4 {
+        0 => life::replicated::run::<cache::Cache>(of(Kind::Cache), clusters),
+        1 => life::replicated::run::<groups::Workers>(of(Kind::Groups), clusters),
+        2 => life::replicated::run::<commits::Ledger>(of(Kind::Commits), clusters),
+        _ => life::replicated::run::<teams::Teams>(of(Kind::Teams), clusters),
+    }
+}
