@@ -123,6 +123,7 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::QuotaSet { .. }
         | Event::QuotaRemoved { .. }
         | Event::Audited { .. }
+        | Event::ClusterRestored
         | Event::BrokerRegistered { .. }
         | Event::BrokerDown { .. }
         | Event::PromotedWithLoss { .. }

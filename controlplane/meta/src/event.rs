@@ -388,6 +388,8 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
+    /// The ledger was restored from a backup. Its brokers and assignments no longer count.
+    ClusterRestored,
     /// A broker's heartbeats stopped.
     BrokerDown {
         /// The broker.
@@ -437,7 +439,7 @@ impl Event {
             self,
             Self::BrokerRegistered { .. } | Self::BrokerDown { .. }
         );
-        if of_broker || !self.assigned().is_empty() {
+        if of_broker || matches!(self, Self::ClusterRestored) || !self.assigned().is_empty() {
             ENTRY_VERSION
         } else {
             STANDALONE_VERSION
@@ -458,7 +460,8 @@ impl Event {
                 .first()
                 .map(|stream| &stream.tenant_id)
                 .or_else(|| caches.first().map(|cache| &cache.tenant_id)),
-            Self::BrokerRegistered { .. }
+            Self::ClusterRestored
+            | Self::BrokerRegistered { .. }
             | Self::BrokerDown { .. }
             | Self::PromotedWithLoss { .. }
             | Self::ShardsAssigned { .. } => None,
@@ -542,6 +545,7 @@ impl Event {
             | Self::Revoked { .. }
             | Self::QuotaSet { .. }
             | Self::QuotaRemoved { .. }
+            | Self::ClusterRestored
             | Self::BrokerRegistered { .. }
             | Self::BrokerDown { .. }
             | Self::PromotedWithLoss { .. }

@@ -21,6 +21,8 @@ use crate::lookup::{Kind, Missing};
 pub enum ClusterCommand {
     /// Add a broker, update its addresses, or mark it live again.
     Register(BrokerSpec),
+    /// Forget all brokers and assignments after a restore. The broker that brings the records founds the cluster again.
+    Restore,
     /// Stop waiting for a standalone broker's data, and give all existing shards to this broker.
     Adopt(NodeId),
     /// Mark a broker down and move its shards.
@@ -40,6 +42,7 @@ impl Catalogue {
             |assigned: Vec<_>| (!assigned.is_empty()).then_some(Event::ShardsAssigned { assigned });
         let event = match command {
             ClusterCommand::Register(spec) => self.register(spec)?,
+            ClusterCommand::Restore => Some(Event::ClusterRestored),
             ClusterCommand::Adopt(name) => cluster.adopt(name)?,
             ClusterCommand::MarkDown(id) => {
                 let live = cluster.broker(*id).filter(|broker| broker.is_live());

@@ -127,6 +127,9 @@ impl Cluster {
 
     /// Stores what the event that makes `revision` says about brokers and assignments.
     pub(crate) fn apply(&mut self, event: &Event, revision: Revision) {
+        if matches!(event, Event::ClusterRestored) {
+            *self = Self::default();
+        }
         if let Event::BrokerRegistered {
             broker, founder, ..
         } = event
