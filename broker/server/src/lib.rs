@@ -24,6 +24,7 @@ mod transport;
 pub use config::{Config, ConfigRefused, ENVIRONMENT, PublishQuota, TenantRate};
 pub use limits::STREAM_RECORD_BYTES_MAX;
 pub use metrics::CATALOGUE as METRICS;
+pub use server::shard_copy::{CopyFailed, ShardCopier};
 pub use server::{Embedding, Running, StartRefused, Stopped, start};
 pub use transport::in_process::{InProcess, InProcessCall};
 pub use transport::tls::{Identity, TlsRefused};

@@ -3,13 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use felix_journal::DiskError;
 use felix_journal::backup::CopyRefused;
 use felix_journal::data_dir::lane_beside;
-use felix_model::ShardIndex;
+use felix_model::{Incarnation, ShardIndex};
 use serde::Serialize;
 
-use crate::logs::log::Log;
-use crate::logs::spec::OpenShard;
+use crate::logs::cache::CacheSpec;
+use crate::logs::log::{Log, Store};
+use crate::logs::registry::Served;
+use crate::logs::spec::{OpenShard, Spec as _};
+use crate::logs::stream::StreamSpec;
 use crate::logs::stream::marker::Marker;
 use crate::operations::shared::Shared;
 
@@ -26,14 +30,14 @@ pub(crate) struct Report {
 }
 
 #[derive(Debug, Serialize)]
-struct Copied {
+pub(super) struct Copied {
     stream: String,
     incarnation: u64,
     shard: u32,
     start: u64,
     /// The first offset that is not in the copy.
     end: u64,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 /// Why there is no backup. What was written of it is of no use.
@@ -42,7 +46,7 @@ pub(crate) enum BackupRefused {
     #[error("this broker has no data directory: there is nothing to copy")]
     NoStore,
     #[error(
-        "this broker is part of a cluster and leads only some shards; backup of a cluster is not supported"
+        "this broker is part of a cluster and leads only some shards; use `felixctl cluster backup`"
     )]
     Clustered,
     #[error("shard {shard} of {stream}: {source}")]
@@ -104,51 +108,12 @@ fn copy(shared: &Shared, to: PathBuf) -> Result<Report, BackupRefused> {
     }
     felix_journal::durable::create_dirs(store.disk.as_ref(), &to).map_err(|e| directory(&e))?;
     let mut shards = Vec::new();
-    for (handle, shard, actor) in shared.shards.open_shards() {
-        let (spec, shard) = (handle.spec(), shard.0);
-        let Some(log) = actor.log() else { continue };
-        let stream = spec.id.to_string();
-        let copy_log = |log: &Log, target: &Path| {
-            let until = log.flush().map_err(|error| BackupRefused::Flush {
-                stream: stream.clone(),
-                shard,
-                reason: error.to_string(),
-            })?;
-            log.copy_to(target, until)
-                .map_err(|source| BackupRefused::Copy {
-                    stream: stream.clone(),
-                    shard,
-                    source,
-                })
-        };
-        let place = |root: &Path| {
-            felix_journal::data_dir::log_dir(root, &spec.id, spec.incarnation, ShardIndex(shard))
-        };
-        let target = place(&to);
-        // Before the stream's own log, so that no group in the copy has finished what the copy does not hold.
-        if let Some(groups) = actor.groups() {
-            copy_log(&groups.group_log(), &lane_beside(&target))?;
-        }
-        let copied = copy_log(&log, &target)?;
-        let origin = place(&store.root);
-        for marker in Marker::ALL {
-            if marker.is_at(store, &origin) {
-                felix_journal::durable::create(store.disk.as_ref(), &marker.path(&target))
-                    .map_err(|e| directory(&e))?;
-            }
-        }
-        crate::logs::stream::log_start::copy_start(store.disk.as_ref(), &origin, &target)
-            .map_err(|e| directory(&e))?;
-        shards.push(Copied {
-            stream,
-            incarnation: spec.incarnation.0,
-            shard,
-            start: copied.start.0,
-            end: copied.end.0,
-            bytes: copied.bytes,
-        });
+    for shard in shared.shards.open_shards() {
+        shards.extend(copy_stream(store, &shard, &to)?);
     }
-    copy_caches(shared, &to, &mut shards)?;
+    for shard in shared.caches.open_shards() {
+        shards.extend(copy_cache(&shard, &to)?);
+    }
     // A copy that says whose it is can be started from.
     let identity = felix_journal::durable::read(store.disk.as_ref(), &store.root.join(IDENTITY))
         .map_err(|e| directory(&e))?;
@@ -164,35 +129,75 @@ fn copy(shared: &Shared, to: PathBuf) -> Result<Report, BackupRefused> {
     })
 }
 
-/// The logs of caches. What they come to is read from them at the first start.
-fn copy_caches(shared: &Shared, to: &Path, shards: &mut Vec<Copied>) -> Result<(), BackupRefused> {
-    for (handle, shard, actor) in shared.caches.open_shards() {
-        let Some(log) = actor.log() else { continue };
-        let spec = handle.spec();
-        let name = format!("cache {}", spec.id);
-        let until = log.flush().map_err(|error| BackupRefused::Flush {
-            stream: name.clone(),
-            shard: shard.0,
-            reason: error.to_string(),
-        })?;
-        let place = |root: &Path| {
-            felix_journal::data_dir::cache_log_dir(root, &spec.id, spec.incarnation, shard)
-        };
-        let copied = log
-            .copy_to(&place(to), until)
-            .map_err(|source| BackupRefused::Copy {
-                stream: name.clone(),
-                shard: shard.0,
-                source,
-            })?;
-        shards.push(Copied {
-            stream: name,
-            incarnation: spec.incarnation.0,
-            shard: shard.0,
-            start: copied.start.0,
-            end: copied.end.0,
-            bytes: copied.bytes,
-        });
+/// Copies a shard of a stream, with its groups, below `to`. `None` for a shard in memory. Blocking.
+pub(super) fn copy_stream(
+    store: &Store,
+    (handle, shard, actor): &Served<StreamSpec>,
+    to: &Path,
+) -> Result<Option<Copied>, BackupRefused> {
+    let (spec, Some(log)) = (handle.spec(), actor.log()) else {
+        return Ok(None);
+    };
+    let copy = |log: &Log, target: &Path| {
+        copy_log(log, spec.id.to_string(), spec.incarnation, *shard, target)
+    };
+    let (origin, target) = (
+        spec.directory(&store.root, *shard),
+        spec.directory(to, *shard),
+    );
+    // Before the stream's own log, so that no group in the copy has finished what the copy does not hold.
+    if let Some(groups) = actor.groups() {
+        copy(&groups.group_log(), &lane_beside(&target))?;
     }
-    Ok(())
+    let copied = copy(&log, &target)?;
+    let directory = |error: DiskError| BackupRefused::Directory(error.to_string());
+    for marker in Marker::ALL {
+        if marker.is_at(store, &origin) {
+            felix_journal::durable::create(store.disk.as_ref(), &marker.path(&target))
+                .map_err(directory)?;
+        }
+    }
+    crate::logs::stream::log_start::copy_start(store.disk.as_ref(), &origin, &target)
+        .map_err(directory)?;
+    Ok(Some(copied))
+}
+
+/// Copies a shard of a cache below `to`. Its index is rebuilt at the first start. Blocking.
+pub(super) fn copy_cache(
+    (handle, shard, actor): &Served<CacheSpec>,
+    to: &Path,
+) -> Result<Option<Copied>, BackupRefused> {
+    let spec = handle.spec();
+    let (name, target) = (format!("cache {}", spec.id), spec.directory(to, *shard));
+    let copy = |log| copy_log(&log, name, spec.incarnation, *shard, &target);
+    actor.log().map(copy).transpose()
+}
+
+fn copy_log(
+    log: &Log,
+    stream: String,
+    incarnation: Incarnation,
+    ShardIndex(shard): ShardIndex,
+    target: &Path,
+) -> Result<Copied, BackupRefused> {
+    let until = log.flush().map_err(|error| BackupRefused::Flush {
+        stream: stream.clone(),
+        shard,
+        reason: error.to_string(),
+    })?;
+    let copied = log
+        .copy_to(target, until)
+        .map_err(|source| BackupRefused::Copy {
+            stream: stream.clone(),
+            shard,
+            source,
+        })?;
+    Ok(Copied {
+        stream,
+        incarnation: incarnation.0,
+        shard,
+        start: copied.start.0,
+        end: copied.end.0,
+        bytes: copied.bytes,
+    })
 }

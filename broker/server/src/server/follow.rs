@@ -125,7 +125,7 @@ fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>) {
         .for_each(|shard| registry.reconcile(&handle, shard));
 }
 
-fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {
+pub(super) fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {
     if *id == StreamId::kafka_groups() {
         return Some(crate::logs::coordinator::spec());
     }
@@ -137,7 +137,7 @@ fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {
     record.map(|record| spec(record, catalogue))
 }
 
-fn cache_spec(catalogue: &Catalogue, id: &CacheId) -> Option<CacheSpec> {
+pub(super) fn cache_spec(catalogue: &Catalogue, id: &CacheId) -> Option<CacheSpec> {
     let record = catalogue.cache(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
     record.map(|record| CacheSpec::of(record))
 }

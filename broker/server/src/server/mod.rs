@@ -6,6 +6,7 @@ mod file_limit;
 mod follow;
 mod isolation;
 mod join;
+pub(crate) mod shard_copy;
 
 use std::net::SocketAddr;
 use std::path::Path;
