@@ -1,0 +1,126 @@
+//! Sends a shard or the ledger to a backup, as a tar archive of a fresh copy.
+
+use std::fs;
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse as _, Response};
+use felix_meta::ResourceId;
+use felix_model::ShardIndex;
+use serde::Deserialize;
+use tokio::sync::mpsc;
+
+use crate::api::{Host, bearer};
+use crate::client::{control_plane, send};
+use crate::failure::Failure;
+use crate::home::{self, Home};
+
+/// The file beside the ledger that names the tenant of the hosts.
+pub(crate) const TENANT: &str = "tenant.json";
+/// Gives the rough size of the archive, from which an upload chooses the size of its parts.
+const SIZE_HEADER: &str = "x-felix-log-bytes";
+const CHUNK_BYTES: usize = 256 * 1024;
+/// A reader that stalls for this long loses its copy, which others may be waiting behind.
+const STALL_TIME: Duration = Duration::from_secs(600);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Shard {
+    resource: ResourceId,
+    shard: ShardIndex,
+}
+
+pub(crate) async fn shard(
+    State(host): State<Arc<Host>>,
+    Json(asked): Json<Shard>,
+) -> Result<Response, Failure> {
+    let copier = host.copier.clone();
+    archive(&host, move |to| async move {
+        let copied = copier.copy(&asked.resource, asked.shard, to).await;
+        copied.map_err(|error| Failure::unavailable(error.to_string()))
+    })
+    .await
+}
+
+pub(crate) async fn ledger(
+    State(host): State<Arc<Host>>,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
+    host.registrar()?;
+    let tenant = serde_json::to_vec(&host.settings.tenant).map_err(Failure::failed)?;
+    let http = host.http.clone();
+    archive(&host, move |to| async move {
+        let query = [("to", to.join(home::CONTROL_PLANE).display().to_string())];
+        let url = reqwest::Url::parse_with_params(&control_plane("/v1/system/backup"), query);
+        let request = http
+            .post(url.map_err(Failure::failed)?)
+            .timeout(Duration::from_secs(3600));
+        send(request.bearer_auth(bearer(&headers))).await?;
+        fs::write(to.join(TENANT), tenant)?;
+        Ok(0)
+    })
+    .await
+}
+
+/// Removes the copies that a crash left behind.
+pub(crate) fn clear_staging(home: &Home) -> io::Result<()> {
+    let staging = home.path(home::STAGING);
+    if staging.exists() {
+        fs::remove_dir_all(&staging)?;
+    }
+    fs::create_dir(staging)
+}
+
+/// Answers with what `copy` writes into a new directory, and then removes the directory.
+async fn archive<F>(host: &Host, copy: impl FnOnce(PathBuf) -> F) -> Result<Response, Failure>
+where
+    F: Future<Output = Result<u64, Failure>> + Send + 'static,
+{
+    let turn = Arc::clone(&host.copies)
+        .acquire_owned()
+        .await
+        .map_err(Failure::failed)?;
+    let directory = tempfile::tempdir_in(host.home.path(home::STAGING))?;
+    let copying = copy(directory.path().to_owned());
+    // A copy cannot be cancelled, so its task keeps the directory even if the caller hangs up.
+    let copied = tokio::spawn(async move { (copying.await, directory, turn) });
+    let (bytes, directory, turn) = copied.await.map_err(Failure::failed)?;
+    let bytes = bytes?;
+    let (sender, mut receiver) = mpsc::channel(4);
+    let packing = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        let mut tar = tar::Builder::new(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)));
+        tar.append_dir_all(".", directory.path())?;
+        tar.into_inner()?.flush()
+    });
+    let chunks = futures_util::stream::poll_fn(move |context| {
+        receiver.poll_recv(context).map(|chunk| chunk.map(Ok))
+    });
+    // An error aborts the response, so that a part of an archive is never taken for all of it.
+    let end = futures_util::stream::once(async { packing.await?.map(|()| Bytes::new()) });
+    let body = Body::from_stream(futures_util::StreamExt::chain(chunks, end));
+    Ok(([(SIZE_HEADER, bytes.to_string())], body).into_response())
+}
+
+struct Chunks(mpsc::Sender<Bytes>);
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sending = self
+            .0
+            .send_timeout(Bytes::copy_from_slice(bytes), STALL_TIME);
+        let sent = tokio::runtime::Handle::current().block_on(sending);
+        sent.map(|()| bytes.len())
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

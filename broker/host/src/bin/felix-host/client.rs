@@ -1,0 +1,71 @@
+//! Calls other hosts and the control plane over HTTPS.
+
+use std::time::Duration;
+
+use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response};
+use serde::de::DeserializeOwned;
+
+use crate::failure::Failure;
+use crate::home::{Address, port};
+use crate::token::{JoinToken, fingerprint};
+
+const CA_BYTES_MAX: u64 = 16 * 1024;
+
+/// A client that trusts the cluster's authority and no other.
+pub(crate) fn trusting(ca: &str) -> Result<Client, Failure> {
+    Ok(builder()
+        .tls_certs_only([Certificate::from_pem(ca.as_bytes())?])
+        .build()?)
+}
+
+/// Fetches the authority's certificate. The connection cannot be verified yet, so nothing secret is sent, and the
+/// answer counts only if the token names it.
+pub(crate) async fn fetch_authority(
+    member: &Address,
+    token: &JoinToken,
+) -> Result<String, Failure> {
+    let client = builder().tls_danger_accept_invalid_certs(true).build()?;
+    let response = client.get(member.url(port::HOST, "/v1/ca")).send().await?;
+    if response
+        .content_length()
+        .is_some_and(|bytes| bytes <= CA_BYTES_MAX)
+    {
+        let ca = response.text().await?;
+        if fingerprint(&ca) == token.fingerprint {
+            return Ok(ca);
+        }
+    }
+    let message = format!("{member} is not in the cluster that made this token; check the address");
+    Err(Failure::refused("wrong_cluster", message))
+}
+
+/// The URL of a control plane route on this machine, where a member or a forwarder listens.
+pub(crate) fn control_plane(path: &str) -> String {
+    Address::loopback().url(port::CONTROL_PLANE, path)
+}
+
+pub(crate) async fn send(request: RequestBuilder) -> Result<Response, Failure> {
+    let response = request.send().await?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let mut failure: Failure = response
+        .json()
+        .await
+        .unwrap_or_else(|_| Failure::failed(status));
+    failure.status = status;
+    Err(failure)
+}
+
+pub(crate) async fn call<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Failure> {
+    Ok(send(request).await?.json().await?)
+}
+
+fn builder() -> ClientBuilder {
+    Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(Duration::from_secs(10))
+        .timeout(Duration::from_secs(60))
+}

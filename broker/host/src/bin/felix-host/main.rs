@@ -1,0 +1,112 @@
+//! `felix-host`: sets up and runs one machine of a cluster.
+//!
+//! Every host runs a broker and its Kafka listener. The first three are also *members* of the control plane: they hold
+//! the certificate authority and admit other hosts. Begin with `setup` for the first day and `run` for every other.
+
+mod api;
+mod archive;
+mod certificates;
+mod client;
+mod failure;
+mod forward;
+mod home;
+mod listener;
+mod registrar;
+mod run;
+mod setup;
+mod token;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use felix_model::TenantId;
+
+use failure::Failure;
+use home::{Address, Home};
+
+/// Runs one machine of a Felix cluster.
+#[derive(Debug, Parser)]
+#[command(version, about)]
+struct Cli {
+    /// The directory with this host's data, keys and settings
+    #[arg(
+        long,
+        global = true,
+        env = "FELIX_HOST_DIR",
+        default_value = "/var/lib/felix-host"
+    )]
+    dir: PathBuf,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Serve; a new host first waits for `felixctl cluster init` or `felixctl cluster join`
+    Run(run::ConfigFiles),
+    /// Run only a broker and its Kafka listener, for a control plane that you run yourself
+    Broker(run::ConfigFiles),
+    /// Make this the first host of a cluster; `felixctl cluster init` also saves a context
+    Init {
+        #[command(flatten)]
+        host: setup::NewHost,
+        /// The first tenant, which also holds the accounts of the hosts
+        #[arg(long, default_value = "default")]
+        tenant: TenantId,
+    },
+    /// Add this host to a cluster; `felixctl cluster join` also saves a context
+    Join {
+        /// The address of a host that is a member of the control plane
+        member: Address,
+        /// The token from `felixctl cluster invite`
+        #[arg(env = "FELIX_JOIN_TOKEN", hide_env_values = true)]
+        token: String,
+        #[command(flatten)]
+        host: setup::NewHost,
+    },
+}
+
+fn main() -> ExitCode {
+    let cli = Cli::parse();
+    // This fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let outcome = tokio::runtime::Runtime::new()
+        .map_err(Failure::from)
+        .and_then(|runtime| {
+            let outcome = runtime.block_on(execute(cli));
+            // A start that was interrupted may still be waiting for other hosts.
+            runtime.shutdown_background();
+            outcome
+        });
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            eprintln!("error: {failure}");
+            failure.exit_code()
+        }
+    }
+}
+
+async fn execute(cli: Cli) -> Result<(), Failure> {
+    match cli.command {
+        Command::Run(files) => Box::pin(run::host(Home::open(&cli.dir)?, &files)).await,
+        Command::Broker(files) => Box::pin(run::broker_only(&files)).await,
+        Command::Init { host, tenant } => {
+            Box::pin(setup::init(&Home::open(&cli.dir)?, host, tenant)).await
+        }
+        Command::Join {
+            member,
+            token,
+            host,
+        } => {
+            Box::pin(setup::join(
+                &Home::open(&cli.dir)?,
+                member,
+                &token.parse()?,
+                host,
+            ))
+            .await
+        }
+    }
+}

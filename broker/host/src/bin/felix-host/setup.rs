@@ -1,0 +1,277 @@
+//! Prepares a host's directory, by founding a cluster or joining one. A waiting `felix-host run` then starts.
+
+use std::fs::{self, File};
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use felix_controlplane::{ControlPlane, StorageBackend};
+use felix_journal::{DataDir, RealDisk};
+use felix_meta::http::InitializeSpec;
+use felix_meta::{ClusterCommand, Command, NamespaceSpec};
+use felix_model::{NodeId, TenantId};
+use rcgen::KeyPair;
+
+use crate::certificates::{self, PublicKey};
+use crate::client;
+use crate::failure::Failure;
+use crate::home::{self, Address, Home, Settings, port};
+use crate::registrar::{Application, Grant, Registrar, Role};
+use crate::token::JoinToken;
+
+const FIRST_INVITATIONS_LIFE: Duration = Duration::from_secs(24 * 3600);
+const START_TIME: Duration = Duration::from_secs(180);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NewHost {
+    /// The DNS name or IP address at which clients and other hosts reach this one
+    #[arg(long, env = "FELIX_HOST_ADDRESS")]
+    address: Option<Address>,
+    /// The broker's name [default: the machine's]
+    #[arg(long)]
+    name: Option<NodeId>,
+    /// The rack or availability zone
+    #[arg(long, env = "FELIX_NODE_ZONE")]
+    zone: Option<NodeId>,
+}
+
+pub(crate) async fn init(home: &Home, host: NewHost, tenant: TenantId) -> Result<(), Failure> {
+    let restoring = home.path(home::RESTORED).exists();
+    let _lock = begin(home, if restoring { &[] } else { &[home::BROKER] })?;
+    let no_address = || Failure::invalid("say where other machines reach this one, with --address");
+    let mut settings = Settings {
+        format: home::FORMAT,
+        name: host.name.map_or_else(machine_name, Ok)?,
+        address: host.address.ok_or_else(no_address)?,
+        zone: host.zone.map(|zone| zone.to_string()),
+        tenant,
+        member: Some(1),
+        sponsor: None,
+    };
+    if restoring {
+        settings.tenant = adopt_backup(home, &settings.name)?;
+    }
+    let key = KeyPair::generate()?;
+    certificates::create_authority(home)?;
+    home.write(home::KEY, &key.serialize_pem())?;
+    let certificate = certificates::issue(
+        home,
+        &PublicKey::of(&key),
+        &settings.address,
+        settings.member,
+    )?;
+    home.write(home::CERTIFICATE, &certificate)?;
+
+    let control_plane = start_private_control_plane(home).await?;
+    let invitations = found(home, &settings, &control_plane).await;
+    control_plane.shutdown().await;
+    let [first, second] = invitations?;
+    home.write_json(home::SETTINGS, &settings)?;
+    if restoring {
+        fs::remove_dir_all(home.path(home::RESTORED))?;
+    }
+    println!(
+        "Run one of these on each of the next two hosts. Each works once, within a day.\n\n  {first}\n  {second}\n"
+    );
+    await_start(home, &settings).await
+}
+
+pub(crate) async fn join(
+    home: &Home,
+    member: Address,
+    token: &JoinToken,
+    host: NewHost,
+) -> Result<(), Failure> {
+    let _lock = begin(home, &[home::BROKER, home::CONTROL_PLANE, home::RESTORED])?;
+    let ca = client::fetch_authority(&member, token).await?;
+    let key = KeyPair::generate()?;
+    let application = Application {
+        token: token.to_text(),
+        name: host.name.map_or_else(machine_name, Ok)?,
+        address: host.address.map_or_else(|| address_towards(&member), Ok)?,
+        public_key: PublicKey::of(&key),
+    };
+    let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
+    let grant: Grant = client::call(request.json(&application)).await?;
+    home.write(home::CA, &ca)?;
+    home.write(home::KEY, &key.serialize_pem())?;
+    home.write(home::CERTIFICATE, &grant.certificate)?;
+    let number = match grant.role {
+        Role::Member {
+            number,
+            ca_key,
+            admin_key,
+        } => {
+            home.write(home::CA_KEY, &ca_key)?;
+            home.write(home::ADMIN_KEY, &admin_key)?;
+            Some(number)
+        }
+        Role::Broker(credential) => {
+            crate::run::save_credential(home, &credential)?;
+            home.write_json(home::PEERS, &[&member])?;
+            None
+        }
+    };
+    let settings = Settings {
+        format: home::FORMAT,
+        name: grant.name,
+        address: application.address,
+        zone: host.zone.map(|zone| zone.to_string()),
+        tenant: token.key.tenant.clone(),
+        member: number,
+        sponsor: number.map(|_| member),
+    };
+    home.write_json(home::SETTINGS, &settings)?;
+    await_start(home, &settings).await
+}
+
+/// Locks the directory for one setup, and refuses one that is in use or holds any of `forbidden`.
+fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
+    let busy = || {
+        Failure::conflict(
+            "setup_running",
+            "this host is being set up by another command",
+        )
+    };
+    let lock = home.try_lock("setup.lock")?.ok_or_else(busy)?;
+    if home.path(home::SETTINGS).exists() {
+        let message = format!(
+            "this host is already in a cluster, as {}",
+            home.settings()?.name
+        );
+        return Err(Failure::conflict("already_set_up", message));
+    }
+    match forbidden
+        .iter()
+        .map(|name| home.path(name))
+        .find(|path| path.exists())
+    {
+        Some(path) => Err(Failure::conflict(
+            "not_empty",
+            format!("{} holds other data; move it away", path.display()),
+        )),
+        None => Ok(lock),
+    }
+}
+
+/// Moves a restored backup into place, and returns the tenant of its hosts. It can be repeated after a crash.
+fn adopt_backup(home: &Home, name: &NodeId) -> Result<TenantId, Failure> {
+    let (restored, broker) = (home.path(home::RESTORED), home.path(home::BROKER));
+    let cluster = felix_controlplane::Config::default().cluster_id;
+    drop(DataDir::open(&RealDisk, &broker, &cluster, name).map_err(Failure::failed)?);
+    for (part, into) in [
+        ("streams", &broker),
+        ("caches", &broker),
+        (home::CONTROL_PLANE, &home.path("")),
+    ] {
+        if restored.join(part).exists() {
+            fs::rename(restored.join(part), into.join(part))?;
+            File::open(into)?.sync_all()?;
+        }
+    }
+    home.read_json(&format!("{}/{}", home::RESTORED, crate::archive::TENANT))
+}
+
+/// A control plane that nobody else knows of yet.
+async fn start_private_control_plane(home: &Home) -> Result<ControlPlane, Failure> {
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    let config = felix_controlplane::Config {
+        data_dir: home.path(home::CONTROL_PLANE),
+        storage_backend: Some(StorageBackend::Raft),
+        bind: any_port,
+        metrics_bind: any_port,
+        ..felix_controlplane::Config::default()
+    };
+    ControlPlane::start(config).await.map_err(Failure::failed)
+}
+
+/// Creates the tenant and its administrator, and returns two invitations.
+async fn found(
+    home: &Home,
+    settings: &Settings,
+    control_plane: &ControlPlane,
+) -> Result<[String; 2], Failure> {
+    let (tenant, authority) = (&settings.tenant, control_plane.authority());
+    let spec = InitializeSpec {
+        display_name: tenant.to_string(),
+        ..InitializeSpec::default()
+    };
+    if let Err(refused) = control_plane.initialize(tenant, spec).await
+        && refused.code != "already_initialized"
+    {
+        return Err(Failure::failed(refused));
+    }
+    let registrar = Registrar::new(home, settings, control_plane)?;
+    home.write(home::ADMIN_KEY, &registrar.found().await?)?;
+    if home.path(home::RESTORED).exists() {
+        authority
+            .submit(Command::Cluster(ClusterCommand::Restore))
+            .await?;
+    } else {
+        let namespace = "default".parse().map_err(Failure::failed)?;
+        let spec = NamespaceSpec {
+            namespace,
+            display_name: None,
+        };
+        authority
+            .submit(Command::CreateNamespace(tenant.clone(), spec))
+            .await?;
+    }
+    let invite = || registrar.invite(None, FIRST_INVITATIONS_LIFE);
+    Ok([invite().await?, invite().await?])
+}
+
+async fn await_start(home: &Home, settings: &Settings) -> Result<(), Failure> {
+    let (name, began) = (&settings.name, Instant::now());
+    if home.try_lock(home::RUNNING_LOCK)?.is_some() {
+        println!(
+            "Host {name} is set up. Start it with `systemctl start felix` or `felix-host run`."
+        );
+        return Ok(());
+    }
+    while home.try_lock(home::READY_LOCK)?.is_some() {
+        if began.elapsed() > START_TIME {
+            return Err(Failure::unavailable(format!(
+                "host {name} is set up but does not serve yet; `journalctl -u felix` says why"
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let role = if settings.member.is_some() {
+        "a broker and a member of the control plane"
+    } else {
+        "a broker"
+    };
+    println!("Host {name} serves at {}, as {role}.", settings.address);
+    Ok(())
+}
+
+fn machine_name() -> Result<NodeId, Failure> {
+    let full =
+        felix_process::text::read(Path::new("/proc/sys/kernel/hostname"), 1024).unwrap_or_default();
+    let first = full
+        .trim()
+        .split('.')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    first.parse().map_err(|_| {
+        Failure::invalid(format!(
+            "{first:?} cannot be a broker's name; give one with --name"
+        ))
+    })
+}
+
+/// This machine's address on the route to another. No packet is sent.
+fn address_towards(other: &Address) -> Result<Address, Failure> {
+    let unknown =
+        || Failure::invalid("this host's address cannot be found; give it with --address");
+    let target = other
+        .with_port(port::HOST)
+        .to_socket_addrs()?
+        .next()
+        .ok_or_else(unknown)?;
+    let socket = UdpSocket::bind(target.ip().to_string().parse::<Address>()?.listen(0))?;
+    socket.connect(target)?;
+    socket.local_addr()?.ip().to_string().parse()
+}

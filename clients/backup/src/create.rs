@@ -1,0 +1,306 @@
+//! Copies each shard from its leader, and then the ledger.
+//!
+//! The order keeps the copy consistent. Kafka's group positions come first, so none is past the end of its copied
+//! topic. The ledger comes last, so it knows every stream that was copied.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use felix_controlplane_client::{Api, CallFailed, TokenSource};
+use felix_meta::{BrokerRecord, Catalogue, ResourceId};
+use felix_model::{ShardIndex, StreamId};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::buffered::BufWriter;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::Mutex;
+
+use crate::Failure;
+use crate::manifest::{Manifest, Part, hex};
+use crate::store::Store;
+
+const HOST_PORT: u16 = 8445;
+const SHARDS_AT_ONCE: usize = 4;
+/// How long a shard may keep failing, as it does while its leader changes.
+const RETRY_TIME: Duration = Duration::from_secs(60);
+const TOKEN_CACHE_TIME: Duration = Duration::from_secs(20);
+const UPLOAD_PART_BYTES_MIN: u64 = 16 << 20;
+/// Half of what S3 allows, since the size of an archive is only roughly known.
+const UPLOAD_PARTS_MAX: u64 = 5000;
+
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    api: Api,
+    http: reqwest::Client,
+    token: Mutex<Option<(Instant, String)>>,
+}
+
+type Shard = (ResourceId, ShardIndex);
+
+pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure> {
+    let began = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let catalogue = &cluster.catalogue().await?;
+    if !catalogue.cluster().is_formed() {
+        return Err(Failure::Invalid(
+            "this is not a cluster; `felixctl backup` copies a single node".into(),
+        ));
+    }
+    let store = &Store::create(to).await?;
+    let groups = ResourceId::Stream(StreamId::kafka_groups());
+    let (first, rest): (Vec<_>, Vec<_>) = durable_shards(catalogue)
+        .enumerate()
+        .partition(|(_, shard)| shard.0 == groups);
+    let mut parts = Vec::new();
+    for shards in [first, rest] {
+        let copies = futures_util::stream::iter(shards).map(|(number, shard)| async move {
+            cluster
+                .copy_shard(catalogue, &shard, store, &format!("shard-{number:06}.tar"))
+                .await
+        });
+        let copied: Vec<Option<Part>> = copies
+            .buffer_unordered(SHARDS_AT_ONCE)
+            .try_collect()
+            .await?;
+        parts.extend(copied.into_iter().flatten());
+    }
+    parts.push(cluster.copy_ledger(store).await?);
+    let manifest = Manifest::new(began.as_millis().try_into().unwrap_or(u64::MAX), parts);
+    manifest.write(store).await?;
+    Ok(manifest)
+}
+
+impl Cluster {
+    pub(crate) fn new(url: &str, ca_file: &Path) -> Result<Self, Failure> {
+        let bad_ca = |error: &dyn std::fmt::Display| {
+            Failure::Invalid(format!("{}: {error}", ca_file.display()))
+        };
+        let ca = std::fs::read(ca_file).map_err(|error| bad_ca(&error))?;
+        let api = Api::trusting(url, TokenSource::None, &ca)
+            .map_err(|error| Failure::Invalid(error.to_string()))?;
+        let http = reqwest::Client::builder()
+            .tls_certs_only(
+                reqwest::Certificate::from_pem_bundle(&ca).map_err(|error| bad_ca(&error))?,
+            )
+            .no_proxy()
+            .connect_timeout(Duration::from_secs(5))
+            // A host is silent while it copies a large shard, so only keepalives tell that it is gone.
+            .tcp_keepalive(Duration::from_secs(15))
+            .read_timeout(Duration::from_secs(6 * 3600))
+            .build()
+            .map_err(|error| bad_ca(&error))?;
+        Ok(Self {
+            api,
+            http,
+            token: Mutex::default(),
+        })
+    }
+
+    /// `None` if the stream or cache was deleted meanwhile.
+    async fn copy_shard(
+        &self,
+        first: &Catalogue,
+        (resource, index): &Shard,
+        store: &Store,
+        object: &str,
+    ) -> Result<Option<Part>, Failure> {
+        let holds = format!("{resource}/{index}");
+        let body = json!({ "resource": resource, "shard": index });
+        let (mut newer, mut deadline) = (None, None);
+        loop {
+            let cluster = newer.as_ref().unwrap_or(first).cluster();
+            let Some(leader) = cluster
+                .assignment(resource, *index)
+                .and_then(|shard| cluster.broker(shard.leader))
+            else {
+                return Ok(None);
+            };
+            let why = match self.download(leader, "shard", &body, store, object).await {
+                Ok(part) => return Ok(Some(Part { holds, ..part })),
+                Err(Failure::Unavailable(why)) => why,
+                Err(failure) => return Err(failure),
+            };
+            if *deadline.get_or_insert_with(|| Instant::now() + RETRY_TIME) < Instant::now() {
+                let name = &leader.spec.node_id;
+                return Err(Failure::Unavailable(format!(
+                    "the backup is incomplete: {name} cannot send {holds}: {why}"
+                )));
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            newer = self.catalogue().await.ok().or(newer);
+        }
+    }
+
+    /// Any member of the control plane can send the ledger.
+    async fn copy_ledger(&self, store: &Store) -> Result<Part, Failure> {
+        let mut failure = Failure::Unavailable("no host is live".into());
+        for broker in self
+            .catalogue()
+            .await?
+            .cluster()
+            .brokers()
+            .filter(|broker| broker.is_live())
+        {
+            match self
+                .download(broker, "ledger", &json!({}), store, "ledger.tar")
+                .await
+            {
+                Ok(part) => return Ok(part),
+                Err(next) => failure = next,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn download(
+        &self,
+        from: &BrokerRecord,
+        kind: &str,
+        body: &Value,
+        store: &Store,
+        object: &str,
+    ) -> Result<Part, Failure> {
+        let host = from.spec.client_addr.rsplit_once(':').unwrap_or_default().0;
+        let request = self
+            .http
+            .post(format!("https://{host}:{HOST_PORT}/v1/backup/{kind}"));
+        let mut response = request
+            .bearer_auth(self.token().await?)
+            .json(body)
+            .send()
+            .await
+            .map_err(unavailable)?;
+        if !response.status().is_success() {
+            return Err(refusal(response).await);
+        }
+        let size = response
+            .headers()
+            .get("x-felix-log-bytes")
+            .and_then(|size| size.to_str().ok()?.parse::<u64>().ok());
+        let part_bytes = (size.unwrap_or(0) / UPLOAD_PARTS_MAX).max(UPLOAD_PART_BYTES_MIN);
+        let mut upload = BufWriter::with_capacity(
+            Arc::clone(&store.objects),
+            object.into(),
+            part_bytes as usize,
+        )
+        .with_max_concurrency(2);
+        let (mut digest, mut bytes) = (Sha256::new(), 0);
+        let relayed = async {
+            while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
+                digest.update(&chunk);
+                bytes += chunk.len() as u64;
+                upload.put(chunk).await?;
+            }
+            Ok::<_, Failure>(())
+        };
+        if let Err(failure) = relayed.await {
+            // The first error is the one to report.
+            let _ = upload.abort().await;
+            return Err(failure);
+        }
+        upload.shutdown().await?;
+        Ok(Part {
+            object: object.into(),
+            holds: kind.into(),
+            bytes,
+            sha256: hex(digest),
+        })
+    }
+
+    async fn catalogue(&self) -> Result<Catalogue, Failure> {
+        match self
+            .api
+            .with_token(TokenSource::fixed(&self.token().await?))
+            .catalogue()
+            .await
+        {
+            Ok(snapshot) => Ok(snapshot.catalogue),
+            Err(
+                error @ CallFailed::Refused {
+                    status: 401 | 403, ..
+                },
+            ) => Err(Failure::Refused(error.to_string())),
+            Err(error) => Err(Failure::Unavailable(error.to_string())),
+        }
+    }
+
+    /// A backup can outlast a token. `felixctl` knows how to renew every kind.
+    async fn token(&self) -> Result<String, Failure> {
+        let mut cached = self.token.lock().await;
+        if let Some((fetched, token)) = &*cached
+            && fetched.elapsed() < TOKEN_CACHE_TIME
+        {
+            return Ok(token.clone());
+        }
+        let mut felixctl = tokio::process::Command::new("felixctl");
+        let output = felixctl
+            .args(["token", "show", "--controlplane"])
+            .output()
+            .await;
+        let output =
+            output.map_err(|error| Failure::Invalid(format!("felixctl cannot be run: {error}")))?;
+        let text = |bytes: &[u8]| {
+            String::from_utf8_lossy(bytes)
+                .trim()
+                .trim_start_matches("error: ")
+                .to_owned()
+        };
+        match output.status.code() {
+            Some(0) => Ok(cached
+                .insert((Instant::now(), text(&output.stdout)))
+                .1
+                .clone()),
+            Some(5 | 6) => Err(Failure::Unavailable(text(&output.stderr))),
+            _ => Err(Failure::Refused(text(&output.stderr))),
+        }
+    }
+}
+
+fn durable_shards(catalogue: &Catalogue) -> impl Iterator<Item = Shard> {
+    let in_memory = |resource: &ResourceId| {
+        let [_, tenant, namespace, name] = resource.parts();
+        match resource {
+            ResourceId::Stream(_) => catalogue
+                .stream(tenant, namespace, name)
+                .is_some_and(|stream| !stream.durable),
+            ResourceId::Cache(_) => catalogue
+                .cache(tenant, namespace, name)
+                .is_some_and(|cache| !cache.durable),
+        }
+    };
+    let durable = catalogue
+        .cluster()
+        .placements()
+        .filter(move |(resource, _)| !in_memory(resource));
+    durable.flat_map(|(resource, placement)| {
+        (0..placement.shards.len() as u32).map(|index| (resource.clone(), ShardIndex(index)))
+    })
+}
+
+async fn refusal(response: reqwest::Response) -> Failure {
+    let status = response.status();
+    let body: Value = response.json().await.unwrap_or_default();
+    let message = body
+        .get("message")
+        .and_then(Value::as_str)
+        .map_or_else(|| status.to_string(), str::to_owned);
+    match status.as_u16() {
+        403 => Failure::Refused(message),
+        _ => Failure::Unavailable(message),
+    }
+}
+
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "it is the argument of map_err"
+)]
+fn unavailable(error: reqwest::Error) -> Failure {
+    let cause =
+        std::iter::successors(std::error::Error::source(&error), |cause| cause.source()).last();
+    Failure::Unavailable(
+        cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")),
+    )
+}
