@@ -7,6 +7,7 @@ mod cluster;
 mod data;
 mod group;
 mod help;
+mod host;
 mod identity;
 mod operate;
 mod readings;
@@ -38,6 +39,7 @@ pub use operate::{
 };
 
 pub use help::with_short_help;
+pub use host::{ClusterCommand, HostDir, NewHost, Passed};
 pub use readings::{
     CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, ScheduleCommand, StateCommand,
     ValueSource,
@@ -270,6 +272,13 @@ pub enum Command {
     /// List and cancel scheduled records
     #[command(subcommand)]
     Schedule(ScheduleCommand),
+    /// Run pipelines with felix-pipeline, on this connection
+    Pipeline(Passed),
+    /// Set up, grow, back up and restore a cluster
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Check an installation and say what to do about its problems
+    Doctor,
     /// Show the brokers of a cluster
     #[command(subcommand)]
     Broker(BrokerCommand),

@@ -4,14 +4,17 @@ mod auth;
 mod backup;
 mod broker;
 mod cache;
+mod cluster;
 mod commit;
 mod completions;
 mod connect;
 mod context;
 mod credential;
+mod doctor;
 mod group;
 mod identity;
 mod keys;
+mod launch;
 mod login;
 mod members;
 mod namespace;
@@ -101,6 +104,9 @@ impl App {
             Command::Commit(command) => commit::run(self, &command).await,
             Command::State(command) => commit::state(self, &command).await,
             Command::Schedule(command) => schedule::run(self, &command).await,
+            Command::Pipeline(passed) => launch::pipeline(self, &passed.args),
+            Command::Cluster(command) => cluster::run(self, command).await,
+            Command::Doctor => Box::pin(doctor::run(self)).await,
             Command::Broker(command) => broker::run(self, command).await,
             Command::Shard(command) => shard::run(self, command).await,
             Command::ControlPlane(command) => members::run(self, command).await,

@@ -63,7 +63,7 @@ fn manifest(from: &Path) -> Result<Manifest, Failure> {
             Exit::Failed
         };
         Failure::new(exit, format!("{}: {error}", file.display()))
-            .with_hint("a backup without this file is incomplete and cannot be restored")
+            .with_hint("a backup without this file is incomplete; for a backup of a cluster, use `felixctl cluster restore`")
     })?;
     let manifest: Manifest = serde_json::from_slice(&text)
         .map_err(|error| Failure::failed(format!("{} is damaged: {error}", file.display())))?;

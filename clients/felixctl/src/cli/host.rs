@@ -1,0 +1,108 @@
+//! Arguments of the commands that set up a cluster, back it up and start other programs.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+/// Commands on the cluster as a whole.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Make this machine the first host of a cluster
+    #[command(after_help = "\
+Examples:
+  felixctl cluster init --address 10.0.0.1
+
+It creates a certificate authority, a tenant (--tenant, or `default`) and a context for its
+administrator, and prints the commands for the next two hosts.")]
+    Init(NewHost),
+    /// Add this machine to a cluster
+    #[command(after_help = "Examples:\n  felixctl cluster join 10.0.0.1 TOKEN --zone b")]
+    Join {
+        /// The address of a host that is a member of the control plane
+        member: String,
+        /// The one-time token from `cluster init` or `cluster invite`
+        #[arg(value_name = "TOKEN", env = "FELIX_JOIN_TOKEN", hide_env_values = true)]
+        join_token: String,
+        /// This machine.
+        #[command(flatten)]
+        host: NewHost,
+    },
+    /// Print the command with which one more machine can join
+    #[command(
+        after_help = "Examples:\n  felixctl cluster invite\n  felixctl cluster invite --replace kestrel"
+    )]
+    Invite {
+        /// The new machine takes the name and the place of this lost host
+        #[arg(long, value_name = "NAME")]
+        replace: Option<String>,
+        /// How long the token is valid
+        #[arg(long, value_parser = crate::parse::duration, default_value = "24h", value_name = "TIME")]
+        ttl: Duration,
+    },
+    /// Save the administrator's context of this host again
+    Connect(HostDir),
+    /// Turn on the features that need every broker, after an upgrade
+    #[command(after_help = "Older releases cannot join the cluster afterwards.")]
+    Finalize {
+        /// Only show what would be turned on, and which brokers lack it
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Copy a running cluster to a directory or an S3-compatible store
+    #[command(
+        after_help = "Examples:\n  felixctl cluster backup /backup/monday\n  felixctl cluster backup s3://backups/felix/monday"
+    )]
+    Backup {
+        /// An empty directory, or s3://BUCKET/PREFIX
+        to: String,
+    },
+    /// Check a backup and unpack it on a new host, for `cluster init`
+    #[command(
+        after_help = "Examples:\n  felixctl cluster restore s3://backups/felix/monday --dry-run"
+    )]
+    Restore {
+        /// A directory, or s3://BUCKET/PREFIX
+        from: String,
+        /// Only check the backup
+        #[arg(long)]
+        dry_run: bool,
+        /// The new host.
+        #[command(flatten)]
+        host: HostDir,
+    },
+}
+
+/// Describes a machine that becomes a host.
+#[derive(Clone, Debug, Args)]
+pub struct NewHost {
+    /// The DNS name or IP address at which clients and other hosts reach this one
+    #[arg(long, env = "FELIX_HOST_ADDRESS")]
+    pub address: Option<String>,
+    /// The broker's name [default: the machine's]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// The rack or availability zone
+    #[arg(long, env = "FELIX_NODE_ZONE")]
+    pub zone: Option<String>,
+    /// Where it keeps its data.
+    #[command(flatten)]
+    pub home: HostDir,
+}
+
+/// Names the directory of a host.
+#[derive(Clone, Debug, Args)]
+pub struct HostDir {
+    /// The directory with the host's data, keys and settings
+    #[arg(long, env = "FELIX_HOST_DIR", default_value = "/var/lib/felix-host")]
+    pub dir: PathBuf,
+}
+
+/// The arguments of another program.
+#[derive(Clone, Debug, Args)]
+pub struct Passed {
+    /// Passed on as they are; `help` lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub args: Vec<OsString>,
+}

@@ -1,0 +1,369 @@
+//! `doctor`: checks an installation from this machine, and says what to do about each problem.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::App;
+use super::backup::now_ms;
+use super::cluster::host_api;
+use crate::api::Api;
+use crate::exit::Failure;
+use crate::output::{Field, Report, counted, escape_line};
+use crate::parse::show_size;
+use crate::settings::Settings;
+
+/// Tokens tolerate about a minute.
+const CLOCK_SKEW_MS_MAX: i64 = 20_000;
+/// A certificate lasts 90 days and is renewed daily.
+const CERTIFICATE_DAYS_MIN: u64 = 80;
+const DISK_FREE_PERCENT_MIN: u64 = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Status {
+    Ok,
+    Warning,
+    Problem,
+}
+
+#[derive(Serialize)]
+struct Finding {
+    status: Status,
+    check: String,
+    detail: String,
+    advice: Option<String>,
+}
+
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+impl Findings {
+    fn add(&mut self, status: Status, check: &str, detail: impl Into<String>, advice: &str) {
+        let advice = (status != Status::Ok).then(|| advice.to_owned());
+        self.0.push(Finding {
+            status,
+            check: check.to_owned(),
+            detail: detail.into(),
+            advice,
+        });
+    }
+
+    /// Records a failure with its own hint, or else with `advice`.
+    fn expect<T>(&mut self, check: &str, outcome: Result<T, Failure>, advice: &str) -> Option<T> {
+        let note = |failure: Failure| {
+            let hint = failure.hint.filter(|hint| !hint.contains("felixctl dev"));
+            self.add(
+                Status::Problem,
+                check,
+                failure.message,
+                hint.as_deref().unwrap_or(advice),
+            );
+        };
+        outcome.map_err(note).ok()
+    }
+}
+
+pub(super) async fn run(app: &App) -> Result<(), Failure> {
+    let (settings, mut findings) = (app.settings()?, Findings::default());
+    let ready = async {
+        let api = app.controlplane(&settings).await?;
+        api.get("/v1/system/ready").await.map(|_| api)
+    };
+    let advice = "check the context and `systemctl status felix`; most members must be running";
+    if let Some(api) = findings.expect("control plane", ready.await, advice) {
+        findings.add(Status::Ok, "control plane", "it takes writes", "");
+        let checked = check_cluster(app, &settings, &api, &mut findings).await;
+        findings.expect(
+            "cluster",
+            checked,
+            "use a context with node.view and node.manage on the cluster",
+        );
+    }
+    let advice = "check that the broker runs and that its UDP port is open";
+    if findings
+        .expect(
+            "clients",
+            super::connect::connect(app, &settings).await,
+            advice,
+        )
+        .is_some()
+    {
+        findings.add(Status::Ok, "clients", "a broker accepts this context", "");
+    }
+    show(app, &findings.0)?;
+    match findings
+        .0
+        .iter()
+        .filter(|finding| finding.status == Status::Problem)
+        .count()
+    {
+        0 => Ok(()),
+        problems => Err(Failure::failed(format!(
+            "found {}",
+            counted(problems as u64, "problem")
+        ))),
+    }
+}
+
+async fn check_cluster(
+    app: &App,
+    settings: &Settings,
+    api: &Api,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let brokers = api.list("/v1/nodes").await?;
+    if brokers.is_empty() {
+        findings.add(Status::Ok, "cluster", "this is a single node", "");
+        return Ok(());
+    }
+    // A `felix-host` always has an https control plane and a broker on port 5000.
+    let has_hosts = settings.controlplane_url()?.starts_with("https://");
+    let mut hosts = BTreeMap::new();
+    for broker in &brokers {
+        let (name, endpoint) = (
+            text(broker, "/node/node_id"),
+            text(broker, "/node/spec/client_addr"),
+        );
+        let check = format!("broker {name}");
+        if text(broker, "/node/status/lifecycle") == "left" {
+            continue;
+        }
+        if broker.pointer("/placement/routable") != Some(&Value::Bool(true)) {
+            let advice = format!(
+                "start it; if it is lost for good, run `felixctl cluster invite --replace {name}`"
+            );
+            findings.add(
+                Status::Problem,
+                &check,
+                format!("it is down ({endpoint})"),
+                &advice,
+            );
+            continue;
+        }
+        findings.add(Status::Ok, &check, format!("it is live at {endpoint}"), "");
+        let Some(host) = endpoint.strip_suffix(":5000").filter(|_| has_hosts) else {
+            continue;
+        };
+        let api = host_api(app, settings, host).await?;
+        let asked = now_ms();
+        match api.get("/v1/status").await {
+            Ok(status) => {
+                check_host(&check, &status, asked, findings);
+                hosts.insert(name, status);
+            }
+            Err(failure) => {
+                let advice = "if it runs felix-host, open TCP port 8445; joins and backups need it";
+                findings.add(Status::Warning, &check, failure.message, advice);
+            }
+        }
+    }
+    let mut versions = hosts.values().map(|status| text(status, "/version"));
+    if versions
+        .next()
+        .is_some_and(|first| versions.any(|other| other != first))
+    {
+        findings.add(
+            Status::Warning,
+            "versions",
+            "the hosts run different releases",
+            "finish the upgrade",
+        );
+    }
+    if !hosts.is_empty() {
+        check_members(
+            &api.list_whole("/v1/controlplane/members").await?,
+            &hosts,
+            findings,
+        );
+    }
+    check_shards(
+        &api.list("/v1/shard-assignments").await?,
+        brokers.len(),
+        findings,
+    );
+    Ok(())
+}
+
+fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Findings) {
+    let number = |name: &str| status.get(name).and_then(Value::as_u64).unwrap_or_default();
+    let clock = number("now_ms").cast_signed();
+    let skew = (clock - clock.clamp(asked_ms, now_ms().max(asked_ms))).abs();
+    if skew > CLOCK_SKEW_MS_MAX {
+        let detail = format!("its clock is {} s from this machine's", skew / 1000);
+        findings.add(
+            Status::Problem,
+            check,
+            detail,
+            "run a time service, such as systemd-timesyncd, on both",
+        );
+    }
+    let days = number("certificate_days_left");
+    if days < CERTIFICATE_DAYS_MIN {
+        let advice = "it is not being renewed; `journalctl -u felix` says why";
+        findings.add(
+            Status::Problem,
+            check,
+            format!("its certificate expires in {days} days"),
+            advice,
+        );
+    }
+    let free = number("disk_free_bytes");
+    if free < number("disk_bytes") / 100 * DISK_FREE_PERCENT_MIN {
+        let advice = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
+        findings.add(
+            Status::Warning,
+            check,
+            format!("its disk has {} free", show_size(free)),
+            advice,
+        );
+    }
+}
+
+fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
+    let runs = |member: &&Value| {
+        hosts
+            .values()
+            .any(|host| host.get("member") == member.get("member"))
+    };
+    let voters = members
+        .iter()
+        .filter(|member| text(member, "/role") == "voter")
+        .filter(runs)
+        .count();
+    let (status, advice) = match members.len() {
+        all if voters < all => (
+            Status::Problem,
+            "start or replace the host; see `felixctl controlplane members ls`",
+        ),
+        0..3 => (
+            Status::Warning,
+            "it takes three to survive a failure; run `felixctl cluster invite`",
+        ),
+        _ => (Status::Ok, ""),
+    };
+    findings.add(
+        status,
+        "members",
+        format!("{voters} of {} run and vote", members.len()),
+        advice,
+    );
+}
+
+fn check_shards(shards: &[Value], brokers: usize, findings: &mut Findings) {
+    let (mut unavailable, mut degraded, mut changing, mut single) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for shard in shards {
+        let list = |name: &str| {
+            shard
+                .get(name)
+                .and_then(Value::as_array)
+                .map(Vec::as_slice)
+                .unwrap_or_default()
+        };
+        let replicas: Vec<&Value> = shard
+            .get("leader")
+            .into_iter()
+            .chain(list("replicas"))
+            .collect();
+        let live = replicas
+            .iter()
+            .filter(|replica| !list("unavailable").contains(replica))
+            .count();
+        let group = match () {
+            () if live * 2 <= replicas.len() => &mut unavailable,
+            () if !list("joining").is_empty() => &mut changing,
+            () if live < replicas.len() => &mut degraded,
+            () if replicas.len() == 1 && brokers >= 3 => &mut single,
+            () => continue,
+        };
+        group.push(text(shard, "/stream"));
+    }
+    let before = findings.0.len();
+    for (status, mut names, state, advice) in [
+        (
+            Status::Problem,
+            unavailable,
+            "without a majority",
+            "start their brokers; if the disks are lost, see `felixctl shard promote --help`",
+        ),
+        (
+            Status::Problem,
+            degraded,
+            "with a copy down",
+            "start or replace the broker that is down",
+        ),
+        (
+            Status::Warning,
+            changing,
+            "being copied",
+            "wait; `felixctl shard ls` shows them",
+        ),
+        (
+            Status::Warning,
+            single,
+            "with one copy",
+            "if they are durable, run `felixctl stream set NAME --replication 3`, or `cache set`",
+        ),
+    ] {
+        let count = names.len() as u64;
+        names.dedup();
+        names.truncate(5);
+        if count > 0 {
+            findings.add(
+                status,
+                "shards",
+                format!(
+                    "{} {state}, of {}",
+                    counted(count, "shard"),
+                    names.join(", ")
+                ),
+                advice,
+            );
+        }
+    }
+    if findings.0.len() == before {
+        findings.add(
+            Status::Ok,
+            "shards",
+            format!("all {} have their copies", shards.len()),
+            "",
+        );
+    }
+}
+
+fn show(app: &App, findings: &[Finding]) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[
+        Field::plain("status"),
+        Field::plain("check"),
+        Field::plain("detail"),
+        Field::plain("advice"),
+    ];
+    if app.output.is_json() {
+        return Ok(app
+            .output
+            .report(&Report::list("felixctl.doctor/1", FIELDS, findings))?);
+    }
+    for finding in findings {
+        let status = match finding.status {
+            Status::Ok => "ok",
+            Status::Warning => "warning",
+            Status::Problem => "PROBLEM",
+        };
+        let line = escape_line(format!("{}: {}", finding.check, finding.detail).as_bytes());
+        app.output.text(&format!("{status:8} {line}\n"))?;
+        if let Some(advice) = &finding.advice {
+            app.output
+                .text(&format!("{:8} -> {}\n", "", escape_line(advice.as_bytes())))?;
+        }
+    }
+    Ok(())
+}
+
+fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+}

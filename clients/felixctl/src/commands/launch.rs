@@ -1,0 +1,99 @@
+//! Starts the programs that `felixctl` does not link.
+
+use std::ffi::OsString;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use felix_auth::Audience;
+
+use super::App;
+use crate::exit::{Exit, Failure};
+use crate::settings::{Credential, Origin};
+
+const KEY_VARIABLE: &str = "FELIX_SERVICE_ACCOUNT_KEY_FILE";
+
+/// `felixctl pipeline ARGS...`
+pub(super) fn pipeline(app: &App, args: &[OsString]) -> Result<(), Failure> {
+    let mut command = connected(app, "felix-pipeline", Audience::Broker)?;
+    Err(replace_process(command.args(args)))
+}
+
+/// A program from beside `felixctl`, or else from `PATH`. It finds this `felixctl` in the same way.
+pub(super) fn find(name: &str) -> Result<Command, Failure> {
+    let beside = std::env::current_exe()
+        .ok()
+        .and_then(|own| own.parent().map(Path::to_owned));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories: Vec<PathBuf> = beside
+        .into_iter()
+        .chain(std::env::split_paths(&path).filter(|directory| directory.is_absolute()))
+        .collect();
+    let is_program = |file: &PathBuf| {
+        file.metadata()
+            .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
+    };
+    let program = directories.iter().map(|directory| directory.join(name)).find(is_program).ok_or_else(|| {
+        Failure::new(Exit::NotFound, format!("{name} is not installed"))
+            .with_code("not_installed")
+            .with_hint("it comes with the Felix package and archive; put it beside felixctl or on PATH")
+    })?;
+    let mut command = Command::new(program);
+    command.env("PATH", std::env::join_paths(&directories).unwrap_or(path));
+    Ok(command)
+}
+
+/// A program whose environment has the connection settings in force, and one credential for `audience`.
+pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Command, Failure> {
+    let (mut command, settings, definition) = (find(name)?, app.settings()?, crate::cli::command());
+    let (token, token_file) = match audience {
+        Audience::Broker => ("FELIX_AUTH_TOKEN", "FELIX_AUTH_TOKEN_FILE"),
+        Audience::ControlPlane => ("FELIX_CONTROLPLANE_TOKEN", "FELIX_CONTROLPLANE_TOKEN_FILE"),
+    };
+    for setting in settings.explain() {
+        let argument = definition
+            .get_arguments()
+            .find(|argument| argument.get_id() == setting.setting);
+        if let (Some(variable), Some(value)) =
+            (argument.and_then(clap::Arg::get_env), setting.value)
+            && setting.origin > Origin::Default
+            && !setting.setting.contains("token")
+        {
+            command.env(variable, value);
+        }
+    }
+    command
+        .env_remove(token)
+        .env_remove(token_file)
+        .env_remove(KEY_VARIABLE);
+    match settings.credential(audience) {
+        Ok(Credential::Token(secret)) => command.env(token, secret.reveal()),
+        Ok(Credential::TokenFile(file)) => command.env(token_file, file),
+        Ok(Credential::ServiceAccount(file)) => command.env(KEY_VARIABLE, file),
+        // The context has a sign-in's tokens. Without any credential, the program says whether it needs one.
+        Ok(Credential::SignIn(_)) | Err(_) => &mut command,
+    };
+    command.envs(
+        settings
+            .context
+            .as_ref()
+            .map(|name| ("FELIX_CONTEXT", name)),
+    );
+    command.envs(
+        app.global
+            .config
+            .as_ref()
+            .map(|file| ("FELIX_CLI_CONFIG", file)),
+    );
+    Ok(command)
+}
+
+/// Becomes the program, so that signals and the exit status are its own. Returns only if it cannot start.
+pub(super) fn replace_process(command: &mut Command) -> Failure {
+    let error = command.exec();
+    Failure::failed(format!(
+        "{} cannot start: {error}",
+        command.get_program().display()
+    ))
+}
