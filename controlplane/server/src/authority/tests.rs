@@ -246,6 +246,39 @@ async fn private_keys_are_in_the_ledger_and_in_nothing_that_is_shown() {
     assert!(!shown.contains(&key.to_secret()));
 }
 
+#[tokio::test]
+async fn a_running_ledger_is_trimmed_and_its_past_is_still_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || start(crate::place::open_dir(dir.path(), &"test".parse().unwrap()).unwrap());
+    let (authority, name) = (open(), |n| format!("t{n}"));
+    for hundred in 0..=crate::limits::SNAPSHOT_ENTRIES / 100 {
+        let mut writes = tokio::task::JoinSet::new();
+        for n in hundred * 100..(hundred + 1) * 100 {
+            let authority = authority.clone();
+            writes.spawn(async move { authority.submit(tenant(&name(n))).await.unwrap() });
+        }
+        writes.join_all().await;
+    }
+    let (before, first) = (
+        authority.catalogue(),
+        authority.entries_after(Revision(0), 1).await.unwrap(),
+    );
+    authority.ended().await;
+    assert!(
+        std::fs::read_dir(dir.path().join("ledger.archive"))
+            .unwrap()
+            .count()
+            > 0
+    );
+    let authority = open();
+    assert!(authority.catalogue() == before);
+    assert!(authority.history().entries_after(Revision(0)).resync);
+    assert_eq!(
+        authority.entries_after(Revision(0), 1).await.unwrap(),
+        first
+    );
+}
+
 #[test]
 fn a_start_from_a_snapshot_holds_what_a_start_from_all_records_holds() {
     let ledger = MemoryLedger::new();

@@ -49,6 +49,8 @@ promises!(
     the_snapshot_kept_last_is_the_one_found
     an_older_snapshot_does_not_replace_a_newer_one
     a_ledger_opened_again_holds_what_was_appended
+    a_trimmed_ledger_reads_as_before_and_goes_on
+    a_writer_from_before_a_trim_loses_the_race
     who_follows_is_told_of_every_revision
     what_one_wrote_is_confirmed_and_read_by_another
     of_two_who_append_at_one_revision_exactly_one_wins
@@ -184,6 +186,46 @@ pub(crate) fn a_ledger_opened_again_holds_what_was_appended(stand: &dyn Stand) {
     assert_eq!(read_all(&*ledger, 0), ["a", "b", "c"]);
     assert_eq!(ledger.snapshot(), Ok(Some((Revision(3), b"{}".to_vec()))));
     append(&*ledger, 3, &["d"]);
+}
+
+pub(crate) fn a_trimmed_ledger_reads_as_before_and_goes_on(stand: &dyn Stand) {
+    let all: Vec<String> = (0..5000).map(|n| format!("{n:0600}")).collect();
+    let all: Vec<&str> = all.iter().map(String::as_str).collect();
+    for (round, half) in (0..).zip(all.chunks(2500)) {
+        let ledger = stand.open();
+        for (n, records) in (0..).zip(half.chunks(500)) {
+            append(&*ledger, round * 2500 + n * 500, records);
+        }
+        ledger.trim().unwrap();
+    }
+    let ledger = stand.open();
+    assert_eq!(ledger.confirm(), Ok(Revision(5000)));
+    append(&*ledger, 5000, &["last"]);
+    for after in [0, 499, 500, 2499, 2500, 2999, 3000, 4999] {
+        let page = ledger.read_after(Revision(after), 1).unwrap();
+        assert_eq!(page[0], all[after as usize]);
+    }
+    assert!(read_all(&*ledger, 0) == [&all[..], &["last"]].concat());
+}
+
+pub(crate) fn a_writer_from_before_a_trim_loses_the_race(stand: &dyn Stand) {
+    if !stand.several() {
+        return;
+    }
+    let (ledger, other) = (stand.open(), stand.open());
+    append(&*ledger, 0, &["a"]);
+    other.confirm().unwrap();
+    append(&*ledger, 1, &["b"; 3000]);
+    ledger.trim().unwrap();
+    for expected in [0, 1] {
+        let refused = other.append(Revision(expected), &[Bytes::from("late")]);
+        assert!(
+            matches!(refused, Err(AppendRefused::Raced { .. })),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(other.confirm(), Ok(Revision(3001)));
+    append(&*other, 3001, &["c"]);
 }
 
 pub(crate) fn who_follows_is_told_of_every_revision(stand: &dyn Stand) {

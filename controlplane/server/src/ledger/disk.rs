@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   <data_dir>/ledger/00000000000000000000.log    a log of felix-journal; revision r is the record at offset r - 1
+//!   <data_dir>/ledger.archive/                    the records that were trimmed from it
 //!   <data_dir>/ledger.snapshot                    the revision in decimal, a line end, the state; replaced as a whole
 //!   <data_dir>/ledger.lost                        there when the disk lost what was acknowledged
 //! ```
@@ -11,13 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use felix_journal::{
-    AppendFailed, DataDir, Disk, DiskError, Log, LogOptions, LogReader, OpenRefused, durable,
+    AppendFailed, DataDir, Disk, DiskError, Log, LogOptions, OpenRefused, durable,
 };
 use felix_meta::Revision;
 use felix_model::batch::BuildRefused;
-use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Records, patch};
+use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
 use tokio::sync::watch;
 
+use super::archive::Archive;
 use super::{AppendRefused, ConfirmFailed, Ledger, NotWhole, ReadFailed, Standing, whole};
 
 /// The directory of the log.
@@ -38,6 +40,9 @@ pub enum OpenFailed {
     /// The log lost what was acknowledged.
     #[error(transparent)]
     NotWhole(#[from] NotWhole),
+    /// The archive cannot be listed.
+    #[error(transparent)]
+    Archive(#[from] ReadFailed),
 }
 
 /// A log of felix-journal that is synced before an append returns. One process at a time has it.
@@ -45,7 +50,7 @@ pub enum OpenFailed {
 pub struct DiskLedger {
     disk: Arc<dyn Disk>,
     writing: Mutex<Writing>,
-    reader: LogReader,
+    reader: Archive,
     /// The newest revision that was answered.
     moved: watch::Sender<Revision>,
     snapshot_file: PathBuf,
@@ -102,7 +107,7 @@ impl DiskLedger {
                 .unwrap_or(recovered.last_generation),
         };
         Ok(Self {
-            reader: log.reader(),
+            reader: Archive::open(Arc::clone(&disk), &dir, log.reader(), log.start())?,
             moved: watch::Sender::new(Revision(log.end().0)),
             writing: Mutex::new(Writing {
                 log,
@@ -156,22 +161,7 @@ impl Ledger for DiskLedger {
     }
 
     fn read_after(&self, after: Revision, bytes_max: usize) -> Result<Vec<Bytes>, ReadFailed> {
-        let from = Offset(after.0);
-        let page = self
-            .reader
-            .read(from, bytes_max, Offset(self.revision().0))
-            .map_err(|error| ReadFailed(error.to_string()))?;
-        let mut found = Vec::new();
-        for batch in &page.batches {
-            let records = Records::new(batch).map_err(|error| ReadFailed(error.to_string()))?;
-            for record in records {
-                let record = record.map_err(|error| ReadFailed(error.to_string()))?;
-                if record.offset >= from {
-                    found.push(record.value.unwrap_or_default());
-                }
-            }
-        }
-        Ok(found)
+        self.reader.records(after.0, bytes_max, self.revision().0)
     }
 
     /// Nobody else writes, and what was answered was shown before.
@@ -189,6 +179,24 @@ impl Ledger for DiskLedger {
         bytes.extend_from_slice(state);
         durable::replace(&*self.disk, &self.snapshot_file, &bytes)
             .map_err(|error| ReadFailed(error.to_string()))
+    }
+
+    fn trim(&self) -> Result<(), ReadFailed> {
+        let end = {
+            let writing = &mut *self.writing();
+            if let Some(why) = &writing.failed {
+                return Err(ReadFailed(why.clone()));
+            }
+            writing
+                .log
+                .close_segment()
+                .map_err(ReadFailed::from_error)?
+        };
+        self.reader.extend(end)?;
+        self.writing()
+            .log
+            .forget_before(end)
+            .map_err(ReadFailed::from_error)
     }
 
     fn standing(&self) -> Standing {

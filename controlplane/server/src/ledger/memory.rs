@@ -66,15 +66,9 @@ impl Ledger for MemoryLedger {
 
     fn read_after(&self, after: Revision, bytes_max: usize) -> Result<Vec<Bytes>, ReadFailed> {
         let from = usize::try_from(after.0).unwrap_or(usize::MAX);
-        let mut bytes = 0;
         let kept = self.kept();
         let rest = kept.records.get(from..).unwrap_or_default();
-        let page = rest.iter().take_while(|record| {
-            let fits = bytes == 0 || bytes + record.len() <= bytes_max;
-            bytes += record.len();
-            fits
-        });
-        Ok(page.cloned().collect())
+        Ok(super::archive::page(rest.iter().cloned(), bytes_max))
     }
 
     fn confirm(&self) -> Result<Revision, ConfirmFailed> {

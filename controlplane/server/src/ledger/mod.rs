@@ -11,6 +11,7 @@ use bytes::Bytes;
 use felix_meta::{BrokerId, Revision};
 use tokio::sync::watch;
 
+mod archive;
 #[cfg(test)]
 pub(crate) mod contract;
 mod disk;
@@ -63,6 +64,15 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// # Errors
     /// [`ReadFailed`] when it could not be kept; the one before is still there then.
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed>;
+
+    /// Moves records into a compressed archive, which a start does not read or check. [`Ledger::read_after`] still finds
+    /// them there. It is called after a snapshot was kept, and never twice at once.
+    ///
+    /// # Errors
+    /// [`ReadFailed`]; every record is still in one place or the other.
+    fn trim(&self) -> Result<(), ReadFailed> {
+        Ok(())
+    }
 
     /// The snapshot kept last, if any, and its revision.
     ///
@@ -168,6 +178,12 @@ pub enum AppendRefused {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ReadFailed(pub String);
+
+impl ReadFailed {
+    fn from_error(error: impl std::error::Error) -> Self {
+        Self(error.to_string())
+    }
+}
 
 /// Why it is not known what the newest revision is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

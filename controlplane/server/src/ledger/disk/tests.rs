@@ -39,6 +39,34 @@ fn a_power_cut_takes_nothing_that_an_append_returned() {
     }
 }
 
+#[test]
+fn a_trim_empties_the_log_and_a_failure_at_any_step_of_it_loses_nothing() {
+    let (dir, mut failing) = (Path::new("/data"), 0);
+    loop {
+        failing += 1;
+        let disk = Arc::new(SimDisk::new(failing));
+        let ledger = open(Arc::clone(&disk) as _, dir);
+        append(&ledger, 0, &["a", "b"]);
+        ledger.trim().unwrap();
+        append(&ledger, 2, &["c"]);
+        let call = disk.calls() + failing - 1;
+        disk.fail(call, Fault::Io);
+        let trimmed = ledger.trim();
+        let is_done = trimmed.is_ok() && disk.calls() <= call;
+        drop(ledger);
+        disk.heal();
+        disk.power_cut(failing);
+        let ledger = open(disk as _, dir);
+        append(&ledger, 3, &["d"]);
+        ledger.trim().unwrap();
+        assert_eq!(ledger.writing().log.start(), Offset(4));
+        assert_eq!(read_all(&ledger, 0), ["a", "b", "c", "d"], "call {failing}");
+        if is_done {
+            return assert!(failing > 5);
+        }
+    }
+}
+
 /// A ledger whose last record was acknowledged and has rotted since.
 fn rotten(dir: &Path) -> Arc<SimDisk> {
     let disk = Arc::new(SimDisk::new(1));

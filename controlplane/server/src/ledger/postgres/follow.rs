@@ -48,13 +48,17 @@ async fn session(core: &Core) -> Result<Infallible, Failed> {
 /// Looks where the ledger ends, then waits for a word, or a while: a word may be lost with a connection that looks alive.
 async fn turn(core: &Core, listener: &mut PgListener) -> Result<(), String> {
     let known = core.tip();
-    let seen = timeout(
-        POSTGRES_READ_TIME,
-        rows::newest(&mut *listener, known.revision),
-    )
-    .await
-    .map_err(|_| late(POSTGRES_READ_TIME))?
-    .map_err(|error| error.to_string())?;
+    let newest = async {
+        rows::newest(
+            sqlx::Acquire::acquire(&mut *listener).await?,
+            known.revision,
+        )
+        .await
+    };
+    let seen = timeout(POSTGRES_READ_TIME, newest)
+        .await
+        .map_err(|_| late(POSTGRES_READ_TIME))?
+        .map_err(|error| error.to_string())?;
     core.see(&known, seen)?;
     core.followed(Ok(()));
     tokio::select! {

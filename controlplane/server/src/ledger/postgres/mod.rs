@@ -21,11 +21,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{AppendRefused, ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing};
 use crate::limits::{
-    POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_SETTLE_TIME,
-    POSTGRES_START_TIME, POSTGRES_WRITE_TIME,
+    POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_RECORDS_KEPT,
+    POSTGRES_SETTLE_TIME, POSTGRES_START_TIME, POSTGRES_WRITE_TIME,
 };
 
 mod address;
+mod archive;
 mod core;
 mod follow;
 mod heartbeats;
@@ -162,6 +163,19 @@ impl PostgresLedger {
                 Err(AppendRefused::Raced { expected, found })
             }
             Inserted::Groundless => {
+                // Others may have written so much since, that what it stands on is in the archive.
+                match self.newest().await {
+                    Ok(tip) if tip.revision > expected => {
+                        return Err(AppendRefused::Raced {
+                            expected,
+                            found: tip.revision,
+                        });
+                    }
+                    Err(error) if self.core.lost().is_none() => {
+                        return Err(AppendRefused::Unreachable(error.0));
+                    }
+                    Ok(_) | Err(_) => {}
+                }
                 let lost = self.core.lose(expected);
                 Err(AppendRefused::Failed(lost))
             }
@@ -337,6 +351,20 @@ impl Ledger for PostgresLedger {
             self.read(async |connection| rows::read_after(connection, after, bytes_max).await);
         let page = self.block_on(read).unwrap_or_else(|| Ok(Vec::new()));
         let page = page.map_err(ReadFailed)?;
+        if page
+            .first()
+            .is_some_and(|(first, _)| *first > after.next().0)
+        {
+            let read = self
+                .read(async |connection| archive::read_after(connection, after, bytes_max).await);
+            let archived = self
+                .block_on(read)
+                .unwrap_or_else(|| Ok(Vec::new()))
+                .map_err(ReadFailed)?;
+            if !archived.is_empty() {
+                return Ok(archived);
+            }
+        }
         let places = after.0 + 1..;
         for (place, (revision, _)) in places.zip(&page) {
             if *revision != place {
@@ -355,6 +383,15 @@ impl Ledger for PostgresLedger {
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed> {
         let keep = self.read(async |connection| rows::keep_snapshot(connection, at, state).await);
         self.block_on(keep).unwrap_or(Ok(())).map_err(ReadFailed)
+    }
+
+    fn trim(&self) -> Result<(), ReadFailed> {
+        let last = Revision(self.revision().0.saturating_sub(POSTGRES_RECORDS_KEPT));
+        let step = || {
+            self.block_on(self.read(async |connection| archive::move_chunk(connection, last).await))
+        };
+        while step().unwrap_or(Ok(false)).map_err(ReadFailed)? {}
+        Ok(())
     }
 
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {

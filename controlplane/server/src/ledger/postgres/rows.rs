@@ -4,7 +4,7 @@ use bytes::Bytes;
 use felix_meta::Revision;
 use sha2::{Digest, Sha256};
 use sqlx::postgres::PgRow;
-use sqlx::{Error, PgConnection, PgExecutor, Row};
+use sqlx::{Error, PgConnection, Row};
 
 use super::core::{Chain, Tip};
 use crate::limits::{POSTGRES_PAGE_RECORDS, POSTGRES_STATEMENT_MS};
@@ -122,10 +122,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<(), String>
     Ok(())
 }
 
-pub(super) async fn newest<'c>(
-    connection: impl PgExecutor<'c>,
-    known: Revision,
-) -> Result<Seen, Error> {
+pub(super) async fn newest(connection: &mut PgConnection, known: Revision) -> Result<Seen, Error> {
     let row = sqlx::query(
         "SELECT ledger.version, ledger.cluster_id, newest.revision, newest.chain, known.chain \
          FROM felix_ledger AS ledger \
@@ -134,7 +131,7 @@ pub(super) async fn newest<'c>(
          LEFT JOIN felix_ledger_record AS known ON known.revision = $1",
     )
     .bind(signed(known))
-    .fetch_one(connection)
+    .fetch_one(&mut *connection)
     .await?;
     let newest = match row.try_get::<Option<i64>, _>(2)? {
         None => None,
@@ -143,11 +140,15 @@ pub(super) async fn newest<'c>(
             chain: chain(&row, 3)?.ok_or(Error::RowNotFound)?,
         }),
     };
+    let known = match chain(&row, 4)? {
+        None if known > Revision(0) => super::archive::chain(connection, known).await?,
+        found => found,
+    };
     Ok(Seen {
         version: row.try_get(0)?,
         cluster: row.try_get(1)?,
         newest,
-        known: chain(&row, 4)?,
+        known,
     })
 }
 
@@ -161,7 +162,7 @@ pub(super) async fn insert(
              INSERT INTO felix_ledger_record (revision, record, chain, append_id) \
              SELECT new.revision, new.record, new.chain, $4 \
              FROM unnest($1::bigint[], $2::bytea[], $3::bytea[]) AS new (revision, record, chain) \
-             WHERE $5 = 0 OR EXISTS \
+             WHERE ($5 = 0 AND coalesce((SELECT min(revision) FROM felix_ledger_record), 1) = 1) OR EXISTS \
                  (SELECT 1 FROM felix_ledger_record AS base WHERE base.revision = $5 AND base.chain = $6) \
              RETURNING revision) \
          SELECT count(*) FROM added, pg_notify('felix_ledger', '')",
@@ -268,7 +269,7 @@ pub(super) async fn snapshot(
 }
 
 /// Revisions are counted up one by one, so they never pass what a signed number holds.
-fn signed(revision: Revision) -> i64 {
+pub(super) fn signed(revision: Revision) -> i64 {
     i64::try_from(revision.0).unwrap_or(i64::MAX)
 }
 

@@ -12,7 +12,7 @@ const MIGRATIONS: &[&str] = &[include_str!("0001_ledger.sql")];
 pub(super) const VERSION: i32 = MIGRATIONS.len() as i32;
 
 /// Of all who start at once, one makes the tables. An arbitrary number that is only ours.
-const LOCK: i64 = 0x0066_656c_6978_0001;
+pub(super) const LOCK: i64 = 0x0066_656c_6978_0001;
 
 /// Makes the tables, or brings them up to this build's version, and makes sure that they are this cluster's.
 pub(super) async fn migrate(

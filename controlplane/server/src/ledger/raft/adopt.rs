@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_journal::{Disk, DiskError, LogOptions, LogReader, OpenRefused, ReadRefused, durable};
+use felix_journal::{Disk, DiskError, LogOptions, OpenRefused, durable};
 use felix_meta::Revision;
-use felix_model::{BatchRefused, Offset, Records};
 
+use crate::ledger::archive::Archive;
 use crate::ledger::disk::LOST;
 use crate::ledger::{AppendRefused, Ledger, NotWhole, ReadFailed, whole};
 
@@ -27,18 +27,10 @@ pub enum AdoptFailed {
     Open(#[from] OpenRefused),
     /// The old one cannot be read.
     #[error("the ledger to take over cannot be read: {0}")]
-    Old(#[from] ReadRefused),
+    Old(ReadFailed),
     /// It lost what was acknowledged.
     #[error("the ledger to take over: {0}")]
     NotWhole(#[from] NotWhole),
-    /// A record of it cannot be read.
-    #[error("record {revision} of the ledger to take over: {why}")]
-    Record {
-        /// Which.
-        revision: u64,
-        /// What is wrong with it.
-        why: BatchRefused,
-    },
     /// The raft ledger cannot be read.
     #[error("the raft ledger cannot be read: {0}")]
     New(#[from] ReadFailed),
@@ -86,11 +78,14 @@ pub(crate) fn adopt(
             NotWhole::Open(why) => AdoptFailed::Open(why),
             why @ (NotWhole::Lost { .. } | NotWhole::Disk(_)) => AdoptFailed::NotWhole(why),
         })?;
-    let (reader, end) = (log.reader(), log.end().0);
+    let reader = Archive::open(Arc::clone(disk), &root.join(OLD), log.reader(), log.start());
+    let (reader, end) = (reader.map_err(AdoptFailed::Old)?, log.end().0);
     tracing::info!(records = end, "taking over the ledger of one process");
     let mut at = 0;
     while at < end {
-        let page = page(&reader, at, end)?;
+        let page = reader
+            .records(at, PAGE_BYTES, end)
+            .map_err(AdoptFailed::Old)?;
         let held = ledger.revision().0.saturating_sub(at);
         let held = usize::try_from(held).unwrap_or(usize::MAX).min(page.len());
         let (there, missing) = page.split_at(held);
@@ -105,30 +100,12 @@ pub(crate) fn adopt(
     drop(reader);
     drop(log);
     // Only the name changes: the records are kept twice until an operator removes them.
-    Ok(durable::rename(
-        &**disk,
-        &root.join(OLD),
-        &root.join(ADOPTED),
-    )?)
-}
-
-/// Records from an offset on; at least one.
-fn page(reader: &LogReader, from: u64, end: u64) -> Result<Vec<Bytes>, AdoptFailed> {
-    let page = reader.read(Offset(from), PAGE_BYTES, Offset(end))?;
-    let mut found = Vec::new();
-    for batch in &page.batches {
-        let bad = |why| AdoptFailed::Record {
-            revision: from + 1,
-            why,
-        };
-        for record in Records::new(batch).map_err(bad)? {
-            let record = record.map_err(bad)?;
-            if record.offset.0 >= from {
-                found.push(record.value.unwrap_or_default());
-            }
-        }
+    let (old, adopted) = (root.join(OLD), root.join(ADOPTED));
+    durable::rename(&**disk, &old, &adopted)?;
+    if disk.list(&Archive::dir(&old)).is_ok() {
+        durable::rename(&**disk, &Archive::dir(&old), &adopted.join("archive"))?;
     }
-    Ok(found)
+    Ok(())
 }
 
 /// Whether the raft ledger has just these records behind a revision.

@@ -268,6 +268,10 @@ impl Ledger for RaftLedger {
             .map_err(|error| ReadFailed(error.to_string()))
     }
 
+    fn trim(&self) -> Result<(), ReadFailed> {
+        self.core.records.trim()
+    }
+
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {
         let found = durable::read(&*self.disk, &self.snapshot_file)
             .map_err(|error| ReadFailed(error.to_string()))?;

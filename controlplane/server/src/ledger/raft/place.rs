@@ -6,6 +6,7 @@
 //!   <data_dir>/raft/log.json          which log directory counts, where it begins, how far it is purged; storage id
 //!   <data_dir>/raft/log-<n>/          the raft log, a log of felix-journal: one entry per batch
 //!   <data_dir>/raft/records/          the record log: revision r is the record at offset r - 1
+//!   <data_dir>/raft/records.archive/  the records that were trimmed from it
 //!   <data_dir>/raft/applied.json      membership, and how far the records go at least
 //!   <data_dir>/raft/installing.json   a snapshot that is complete and being installed
 //!   <data_dir>/raft/incoming          a snapshot that is being received

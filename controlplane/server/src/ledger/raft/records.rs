@@ -13,9 +13,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use felix_journal::{
-    AppendFailed, Log, LogOptions, LogReader, OpenRefused, ReadRefused, SyncFailed,
-};
+use felix_journal::{AppendFailed, Log, LogOptions, OpenRefused, SyncFailed};
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, Record, patch};
 use serde::{Deserialize, Serialize};
@@ -26,6 +24,8 @@ use felix_meta::Revision;
 use super::codec;
 use super::place::{Place, PlaceRefused};
 use super::types::{Answer, LogId, Proposal, ProposalId, StoredMembership};
+use crate::ledger::ReadFailed;
+use crate::ledger::archive::Archive;
 
 pub(crate) const APPLIED: &str = "applied.json";
 const HEADER: &[u8] = b"raft";
@@ -39,7 +39,7 @@ pub enum RecordsFailed {
     Open(#[from] OpenRefused),
     /// It could not be read.
     #[error("the records cannot be read: {0}")]
-    Read(#[from] ReadRefused),
+    Read(#[from] ReadFailed),
     /// It could not be written.
     #[error("the records cannot be written: {0}")]
     Append(#[from] AppendFailed),
@@ -100,7 +100,7 @@ impl Reach {
 #[derive(Debug)]
 pub struct RecordLog {
     held: Mutex<Held>,
-    reader: LogReader,
+    reader: Arc<Archive>,
     /// What was told to everybody. It may be behind what is held, for a moment.
     told: Mutex<Reach>,
     moved: Notify,
@@ -111,6 +111,7 @@ pub struct RecordLog {
 pub(crate) struct Held {
     pub(crate) place: Place,
     log: Log,
+    reader: Arc<Archive>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     /// Bytes added since it was written down how far the records go: about what a start may have to apply again.
@@ -132,7 +133,12 @@ impl RecordLog {
                 found,
             });
         }
-        let reader = log.reader();
+        let reader = Arc::new(Archive::open(
+            Arc::clone(&place.disk),
+            &place.file(RECORDS),
+            log.reader(),
+            log.start(),
+        )?);
         let last = match found {
             0 => None,
             end => Some(stamp_at(&reader, end - 1)?.log_id),
@@ -140,6 +146,7 @@ impl RecordLog {
         let held = Held {
             place,
             log,
+            reader: Arc::clone(&reader),
             applied: kept.log_id.max(last),
             membership: kept.membership,
             unwritten: 0,
@@ -155,6 +162,20 @@ impl RecordLog {
 
     pub(crate) fn held(&self) -> MutexGuard<'_, Held> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Moves the records so far into the archive. Each member does this by itself.
+    pub(crate) fn trim(&self) -> Result<(), ReadFailed> {
+        let end = self
+            .held()
+            .log
+            .close_segment()
+            .map_err(ReadFailed::from_error)?;
+        self.reader.extend(end)?;
+        self.held()
+            .log
+            .forget_before(end)
+            .map_err(ReadFailed::from_error)
     }
 
     /// Tells of every move of the revision.
@@ -225,11 +246,9 @@ impl RecordLog {
         if after >= upto {
             return Ok(Vec::new());
         }
-        let page = self
-            .reader
-            .read(Offset(after), bytes_max.max(1), Offset(upto))?;
-        match page.batches.is_empty() {
-            false => Ok(page.batches),
+        let batches = self.reader.batches(after, bytes_max.max(1), upto)?;
+        match batches.is_empty() {
+            false => Ok(batches),
             // A log whose disk has failed shows only what is durable. It is better said than taken for the end.
             true => Err(RecordsFailed::Missing {
                 expected: upto,
@@ -273,7 +292,7 @@ impl Held {
         if proposal.expected >= found {
             return Ok(Answer::Raced { found });
         }
-        let stamp = stamp_at(&self.log.reader(), proposal.expected)?;
+        let stamp = stamp_at(&self.reader, proposal.expected)?;
         if stamp.base == proposal.expected && stamp.proposal == proposal.id {
             let revision = stamp.base + proposal.records.len() as u64;
             return Ok(Answer::Appended { revision });
@@ -318,10 +337,9 @@ fn foreign(revision: u64, why: impl ToString) -> RecordsFailed {
 }
 
 /// The stamp of the batch that holds an offset.
-fn stamp_at(reader: &LogReader, offset: u64) -> Result<Stamp, RecordsFailed> {
-    let page = reader.read(Offset(offset), 1, Offset(u64::MAX))?;
-    let batch = page
-        .batches
+fn stamp_at(reader: &Archive, offset: u64) -> Result<Stamp, RecordsFailed> {
+    let batches = reader.batches(offset, 1, u64::MAX)?;
+    let batch = batches
         .first()
         .ok_or_else(|| foreign(offset, "is missing"))?;
     stamp_of(batch)

@@ -1,0 +1,216 @@
+//! Old ledger records, compressed. The audit, backups and new raft members still read them; a start does not.
+//!
+//! ```text
+//!   <log directory>.archive/<first>-<end>.zst    the batches from offset first up to end (exclusive)
+//!   one file:  a zstd frame with a checksum, holding for each batch:  length (u32, big endian)  batch
+//! ```
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::{Buf, Bytes};
+use felix_journal::{Disk, LogReader, durable};
+use felix_model::{BatchHeader, Offset, Records};
+
+use super::ReadFailed;
+use crate::limits::ARCHIVE_CHUNK_BYTES;
+
+/// Reads a log together with what was trimmed from its start.
+#[derive(Debug)]
+pub(crate) struct Archive {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    log: LogReader,
+    /// The end of each file, by its first offset.
+    files: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl Archive {
+    /// The directory of a log's archive.
+    pub(crate) fn dir(log_dir: &Path) -> PathBuf {
+        log_dir.with_extension("archive")
+    }
+
+    /// Opens the archive of a log that begins at `start`.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        log_dir: &Path,
+        log: LogReader,
+        start: Offset,
+    ) -> Result<Self, ReadFailed> {
+        let dir = Self::dir(log_dir);
+        // An interrupted trim leaves files whose records the log still has.
+        let files = list(&*disk, &dir)?
+            .into_iter()
+            .filter(|(first, _)| *first < start.0)
+            .collect();
+        Ok(Self {
+            disk,
+            dir,
+            log,
+            files: Mutex::new(files),
+        })
+    }
+
+    /// Copies the log's records up to `end` here, durably. Only then may the log drop them.
+    pub(crate) fn extend(&self, end: Offset) -> Result<(), ReadFailed> {
+        durable::create_dirs(&*self.disk, &self.dir).map_err(|error| failed(&self.dir, error))?;
+        let mut first = self.files().last_key_value().map_or(0, |(_, end)| *end);
+        for (from, to) in list(&*self.disk, &self.dir)?
+            .into_iter()
+            .filter(|(from, _)| *from >= first)
+        {
+            durable::unlink(&*self.disk, &self.path(from, to))
+                .map_err(|error| failed(&self.dir, error))?;
+        }
+        while first < end.0 {
+            let batches = self.batches(first, ARCHIVE_CHUNK_BYTES, end.0)?;
+            let next = next_offset(batches.last().ok_or_else(|| self.missing(first))?)?;
+            let path = self.path(first, next);
+            let packed = pack(&batches).map_err(|error| failed(&path, error))?;
+            durable::replace(&*self.disk, &path, &packed).map_err(|error| failed(&path, error))?;
+            self.files().insert(first, next);
+            first = next;
+        }
+        Ok(())
+    }
+
+    /// Whole batches, from the one that holds offset `from` and ending at `upto` at most, of about `bytes_max`.
+    pub(crate) fn batches(
+        &self,
+        from: u64,
+        bytes_max: usize,
+        upto: u64,
+    ) -> Result<Vec<Bytes>, ReadFailed> {
+        // The log comes first: whatever it drops is here by then.
+        let refused = match self.log.read(Offset(from), bytes_max, Offset(upto)) {
+            Ok(page) => return Ok(page.batches),
+            Err(refused) => refused,
+        };
+        if !matches!(refused, felix_journal::ReadRefused::BelowStart { .. }) {
+            return Err(ReadFailed(refused.to_string()));
+        }
+        let file = self
+            .files()
+            .range(..=from)
+            .next_back()
+            .map(|(first, end)| (*first, *end));
+        let (first, end) = file
+            .filter(|(_, end)| from < *end)
+            .ok_or_else(|| self.missing(from))?;
+        let path = self.path(first, end);
+        let packed = durable::read(&*self.disk, &path).map_err(|error| failed(&path, error))?;
+        let batches = unpack(&packed.ok_or_else(|| self.missing(from))?)
+            .map_err(|error| failed(&path, error))?;
+        let mut wanted = Vec::new();
+        for batch in batches {
+            let next = next_offset(&batch)?;
+            if from < next && next <= upto {
+                wanted.push(batch);
+            }
+        }
+        Ok(page(wanted, bytes_max))
+    }
+
+    /// The records of [`Archive::batches`], from offset `from` on.
+    pub(crate) fn records(
+        &self,
+        from: u64,
+        bytes_max: usize,
+        upto: u64,
+    ) -> Result<Vec<Bytes>, ReadFailed> {
+        let unreadable = |error| ReadFailed(format!("record {}: {error}", from + 1));
+        let mut found = Vec::new();
+        for batch in &self.batches(from, bytes_max, upto)? {
+            for record in Records::new(batch).map_err(unreadable)? {
+                let record = record.map_err(unreadable)?;
+                if record.offset.0 >= from {
+                    found.push(record.value.unwrap_or_default());
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn files(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn path(&self, first: u64, end: u64) -> PathBuf {
+        self.dir.join(format!("{first:020}-{end:020}.zst"))
+    }
+
+    fn missing(&self, offset: u64) -> ReadFailed {
+        failed(
+            &self.dir,
+            format_args!(
+                "record {} is missing; put its file back from a backup",
+                offset + 1
+            ),
+        )
+    }
+}
+
+/// Compresses a list of byte strings.
+pub(super) fn pack(items: &[Bytes]) -> io::Result<Vec<u8>> {
+    let mut encoder = zstd::Encoder::new(Vec::new(), 0)?;
+    encoder.include_checksum(true)?;
+    for item in items {
+        let length = u32::try_from(item.len()).map_err(io::Error::other)?;
+        encoder.write_all(&length.to_be_bytes())?;
+        encoder.write_all(item)?;
+    }
+    encoder.finish()
+}
+
+/// Undoes [`pack`].
+pub(super) fn unpack(packed: &[u8]) -> io::Result<Vec<Bytes>> {
+    let (mut rest, mut items) = (Bytes::from(zstd::decode_all(packed)?), Vec::new());
+    while !rest.is_empty() {
+        let length = rest.try_get_u32().ok().map(|length| length as usize);
+        let length = length
+            .filter(|length| *length <= rest.len())
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
+        items.push(rest.split_to(length));
+    }
+    Ok(items)
+}
+
+/// The first item, and as many more as fit into `bytes_max`.
+pub(super) fn page(items: impl IntoIterator<Item = Bytes>, bytes_max: usize) -> Vec<Bytes> {
+    let mut bytes = 0;
+    let fits = |item: &Bytes| {
+        let is_first = bytes == 0;
+        bytes += item.len();
+        is_first || bytes <= bytes_max
+    };
+    items.into_iter().take_while(fits).collect()
+}
+
+/// The first offset and the end of each file.
+fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, u64)>, ReadFailed> {
+    match disk.list(dir) {
+        Ok(entries) => Ok(entries
+            .iter()
+            .filter_map(|entry| range(&entry.name))
+            .collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(failed(dir, error)),
+    }
+}
+
+fn range(name: &str) -> Option<(u64, u64)> {
+    let (first, end) = name.strip_suffix(".zst")?.split_once('-')?;
+    Some((first.parse().ok()?, end.parse().ok()?))
+}
+
+fn next_offset(batch: &Bytes) -> Result<u64, ReadFailed> {
+    let header = BatchHeader::parse(batch).map_err(|error| ReadFailed(error.to_string()))?;
+    Ok(header.next_offset().0)
+}
+
+fn failed(path: &Path, why: impl std::fmt::Display) -> ReadFailed {
+    ReadFailed(format!("{}: {why}", path.display()))
+}
