@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_meta::http::{CatalogueChanges, CatalogueSnapshot};
-use felix_meta::{Catalogue, ENTRY_VERSION, EntryRefused, Revision};
+use felix_meta::{Catalogue, ENTRY_VERSION, EntryRefused, Position, Revision};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
@@ -46,6 +46,8 @@ struct Shared {
     api: Api,
     catalogue: watch::Sender<Arc<Catalogue>>,
     state: watch::Sender<FollowerState>,
+    /// The furthest position that the copy has had.
+    furthest: watch::Sender<Position>,
     /// Held while someone fetches on behalf of all who ask meanwhile; holds how many fetches were done.
     fetches: Mutex<u64>,
     /// Fetches begun. Whoever asks waits for one that begins after he asked.
@@ -77,6 +79,7 @@ impl Follower {
         };
         let shared = Arc::new(Shared {
             api,
+            furthest: watch::Sender::new(first.position()),
             catalogue: watch::Sender::new(Arc::new(first)),
             state: watch::Sender::new(FollowerState::Following),
             fetches: Mutex::new(0),
@@ -115,6 +118,13 @@ impl Follower {
     #[must_use]
     pub fn current(&self) -> Arc<Catalogue> {
         Arc::clone(&self.shared.catalogue.borrow())
+    }
+
+    /// The furthest position that the copy has had. It is ahead of the copy after the control plane was restored.
+    pub(crate) fn furthest(&self) -> Position {
+        self.current()
+            .position()
+            .max(*self.shared.furthest.borrow())
     }
 
     /// Tells of every change of the copy.
@@ -201,7 +211,7 @@ impl Shared {
 
     async fn follow_once(&self) -> Result<(), FollowFailed> {
         let since = self.revision();
-        let changes = read_changes(&self.api.await_changes(since).await?)?;
+        let changes = self.read(&self.api.await_changes(since).await?)?;
         self.take(changes).await
     }
 
@@ -210,7 +220,7 @@ impl Shared {
         loop {
             let since = self.revision();
             let body = self.api.changes_since(since).await?;
-            let changes = read_changes(&body).map_err(|error| self.malformed(&error))?;
+            let changes = self.read(&body).map_err(|error| self.malformed(&error))?;
             let newest = changes.revision;
             self.take(changes).await.map_err(|error| match error {
                 FollowFailed::Call(error) => error,
@@ -222,6 +232,15 @@ impl Shared {
         }
     }
 
+    /// Entries of another epoch do not continue the copy, whatever their revisions are.
+    fn read(&self, body: &serde_json::Value) -> Result<CatalogueChanges, EntryRefused> {
+        let mut changes = read_changes(body)?;
+        let epoch = body.get("epoch").and_then(serde_json::Value::as_u64);
+        changes.resync |=
+            epoch.is_some_and(|epoch| epoch != self.catalogue.borrow().position().epoch);
+        Ok(changes)
+    }
+
     async fn take(&self, changes: CatalogueChanges) -> Result<(), FollowFailed> {
         if changes.resync {
             let fresh = snapshot(&self.api, self.api.catalogue().await)?;
@@ -229,6 +248,8 @@ impl Shared {
                 // Even an older one is taken: the control plane was restored, and it is the authority.
                 let differs = fresh.revision() != held.revision() || fresh != **held;
                 if differs {
+                    self.furthest
+                        .send_modify(|furthest| *furthest = held.position().max(*furthest));
                     *held = Arc::new(fresh);
                 }
                 differs

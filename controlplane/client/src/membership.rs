@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use felix_meta::http::{Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
 use felix_meta::limits::SHARD_REQUESTS_MAX;
-use felix_meta::{BrokerId, BrokerSpec, BrokerState, Revision, ShardRequest};
+use felix_meta::{BrokerId, BrokerSpec, BrokerState, Registration, Revision, ShardRequest};
 use felix_model::NodeId;
 use reqwest::Method;
 use tokio::time::sleep;
 
 use crate::api::Api;
 use crate::call::{CallFailed, Request, Retry};
-use crate::follower::Task;
+use crate::follower::{Follower, Task};
 use crate::limits::{HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY};
 
 /// Keeps a broker registered and live. Heartbeats stop when the last clone is dropped.
@@ -30,17 +30,48 @@ impl Membership {
     /// [`CallFailed`] at once for a bad registration or missing rights. An unreachable control plane, or a name still
     /// in use with another disk, is tried for about half a minute first.
     pub async fn join(api: Api, spec: BrokerSpec) -> Result<Self, CallFailed> {
+        Self::start(api, spec.into(), None).await
+    }
+
+    /// As [`Membership::join`], for a broker that helps a restored control plane to recover. It claims the id that it
+    /// had, and its heartbeats say how far `follower` has come.
+    ///
+    /// # Errors
+    /// As [`Membership::join`].
+    pub async fn rejoin(
+        api: Api,
+        spec: BrokerSpec,
+        broker_id: Option<BrokerId>,
+        follower: Follower,
+    ) -> Result<Self, CallFailed> {
+        Self::start(
+            api,
+            Registration {
+                broker_id,
+                ..spec.into()
+            },
+            Some(follower),
+        )
+        .await
+    }
+
+    async fn start(
+        api: Api,
+        mut registration: Registration,
+        follower: Option<Follower>,
+    ) -> Result<Self, CallFailed> {
         let mut attempts = 1..REGISTER_ATTEMPTS;
         let registered = loop {
-            match api.register_broker(&spec).await {
+            match api.register(&registration).await {
                 Err(error) if is_temporary(&error) && attempts.next().is_some() => {
                     sleep(REGISTER_RETRY).await
                 }
                 outcome => break outcome?,
             }
         };
-        let node_id = spec.node_id.clone();
-        let task = tokio::spawn(send_heartbeats(api.clone(), spec));
+        let node_id = registration.spec.node_id.clone();
+        registration.broker_id = Some(registered.broker_id);
+        let task = tokio::spawn(send_heartbeats(api.clone(), registration, follower));
         Ok(Self {
             api,
             node_id,
@@ -92,16 +123,20 @@ impl Api {
     /// # Errors
     /// [`CallFailed`].
     pub async fn register_broker(&self, spec: &BrokerSpec) -> Result<Registered, CallFailed> {
-        let request = Request::new(Method::POST, vec!["v1", "nodes"]).body(spec);
+        self.register(&spec.clone().into()).await
+    }
+
+    async fn register(&self, registration: &Registration) -> Result<Registered, CallFailed> {
+        let request = Request::new(Method::POST, vec!["v1", "nodes"]).body(registration);
         Ok(self.caller.call(request).await?.1)
     }
 }
 
 /// The control plane sets the pace: it holds each answer for one interval.
-async fn send_heartbeats(api: Api, spec: BrokerSpec) {
+async fn send_heartbeats(api: Api, registration: Registration, follower: Option<Follower>) {
     let mut failing = false;
     loop {
-        let outcome = heartbeat(&api, &spec).await;
+        let outcome = heartbeat(&api, &registration, follower.as_ref()).await;
         if let Err(error) = &outcome {
             if !failing {
                 tracing::warn!(%error, "a heartbeat failed; other brokers may take over this broker's shards");
@@ -117,13 +152,18 @@ async fn send_heartbeats(api: Api, spec: BrokerSpec) {
     }
 }
 
-async fn heartbeat(api: &Api, spec: &BrokerSpec) -> Result<(), CallFailed> {
-    let disk_id = spec.disk_id.clone();
-    let mut request = post(&spec.node_id, "heartbeat").body(&Heartbeat { disk_id });
+async fn heartbeat(
+    api: &Api,
+    registration: &Registration,
+    follower: Option<&Follower>,
+) -> Result<(), CallFailed> {
+    let spec = &registration.spec;
+    let (disk_id, seen) = (spec.disk_id.clone(), follower.map(Follower::furthest));
+    let mut request = post(&spec.node_id, "heartbeat").body(&Heartbeat { disk_id, seen });
     request.timeout = HEARTBEAT_TIMEOUT;
     let (_, answer): (_, HeartbeatAnswer) = api.caller.call(request).await?;
     if answer.lifecycle != BrokerState::Live {
-        api.register_broker(spec).await?;
+        api.register(registration).await?;
         tracing::info!("this broker was marked down and has registered again");
         sleep(HEARTBEAT_RETRY).await;
     }
@@ -135,5 +175,6 @@ fn post<'a>(node_id: &'a NodeId, action: &'a str) -> Request<'a> {
 }
 
 fn is_temporary(error: &CallFailed) -> bool {
-    error.retry() != Retry::Useless || matches!(error, CallFailed::Refused { status: 409, .. })
+    error.retry() != Retry::Useless
+        || matches!(error, CallFailed::Refused { status: 409, code, .. } if code == "conflict")
 }

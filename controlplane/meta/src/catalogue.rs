@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use felix_model::{CacheName, Namespace, StreamName, TenantId};
+use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::ChainHead;
 use crate::change::{Changed, changes};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Position};
 use crate::event::{ENTRY_VERSION, Entry, Event, STANDALONE_VERSION};
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, Quotas, Revocations, ServiceAccounts,
@@ -54,7 +54,7 @@ pub struct Catalogue {
     /// The end of the audit chain of the whole cluster.
     #[serde(default, skip_serializing_if = "ChainHead::is_empty")]
     pub(crate) chain: ChainHead,
-    #[serde(default, skip_serializing_if = "Cluster::is_empty")]
+    #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
     pub(crate) cluster: Cluster,
 }
 
@@ -144,6 +144,20 @@ impl Catalogue {
         self.revision
     }
 
+    /// The revision together with its epoch.
+    #[must_use]
+    pub const fn position(&self) -> Position {
+        Position {
+            epoch: self.cluster.epoch(),
+            revision: self.revision,
+        }
+    }
+
+    /// The incarnation of what the next event creates. The epoch lifts it above any that a restored ledger has forgotten.
+    pub(crate) const fn next_incarnation(&self) -> Incarnation {
+        Incarnation(self.revision.next().0 + self.cluster.epoch())
+    }
+
     /// How many changes each published feed has carried.
     #[must_use]
     pub const fn sequences(&self) -> Sequences {
@@ -159,7 +173,7 @@ impl Catalogue {
     /// The form of a snapshot of this state; see [`ENTRY_VERSION`].
     #[must_use]
     pub fn version(&self) -> u16 {
-        if self.cluster.is_empty() {
+        if self.cluster.is_empty() && self.cluster.epoch() == 0 {
             STANDALONE_VERSION
         } else {
             ENTRY_VERSION
@@ -297,7 +311,9 @@ impl Catalogue {
     pub fn apply(&mut self, event: &Event) {
         for change in changes(self, event) {
             *self.sequences.of(&change.changed) += 1;
-            self.cluster.forget_deleted(change.changed);
+            if let Some((resource, incarnation)) = self.deletion(change.changed) {
+                self.cluster.delete(resource, incarnation);
+            }
         }
         self.revision = self.revision.next();
         self.cluster.apply(event, self.revision);

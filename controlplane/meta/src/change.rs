@@ -123,11 +123,15 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::QuotaSet { .. }
         | Event::QuotaRemoved { .. }
         | Event::Audited { .. }
-        | Event::ClusterRestored
         | Event::BrokerRegistered { .. }
         | Event::BrokerDown { .. }
         | Event::PromotedWithLoss { .. }
         | Event::ShardsAssigned { .. }
+        | Event::BrokerChanged { .. }
+        | Event::PlacementChanged { .. }
+        | Event::FeaturesEnabled { .. }
+        | Event::LedgerRestored { .. }
+        | Event::ClusterRestored
         | Event::Withheld { .. } => Vec::new(),
     }
 }

@@ -164,6 +164,18 @@ pub(crate) fn broker(spec: &BrokerSpec) -> Result<(), Invalid> {
     digest("fingerprint", &spec.fingerprint)
 }
 
+pub(crate) fn features(names: &std::collections::BTreeSet<String>) -> Result<(), Invalid> {
+    range(
+        "features",
+        names.len() as u64,
+        0,
+        crate::limits::FEATURES_MAX,
+    )?;
+    names
+        .iter()
+        .try_for_each(|name| text("features", name, TEXT_BYTES_MAX))
+}
+
 fn address(field: &'static str, address: &str) -> Result<(), Invalid> {
     text(field, address, TEXT_BYTES_MAX)?;
     let (host, port) = address.rsplit_once(':').unwrap_or_default();

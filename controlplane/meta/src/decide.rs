@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use felix_model::{CacheName, Incarnation, Namespace, NodeId, StreamName, TenantId, TimeMs};
+use felix_model::{CacheName, Namespace, NodeId, StreamName, TenantId, TimeMs};
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
+use crate::cluster::ClusterConflict;
 use crate::command::Command;
 use crate::event::Event;
 use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX, SHARDS_MAX};
@@ -161,6 +162,9 @@ pub enum Conflict {
     /// No broker could lead.
     #[error("every broker is down; start one first")]
     NoLiveBroker,
+    /// A move, a drain or an upgrade is not possible now.
+    #[error(transparent)]
+    Cluster(#[from] ClusterConflict),
 }
 
 impl Catalogue {
@@ -319,7 +323,7 @@ impl Catalogue {
         check::unique(streams.iter().map(|spec| spec.stream.as_ref()))?;
         check::unique(caches.iter().map(|spec| spec.cache.as_ref()))?;
         let space = self.find_namespace(tenant.as_ref(), namespace.as_ref())?;
-        let incarnation = Incarnation(self.revision().next().0);
+        let incarnation = self.next_incarnation();
         let place = Place {
             tenant,
             namespace,

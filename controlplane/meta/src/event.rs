@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::{Audit, AuditRecord, By};
 use crate::catalogue::Revision;
-use crate::cluster::{Assigned, BrokerRecord, ResourceId};
+use crate::cluster::{Assigned, BrokerRecord, PlacementStatus, ResourceId};
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevocationRecord, ServiceAccountRecord,
     ServiceKey, SessionRecord,
@@ -388,8 +388,6 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
-    /// The ledger was restored from a backup. Its brokers and assignments no longer count.
-    ClusterRestored,
     /// A broker's heartbeats stopped.
     BrokerDown {
         /// The broker.
@@ -414,6 +412,28 @@ pub enum Event {
         /// The new assignments.
         assigned: Vec<Assigned>,
     },
+    /// A broker was drained, put back into service, removed, or given up as lost.
+    BrokerChanged {
+        /// The broker as it is now.
+        broker: BrokerRecord,
+    },
+    /// Moves were paused or resumed, or a rebalance or a recovery began or ended.
+    PlacementChanged {
+        /// The new status.
+        status: PlacementStatus,
+    },
+    /// Every broker must have these features from now on.
+    FeaturesEnabled {
+        /// Their names.
+        features: Vec<String>,
+    },
+    /// The ledger is older than what brokers have seen.
+    LedgerRestored {
+        /// The new epoch.
+        epoch: u64,
+    },
+    /// The whole cluster was restored from a backup. The ledger's brokers and assignments no longer count.
+    ClusterRestored,
 }
 
 impl Event {
@@ -437,9 +457,15 @@ impl Event {
     const fn version(&self) -> u16 {
         let of_broker = matches!(
             self,
-            Self::BrokerRegistered { .. } | Self::BrokerDown { .. }
+            Self::BrokerRegistered { .. }
+                | Self::BrokerDown { .. }
+                | Self::BrokerChanged { .. }
+                | Self::PlacementChanged { .. }
+                | Self::FeaturesEnabled { .. }
+                | Self::LedgerRestored { .. }
+                | Self::ClusterRestored
         );
-        if of_broker || matches!(self, Self::ClusterRestored) || !self.assigned().is_empty() {
+        if of_broker || !self.assigned().is_empty() {
             ENTRY_VERSION
         } else {
             STANDALONE_VERSION
@@ -460,10 +486,14 @@ impl Event {
                 .first()
                 .map(|stream| &stream.tenant_id)
                 .or_else(|| caches.first().map(|cache| &cache.tenant_id)),
-            Self::ClusterRestored
-            | Self::BrokerRegistered { .. }
+            Self::BrokerRegistered { .. }
             | Self::BrokerDown { .. }
             | Self::PromotedWithLoss { .. }
+            | Self::BrokerChanged { .. }
+            | Self::PlacementChanged { .. }
+            | Self::FeaturesEnabled { .. }
+            | Self::LedgerRestored { .. }
+            | Self::ClusterRestored
             | Self::ShardsAssigned { .. } => None,
             Self::TemplateSet { template } => Some(&template.tenant_id),
             Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),
@@ -545,10 +575,14 @@ impl Event {
             | Self::Revoked { .. }
             | Self::QuotaSet { .. }
             | Self::QuotaRemoved { .. }
-            | Self::ClusterRestored
             | Self::BrokerRegistered { .. }
             | Self::BrokerDown { .. }
             | Self::PromotedWithLoss { .. }
+            | Self::BrokerChanged { .. }
+            | Self::PlacementChanged { .. }
+            | Self::FeaturesEnabled { .. }
+            | Self::LedgerRestored { .. }
+            | Self::ClusterRestored
             | Self::ShardsAssigned { .. }
             | Self::Withheld { .. } => self.clone(),
         }

@@ -32,8 +32,9 @@ pub use catalogue::{Catalogue, NamespaceEntry, Revision, Sequences, TenantEntry}
 pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
-    Assigned, Assignment, BrokerId, BrokerRecord, BrokerSpec, BrokerState, Cluster, ClusterCommand,
-    Load, Placement, ResourceId, ShardChange, ShardRequest,
+    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
+    ClusterCommand, ClusterConflict, FEATURES, Load, Move, MoveReason, Placement, PlacementStatus,
+    Position, Registration, ResourceId, ShardChange, ShardRequest,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

@@ -15,6 +15,27 @@ pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 /// Brokers ever registered, counting each replaced disk. Placement looks at all of them.
 pub const BROKERS_MAX: usize = 1024;
 
+/// Ids that are left unused after a restore, for brokers that joined after the backup.
+pub const BROKER_IDS_SKIPPED: u32 = 100;
+
+/// The highest id that a broker may claim. Kafka clients read ids as signed 32-bit numbers.
+pub const BROKER_ID_CLAIMED_MAX: u32 = 1 << 20;
+
+/// Features that a broker may report.
+pub const FEATURES_MAX: u64 = 256;
+
+/// Deletions that are remembered for brokers that were down.
+pub const DELETIONS_KEPT: usize = 10_000;
+
+/// Moves of leadership alone that run at once. They copy nothing, but each pauses a shard briefly.
+pub const HANDOVERS_MAX: usize = 64;
+
+/// What an empty shard weighs in a rebalance, so that small shards are spread by number.
+pub const SHARD_WEIGHT_MIB: u64 = 64;
+
+/// Shards that a refusal names.
+pub const SHARDS_NAMED_MAX: usize = 20;
+
 /// Shards of the internal `_groups` stream. Groups are hashed over them, so it never changes.
 pub const GROUPS_SHARDS: u32 = felix_model::routing::KAFKA_GROUP_SHARDS;
 

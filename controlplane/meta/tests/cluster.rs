@@ -6,6 +6,9 @@
     reason = "a test that cannot go on has failed"
 )]
 
+mod moves;
+mod restore;
+
 use felix_meta::{
     Assignment, BrokerId, BrokerSpec, Catalogue, ClusterCommand, Command, Conflict, Decision,
     Entry, Invalid, NamespaceSpec, Refused, ResourceId, ShardChange, ShardRequest, StreamPatch,
@@ -119,10 +122,10 @@ fn requests_of_another_leader_or_generation_change_nothing() {
     let above = ShardChange::NewGeneration {
         above: Generation(40),
     };
-    let open = world.ask(2, 2, above);
+    let open = world.ask(2, 2, above.clone());
     assert_eq!(open, assignment(41, 2, &[2], &[1, 2, 3]));
     for (leader, generation) in [(2, 2), (1, 41)] {
-        assert_eq!(world.ask(leader, generation, above), open);
+        assert_eq!(world.ask(leader, generation, above.clone()), open);
         assert_eq!(world.ask(leader, generation, ShardChange::Seated), open);
     }
     let seated = world.ask(2, 41, ShardChange::Seated);
@@ -169,7 +172,12 @@ fn promotion_keeps_the_survivors_and_is_refused_while_all_replicas_live() {
     world.down(1);
     world.down(2);
     world.run(&promote).unwrap();
-    assert_eq!(world.shards("s"), [assignment(3, 3, &[3], &[])]);
+    let expected = Assignment {
+        loss_generation: Some(Generation(3)),
+        losses: 1,
+        ..assignment(3, 3, &[3], &[])
+    };
+    assert_eq!(world.shards("s"), [expected]);
 }
 
 #[test]
@@ -210,7 +218,9 @@ proptest! {
             prop_assert!(new.replicas.contains(&new.leader));
             prop_assert!(new.joining.is_empty() || new.joining.contains(&new.leader));
             prop_assert_eq!(cluster.is_live(new.leader), new.replicas.iter().any(|id| cluster.is_live(*id)));
-            prop_assert!(step == 4 || new == old || (new.replicas == old.replicas && new.generation > old.generation));
+            // Both of two replicas hold everything, so either may go on as the single copy.
+            let keeps_records = new.replicas == old.replicas || (old.replicas.len() == 2 && new.replicas == [new.leader]);
+            prop_assert!(step == 4 || new == old || (keeps_records && new.generation > old.generation));
 
             let mut followed: std::collections::BTreeMap<_, _> = before.cluster().placements().collect();
             for (resource, placement) in cluster.changed_since(before.cluster()) {
@@ -255,6 +265,21 @@ impl World {
     /// Applies the event as a broker would receive it.
     fn run(&mut self, command: &Command) -> Result<(), Refused> {
         if let Decision::Change(event) = self.0.decide(command)? {
+            let before = self.0.cluster();
+            let is_checked = !before.status().recovering
+                && !matches!(command, Command::Cluster(ClusterCommand::Promote(..)));
+            for assigned in event
+                .assigned()
+                .iter()
+                .filter(|one| is_checked && one.resource != resource("memory"))
+            {
+                for (index, new) in &assigned.shards {
+                    before
+                        .assignment(&assigned.resource, *index)
+                        .into_iter()
+                        .for_each(|old| moves::check_change(old, new));
+                }
+            }
             let entry = Entry::new(self.0.revision().next(), TimeMs(0), event).for_nodes();
             self.0
                 .apply_entry(&Entry::from_json(&serde_json::to_value(entry).unwrap()).unwrap());
@@ -263,7 +288,11 @@ impl World {
     }
 
     fn register(&mut self, spec: BrokerSpec) -> Result<(), Refused> {
-        self.run(&Command::Cluster(ClusterCommand::Register(spec)))
+        self.run(&Command::Cluster(ClusterCommand::Register(spec.into())))
+    }
+
+    fn cluster(&mut self, command: ClusterCommand) -> Result<(), Refused> {
+        self.run(&Command::Cluster(command))
     }
 
     fn down(&mut self, id: u32) {
@@ -348,9 +377,9 @@ fn resource(name: &str) -> ResourceId {
 fn assignment(generation: u32, leader: u32, replicas: &[u32], joining: &[u32]) -> Assignment {
     Assignment {
         generation: Generation(generation),
-        leader: BrokerId(leader),
         replicas: ids(replicas),
         joining: ids(joining),
+        ..Assignment::alone(BrokerId(leader))
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use felix_auth::fetch::HttpFetch;
 use felix_auth::oidc::{Fetch, Verifier};
 use felix_meta::Command;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::{AuditBuffer, Index};
@@ -37,6 +38,8 @@ pub(crate) struct App {
     /// Slows down who fails to prove who he is.
     pub(crate) throttle: Throttle,
     pub(crate) heartbeats: Arc<Heartbeats>,
+    /// Wakes the task that repairs assignments and starts moves.
+    pub(crate) placement_changed: Arc<Notify>,
     draining: Arc<AtomicBool>,
 }
 
@@ -57,6 +60,7 @@ impl App {
             index: Arc::default(),
             member: None,
             heartbeats: Arc::default(),
+            placement_changed: Arc::default(),
             stopping: CancellationToken::new(),
             draining: Arc::default(),
         }

@@ -113,6 +113,10 @@ pub struct Config {
     /// balancers notice late.
     #[serde(deserialize_with = "millis")]
     pub shutdown_predrain_ms: u64,
+    /// How many moves may copy a shard at once. Raise it to drain faster, lower it if moves slow clients down.
+    pub shard_moves_max_concurrent: usize,
+    /// How long a broker may be down before spare brokers rebuild its replicas, in ms; 0 for never.
+    pub shard_restore_after_ms: u64,
     /// The `sync` of streams and caches that are created without one: `on_commit`, `periodic` or `none`.
     /// Rooms follow their template.
     pub durable_fsync_mode: SyncMode,
@@ -231,6 +235,8 @@ impl Default for Config {
             oidc_ca: None,
             delegate_unbound_tokens: false,
             shutdown_predrain_ms: 5000,
+            shard_moves_max_concurrent: 4,
+            shard_restore_after_ms: 300_000,
             durable_fsync_mode: SyncMode::Periodic,
             log_format: LogFormat::Auto,
         }
@@ -293,6 +299,8 @@ const KNOWN: &[&str] = &[
     "exchange_token_ttl_seconds",
     "refresh_token_ttl_seconds",
     "shutdown_predrain_ms",
+    "shard_moves_max_concurrent",
+    "shard_restore_after_ms",
     "durable_fsync_mode",
     "raft_node_id",
     "raft_peers",

@@ -23,6 +23,7 @@ pub mod limits;
 mod listeners;
 mod liveness;
 mod place;
+mod placement;
 mod raft_config;
 mod request;
 mod revoked;

@@ -33,7 +33,13 @@ pub const CONFIRM_TIME: Duration = Duration::from_secs(8);
 /// Bytes of records read from the ledger at a time while starting, and while following.
 pub const REPLAY_BYTES: usize = 4 * 1024 * 1024;
 
-/// Entries after which a start writes a snapshot, so that the next one need not read them again.
+/// Bytes of records that are compressed together. Reading one archived record unpacks them all.
+pub const ARCHIVE_CHUNK_BYTES: usize = 1024 * 1024;
+
+/// Records that a trim leaves in PostgreSQL's table, for instances that are behind and appends whose answer was lost.
+pub const POSTGRES_RECORDS_KEPT: u64 = 2_000;
+
+/// Entries between snapshots. The ledger is trimmed after each, so a start reads no more than this.
 pub const SNAPSHOT_ENTRIES: u64 = 10_000;
 
 /// Entries kept in memory for followers. One who is further behind takes a snapshot.
@@ -205,6 +211,15 @@ pub const SILENCE_OF_ALL_MAX: Duration = Duration::from_secs(30);
 
 /// Pause between checks of all assignments, while the catalogue changes.
 pub const REPAIR_PAUSE: Duration = Duration::from_secs(3);
+
+/// The shortest such pause, while shards move.
+pub const MOVE_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long brokers get to report their assignments to a restored ledger. They look at it at least every two seconds.
+pub const RECOVERY_TIME: Duration = Duration::from_secs(10);
+
+/// How long the brokers must stay as they are before a rebalance starts by itself. A rolling restart causes none.
+pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
 /// Ledger entries by which the audit index grows into the past at a time. One step covers a default page.
 pub const AUDIT_INDEX_STEP: u64 = 256;

@@ -24,6 +24,7 @@ use crate::limits::DRAIN_TIME;
 use crate::listeners::{TlsRefused, certificates, serve};
 use crate::liveness;
 use crate::place;
+use crate::placement;
 
 /// Why a control plane did not start.
 #[derive(Debug, thiserror::Error)]
@@ -222,6 +223,7 @@ impl ControlPlane {
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
         let heartbeats = Arc::clone(&app.heartbeats);
         listeners.spawn(liveness::run(app.authority.clone(), heartbeats, stop()));
+        listeners.spawn(placement::run(app.clone()));
         tracing::info!(
             api = %addresses.api,
             metrics = %addresses.metrics,

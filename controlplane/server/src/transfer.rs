@@ -131,6 +131,9 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
     let ledger = place::open(config, config.backend())?;
     let mut reading = Reading::open(file)?;
     let done = fill(&*ledger, head.revision, &mut || reading.page())?;
+    if let Some(mark) = crate::authority::mark_restored(&*ledger)? {
+        ledger.append(done.revision, &[mark])?;
+    }
     ledger.close();
     Ok(done)
 }

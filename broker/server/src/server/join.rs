@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use felix_controlplane_client::{Api, Membership};
 use felix_journal::{Disk, DiskError, data_dir, durable};
-use felix_meta::{BrokerSpec, ResourceId, ShardChange, ShardRequest};
+use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardChange, ShardRequest};
 use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
@@ -20,6 +20,9 @@ use crate::operations::shared::Shared;
 
 /// Holds the broker's peer key and its promises, inside the data directory.
 const DIRECTORY: &str = "replication";
+
+/// Holds the key's fingerprint and the broker's id, for a control plane that is restored from an older backup.
+const ID_FILE: &str = "broker-id";
 
 /// The pause after a failed request to the control plane, and after giving up a shard. Without the second, brokers
 /// whose disks are all full would pass a shard around as fast as they can.
@@ -67,9 +70,17 @@ pub(super) async fn join(
         standalone_data: !data_dir::logs(disk, root)?.is_empty()
             || !data_dir::cache_logs(disk, root)?.is_empty(),
     };
-    let membership = Membership::join(api, spec)
+    let id_file = root.join(DIRECTORY).join(ID_FILE);
+    let id = remembered_id(disk, &id_file, replicas.fingerprint());
+    let membership = Membership::rejoin(api, spec, id, follower.clone())
         .await
         .map_err(StartRefused::Register)?;
+    if id != Some(membership.id()) {
+        let line = format!("{} {}", replicas.fingerprint(), membership.id());
+        if let Err(error) = durable::replace(disk, &id_file, line.as_bytes()) {
+            tracing::warn!(%error, "this broker's id was not saved");
+        }
+    }
     follower.wait_for(membership.revision()).await;
     let (request_sender, requests) = mpsc::unbounded_channel();
     let hold = Duration::from_millis(config.failover_hold_ms);
@@ -87,6 +98,13 @@ pub(super) async fn join(
         events,
         requests,
     }))
+}
+
+/// The id that this broker had with this key. With another key it is a new member, and must not claim that id.
+fn remembered_id(disk: &dyn Disk, file: &Path, fingerprint: &str) -> Option<BrokerId> {
+    let line = String::from_utf8(durable::read(disk, file).ok()??).ok()?;
+    let id = line.strip_prefix(fingerprint)?.trim();
+    id.parse().ok().map(BrokerId)
 }
 
 fn options(store: &Store, listen: SocketAddr, commit_deadline: Duration) -> Options {

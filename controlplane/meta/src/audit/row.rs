@@ -121,7 +121,9 @@ fn target(event: &Event) -> String {
         Event::GroupingAdded { grouping, .. } | Event::GroupingRemoved { grouping, .. } => {
             grouping.user.clone()
         }
-        Event::BrokerRegistered { broker, .. } => broker.spec.node_id.to_string(),
+        Event::BrokerRegistered { broker, .. } | Event::BrokerChanged { broker, .. } => {
+            broker.spec.node_id.to_string()
+        }
         Event::PromotedWithLoss {
             resource, shard, ..
         } => format!("{resource}/{shard}"),

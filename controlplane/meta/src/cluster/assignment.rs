@@ -5,7 +5,7 @@ use std::fmt;
 use felix_model::{CacheId, Generation, Incarnation, ShardIndex, StreamId};
 use serde::{Deserialize, Serialize};
 
-use super::BrokerId;
+use super::{BrokerId, Move};
 
 /// A stream or a cache, written `stream:tenant/namespace/name` or `cache:tenant/namespace/name`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ impl TryFrom<String> for ResourceId {
 /// The brokers that hold one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Starts at 1 and rises with every change except [`ShardChange::Seated`].
+    /// Starts at 1 and rises with every change of the leader or the sets, except [`ShardChange::Seated`].
     pub generation: Generation,
     /// The only broker that may lead in this generation. It is a member of both sets.
     pub leader: BrokerId,
@@ -71,9 +71,59 @@ pub struct Assignment {
     /// The whole next replica set, sorted, while a change is open. Otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joining: Vec<BrokerId>,
+    /// The replica that the leader shall hand over to, once it has caught up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<BrokerId>,
+    /// The latest generation that an operator started by accepting the loss of records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_generation: Option<Generation>,
+    /// How often an operator has done that.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub losses: u32,
+    /// The move in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving: Option<Move>,
+    /// The rough size of one copy, as its leader last reported it.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub mib: u32,
 }
 
 impl Assignment {
+    /// The first assignment of a shard with one copy.
+    #[must_use]
+    pub fn alone(leader: BrokerId) -> Self {
+        Self {
+            generation: Generation(1),
+            leader,
+            replicas: vec![leader],
+            joining: Vec::new(),
+            successor: None,
+            loss_generation: None,
+            losses: 0,
+            moving: None,
+            mib: 0,
+        }
+    }
+
+    /// Names another leader, and gives up a change of the set that would leave it out.
+    pub(super) fn set_leader(&mut self, leader: BrokerId) {
+        self.leader = leader;
+        self.successor = None;
+        if !self.joining.contains(&leader) {
+            self.joining.clear();
+        }
+    }
+
+    /// Gives it the generation that it needs to follow `current`; `None` if nothing changed.
+    pub(super) fn after(mut self, current: &Self) -> Option<Self> {
+        if (self.leader, &self.replicas, &self.joining)
+            != (current.leader, &current.replicas, &current.joining)
+        {
+            self.generation = current.generation.next()?;
+        }
+        (self != *current).then_some(self)
+    }
+
     /// The members of both sets, each once.
     pub fn members(&self) -> impl Iterator<Item = BrokerId> {
         let newcomers = self.joining.iter().filter(|id| !self.replicas.contains(id));
@@ -101,7 +151,8 @@ pub struct Assigned {
     pub shards: Vec<(ShardIndex, Assignment)>,
 }
 
-/// A leader's request about one shard. It is ignored unless the broker still leads the shard in `generation`.
+/// A broker's request about one shard. Except for [`ShardChange::Recall`], it is ignored unless the broker still leads
+/// the shard in `generation`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRequest {
     /// The stream or cache.
@@ -116,8 +167,8 @@ pub struct ShardRequest {
     pub change: ShardChange,
 }
 
-/// What a leader may ask for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What a broker may ask for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardChange {
     /// The same leader and sets under a higher generation.
@@ -129,4 +180,28 @@ pub enum ShardChange {
     Seated,
     /// The leader cannot serve. The next live replica leads, if there is one.
     Resign,
+    /// A replica that has caught up shall lead. Ignored unless it is live.
+    HandOver {
+        /// The next leader.
+        to: BrokerId,
+    },
+    /// The assignment that a broker saw in `generation`, which a restored ledger has forgotten.
+    Recall {
+        /// The leader.
+        leader: BrokerId,
+        /// The replica set.
+        replicas: Vec<BrokerId>,
+        /// The next replica set, if a change was open.
+        joining: Vec<BrokerId>,
+    },
+    /// How far the copy of a move has come.
+    Copied {
+        /// From 0 to 100.
+        percent: u8,
+    },
+    /// The shard's size has changed.
+    Measured {
+        /// The size of one copy.
+        mib: u32,
+    },
 }

@@ -1,5 +1,6 @@
 //! A broker's registration and state.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use felix_model::NodeId;
@@ -46,6 +47,43 @@ pub struct BrokerSpec {
     pub standalone_data: bool,
 }
 
+/// What a broker sends to register.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Registration {
+    /// Its name, addresses and disk.
+    #[serde(flatten)]
+    pub spec: BrokerSpec,
+    /// The [features](super::FEATURES) of its release.
+    #[serde(default)]
+    pub features: BTreeSet<String>,
+    /// The id that it had before. It gets that id back from a ledger that was restored without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub broker_id: Option<BrokerId>,
+}
+
+impl From<BrokerSpec> for Registration {
+    fn from(spec: BrokerSpec) -> Self {
+        Self {
+            spec,
+            features: super::FEATURES.map(String::from).into(),
+            broker_id: None,
+        }
+    }
+}
+
+/// What the operator wants of a broker. It outlasts restarts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BrokerMode {
+    /// It takes its share of the shards.
+    #[default]
+    Active,
+    /// Its shards move to other brokers.
+    Draining,
+    /// It leaves every replica set, and cannot register again with this disk.
+    Removed,
+}
+
 /// The control plane's verdict on a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -56,6 +94,8 @@ pub enum BrokerState {
     Down,
     /// Its name registered with another disk. Its replicas are rebuilt elsewhere.
     Replaced,
+    /// It has been down for so long that spare brokers take over its replicas.
+    Lost,
 }
 
 /// How many shards a broker is assigned.
@@ -65,6 +105,9 @@ pub struct Load {
     pub leaders: u32,
     /// Shards it holds or is joining, including those it leads.
     pub replicas: u32,
+    /// The rough size of those shards.
+    #[serde(default)]
+    pub mib: u64,
 }
 
 /// A registered broker.
@@ -76,6 +119,12 @@ pub struct BrokerRecord {
     pub spec: BrokerSpec,
     /// Whether it is alive.
     pub state: BrokerState,
+    /// Whether it is being emptied.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub mode: BrokerMode,
+    /// The features of its release.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub features: BTreeSet<String>,
 }
 
 impl BrokerRecord {
@@ -83,5 +132,11 @@ impl BrokerRecord {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.state == BrokerState::Live
+    }
+
+    /// Whether shards may be moved to it.
+    #[must_use]
+    pub fn is_eligible(&self) -> bool {
+        self.is_live() && self.mode == BrokerMode::Active
     }
 }

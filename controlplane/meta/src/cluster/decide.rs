@@ -1,48 +1,144 @@
 //! Decides commands about brokers and shards, and adds assignments to the events that need them.
 
-use std::collections::BTreeMap;
-
-use felix_model::{NodeId, ShardIndex};
+use felix_model::{NodeId, ShardIndex, TimeMs};
 
 use super::planner::{Demand, plan};
 use super::{
-    Assigned, Assignment, BrokerId, BrokerRecord, BrokerSpec, BrokerState, Cluster, ResourceId,
-    ShardChange, ShardRequest,
+    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster,
+    PlacementStatus, Position, Registration, ResourceId, ShardRequest,
 };
 use crate::catalogue::Catalogue;
 use crate::check::{self, Invalid};
-use crate::decide::{Conflict, Decision, Refused, room};
+use crate::decide::{Conflict, Decision, Refused};
 use crate::event::Event;
-use crate::limits::{BROKERS_MAX, SHARD_REQUESTS_MAX};
+use crate::limits::SHARD_REQUESTS_MAX;
 use crate::lookup::{Kind, Missing};
 
 /// A command about brokers and assignments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterCommand {
     /// Add a broker, update its addresses, or mark it live again.
-    Register(BrokerSpec),
-    /// Forget all brokers and assignments after a restore. The broker that brings the records founds the cluster again.
-    Restore,
+    Register(Registration),
     /// Stop waiting for a standalone broker's data, and give all existing shards to this broker.
     Adopt(NodeId),
     /// Mark a broker down and move its shards.
     MarkDown(BrokerId),
-    /// Carry out a leader's requests.
+    /// Stop waiting for a broker that is down.
+    MarkLost(BrokerId),
+    /// Drain a broker, put it back into service, or remove it.
+    SetMode(NodeId, BrokerMode),
+    /// Carry out a broker's requests.
     ChangeShards(BrokerId, Vec<ShardRequest>),
     /// Give up the replicas of a shard that are not live, with any records that only they hold.
     Promote(ResourceId, ShardIndex),
-    /// Make the assignments that earlier events left open.
+    /// Make the assignments that earlier events left open, and take moves further.
     Repair,
+    /// Make a broker the leader of a shard, copying the shard to it if needed.
+    Move(ResourceId, ShardIndex, NodeId),
+    /// Take a move back.
+    CancelMove(ResourceId, ShardIndex),
+    /// Start the moves that drains, lost brokers and a rebalance call for.
+    StartMoves {
+        /// How many moves may copy a shard at once.
+        copies_max: usize,
+    },
+    /// Start no more moves, except those that an operator asks for.
+    Pause,
+    /// Undo a pause.
+    Resume,
+    /// Move shards until leaders and bytes are spread evenly.
+    Rebalance,
+    /// Enable those of these features that every broker has.
+    Finalize(std::collections::BTreeSet<String>),
+    /// Start a new epoch if the ledger is behind what a broker has seen.
+    Restored {
+        /// What the broker has seen.
+        seen: Position,
+        /// The time, which names the epoch.
+        now: TimeMs,
+    },
+    /// Assign shards again after a restore.
+    EndRecovery,
+    /// Forget all brokers and assignments. The broker that brings the restored records founds the cluster again.
+    Restore,
+}
+
+/// Why the cluster cannot do what an operator or a broker asks.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterConflict {
+    /// The broker is needed. The second field names the shards.
+    #[error(
+        "without broker `{0}` these shards would have no majority: {1}. Start or add brokers first. If their data is gone for good, see `felixctl shard promote`"
+    )]
+    NoMajority(NodeId, String),
+    /// The broker holds the only copies, which can still be moved.
+    #[error(
+        "broker `{0}` is needed by these shards: {1}. Run `felixctl broker drain {0} --wait` first"
+    )]
+    NotDrained(NodeId, String),
+    /// A removed disk cannot return.
+    #[error("broker `{0}` was removed; start it with an empty data directory to join again")]
+    Removed(NodeId),
+    /// The destination is down or draining.
+    #[error("broker `{0}` is down or draining; choose another destination")]
+    DestinationNotLive(NodeId),
+    /// The destination leads the shard.
+    #[error("broker `{0}` leads the shard already")]
+    AlreadyLeader(NodeId),
+    /// One change at a time.
+    #[error("the shard is moving or changing its replicas; see `felixctl shard moves`")]
+    AlreadyMoving,
+    /// Nobody could send the shard.
+    #[error("the shard needs a live leader and a live majority to move; see `felixctl broker ls`")]
+    LeaderUnavailable,
+    /// There is nothing to cancel.
+    #[error("the shard is not moving, or has reached its destination; move it back instead")]
+    NotMoving,
+    /// Assignments may still be outdated.
+    #[error(
+        "the control plane was restored and is learning assignments from the brokers; try again in ten seconds"
+    )]
+    Recovering,
+    /// The feature is not enabled.
+    #[error(
+        "feature `{0}` is not enabled; upgrade every broker, then run `felixctl cluster finalize`"
+    )]
+    NotFinalized(&'static str),
+    /// The broker lacks an enabled feature.
+    #[error("the cluster uses feature `{0}`, which this broker lacks; upgrade the broker")]
+    BrokerTooOld(String),
+}
+
+impl ClusterConflict {
+    /// The code of the HTTP answer.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::NoMajority(..) | Self::NotDrained(..) => "no_majority",
+            Self::Removed(_) => "removed",
+            Self::DestinationNotLive(_) => "destination_not_live",
+            Self::AlreadyLeader(_) => "already_leader",
+            Self::AlreadyMoving => "already_moving",
+            Self::LeaderUnavailable => "leader_unavailable",
+            Self::NotMoving => "not_moving",
+            Self::Recovering => "recovering",
+            Self::NotFinalized(_) => "feature_not_enabled",
+            Self::BrokerTooOld(_) => "feature_missing",
+        }
+    }
+}
+
+impl From<ClusterConflict> for Refused {
+    fn from(conflict: ClusterConflict) -> Self {
+        Self::Conflict(conflict.into())
+    }
 }
 
 impl Catalogue {
     pub(crate) fn decide_cluster(&self, command: &ClusterCommand) -> Result<Decision, Refused> {
-        let cluster = &self.cluster;
-        let listing =
-            |assigned: Vec<_>| (!assigned.is_empty()).then_some(Event::ShardsAssigned { assigned });
+        let (cluster, status) = (&self.cluster, self.cluster.status);
         let event = match command {
-            ClusterCommand::Register(spec) => self.register(spec)?,
-            ClusterCommand::Restore => Some(Event::ClusterRestored),
+            ClusterCommand::Register(registration) => self.register(registration)?,
             ClusterCommand::Adopt(name) => cluster.adopt(name)?,
             ClusterCommand::MarkDown(id) => {
                 let live = cluster.broker(*id).filter(|broker| broker.is_live());
@@ -51,17 +147,63 @@ impl Catalogue {
                     assigned: Vec::new(),
                 })
             }
-            ClusterCommand::ChangeShards(leader, requests) => {
+            ClusterCommand::MarkLost(id) => {
+                let down = cluster
+                    .broker(*id)
+                    .filter(|broker| broker.state == BrokerState::Down);
+                down.map(|broker| Event::BrokerChanged {
+                    broker: BrokerRecord {
+                        state: BrokerState::Lost,
+                        ..broker.clone()
+                    },
+                })
+            }
+            ClusterCommand::SetMode(name, mode) => self.set_mode(name, *mode)?,
+            ClusterCommand::ChangeShards(broker, requests) => {
                 check::range(
                     "requests",
                     requests.len() as u64,
                     0,
                     SHARD_REQUESTS_MAX as u64,
                 )?;
-                listing(cluster.grant_all(*leader, requests))
+                listing(cluster.grant_all(*broker, requests))
             }
             ClusterCommand::Promote(resource, shard) => Some(cluster.promote(resource, *shard)?),
-            ClusterCommand::Repair => listing(self.plan_all(cluster)),
+            ClusterCommand::Repair => listing(plan(cluster, self.demands(cluster))),
+            ClusterCommand::Move(resource, shard, to) => {
+                listing(self.move_shard(resource, *shard, to)?)
+            }
+            ClusterCommand::CancelMove(resource, shard) => {
+                listing(cluster.cancel_move(resource, *shard)?)
+            }
+            ClusterCommand::StartMoves { copies_max } => self.start_moves(*copies_max),
+            ClusterCommand::Pause => cluster.set_status(PlacementStatus {
+                paused: true,
+                ..status
+            }),
+            ClusterCommand::Resume => cluster.set_status(PlacementStatus {
+                paused: false,
+                ..status
+            }),
+            ClusterCommand::Rebalance => {
+                cluster.check_may_move()?;
+                let rebalancing = status.rebalancing || !self.planned_moves().is_empty();
+                cluster.set_status(PlacementStatus {
+                    rebalancing,
+                    ..status
+                })
+            }
+            ClusterCommand::Finalize(features) => cluster.finalize(features),
+            ClusterCommand::Restored { seen, now } => {
+                (*seen > self.position() && seen.epoch < EPOCH_MAX).then(|| Event::LedgerRestored {
+                    epoch: now.0.max(seen.epoch + 1),
+                })
+            }
+            ClusterCommand::Restore => Some(Event::ClusterRestored),
+            ClusterCommand::EndRecovery => cluster.set_status(PlacementStatus {
+                recovering: false,
+                ..status
+            }),
         };
         Ok(event.map_or(Decision::Unchanged, Decision::Change))
     }
@@ -78,7 +220,7 @@ impl Catalogue {
         }
         let (demands, assigned) = match event {
             Event::BrokerRegistered { assigned, .. } | Event::BrokerDown { assigned, .. } => {
-                *assigned = self.plan_all(&cluster);
+                *assigned = plan(&cluster, self.demands(&cluster));
                 return Ok(());
             }
             Event::ResourcesCreated {
@@ -103,7 +245,14 @@ impl Catalogue {
             _ => return Ok(()),
         };
         let brokers = cluster.replication_factor_max();
-        if let Some(demand) = demands.iter().find(|demand| demand.copies > brokers) {
+        // A stream that had more copies before brokers were removed can still change its other settings.
+        let is_unmet = |demand: &&Demand| {
+            demand.copies > brokers
+                && self
+                    .demand(&demand.resource)
+                    .is_none_or(|old| demand.copies > old.copies)
+        };
+        if let Some(demand) = demands.iter().find(is_unmet) {
             return Err(Invalid::TooFewBrokers {
                 copies: demand.copies,
                 brokers,
@@ -113,79 +262,83 @@ impl Catalogue {
         Ok(())
     }
 
-    fn plan_all(&self, cluster: &Cluster) -> Vec<Assigned> {
+    /// What every stream and cache asks of `cluster`.
+    pub(super) fn demands(&self, cluster: &Cluster) -> impl Iterator<Item = Demand> {
         let streams = self.streams().map(|stream| Demand::of_stream(stream));
         let caches = self.caches().map(|cache| Demand::of_cache(cache));
-        let groups = std::iter::once(Demand::of_groups(cluster));
-        plan(cluster, groups.chain(streams).chain(caches))
+        std::iter::once(Demand::of_groups(cluster))
+            .chain(streams)
+            .chain(caches)
     }
 
-    fn register(&self, spec: &BrokerSpec) -> Result<Option<Event>, Refused> {
-        check::broker(spec)?;
-        let broker = BrokerRecord {
-            id: self.cluster.id_for(spec)?,
-            spec: spec.clone(),
-            state: BrokerState::Live,
-        };
-        // An empty broker must not serve streams whose records lie on a standalone broker that has yet to register.
-        let has_data = || {
-            self.streams().any(|stream| stream.durable) || self.caches().any(|cache| cache.durable)
-        };
-        let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
-        let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
-        Ok(changed.then_some(Event::BrokerRegistered {
-            broker,
-            founder,
-            assigned: Vec::new(),
-        }))
+    /// What one stream or cache asks for.
+    pub(super) fn demand(&self, resource: &ResourceId) -> Option<Demand> {
+        let [_, tenant, namespace, name] = resource.parts();
+        match resource {
+            ResourceId::Stream(id) if *id == felix_model::StreamId::kafka_groups() => {
+                Some(Demand::of_groups(&self.cluster))
+            }
+            ResourceId::Stream(_) => self
+                .stream(tenant, namespace, name)
+                .map(|stream| Demand::of_stream(stream)),
+            ResourceId::Cache(_) => self
+                .cache(tenant, namespace, name)
+                .map(|cache| Demand::of_cache(cache)),
+        }
+    }
+
+    /// The copies that each shard of a stream or cache should have.
+    #[must_use]
+    pub fn desired_replicas(&self, resource: &ResourceId) -> u32 {
+        self.demand(resource)
+            .filter(|demand| demand.durable)
+            .map_or(1, |demand| demand.copies)
     }
 }
 
+/// Incarnations add the epoch to a revision, and JavaScript must read them exactly.
+const EPOCH_MAX: u64 = 1 << 52;
+
+pub(super) fn listing(assigned: Vec<Assigned>) -> Option<Event> {
+    (!assigned.is_empty()).then_some(Event::ShardsAssigned { assigned })
+}
+
 impl Cluster {
-    /// The id that this name and disk had before, or a new one.
-    fn id_for(&self, spec: &BrokerSpec) -> Result<BrokerId, Refused> {
-        let same = |known: &&BrokerRecord| {
-            known.spec.node_id == spec.node_id
-                && known.spec.disk_id == spec.disk_id
-                && known.spec.fingerprint == spec.fingerprint
-        };
-        for other in self.brokers() {
-            let node_id = other.spec.node_id.clone();
-            let same_disk = other.spec.disk_id == spec.disk_id;
-            if node_id == spec.node_id && !same(&other) && other.is_live() {
-                return Err(Conflict::BrokerNameInUse { node_id }.into());
-            }
-            if node_id != spec.node_id && (same_disk || other.spec.fingerprint == spec.fingerprint)
-            {
-                return Err(Conflict::BrokerCopied { node_id }.into());
-            }
-        }
-        if let Some(known) = self.brokers.values().find(same) {
-            return Ok(known.id);
-        }
-        room("brokers", self.brokers.len(), BROKERS_MAX)?;
-        Ok(BrokerId(self.brokers.len() as u32 + 1))
+    pub(super) fn set_status(&self, status: PlacementStatus) -> Option<Event> {
+        (status != self.status).then_some(Event::PlacementChanged { status })
     }
 
-    fn adopt(&self, name: &NodeId) -> Result<Option<Event>, Refused> {
-        let broker = self.broker_named(name.as_str()).cloned();
-        let broker = broker.ok_or_else(|| Missing::new(Kind::Broker, name.as_str()))?;
-        match self.founder {
-            None => Ok(Some(Event::BrokerRegistered {
-                broker,
-                founder: true,
-                assigned: Vec::new(),
-            })),
-            Some((founder, _)) if founder == broker.id => Ok(None),
-            Some(_) => Err(Conflict::AlreadyAssigned.into()),
-        }
+    pub(super) fn find_broker(&self, name: &NodeId) -> Result<&BrokerRecord, Missing> {
+        self.broker_named(name.as_str())
+            .ok_or_else(|| Missing::new(Kind::Broker, name.as_str()))
+    }
+
+    pub(super) fn find_shard(
+        &self,
+        resource: &ResourceId,
+        shard: ShardIndex,
+    ) -> Result<&Assignment, Missing> {
+        self.assignment(resource, shard)
+            .ok_or_else(|| Missing::new(Kind::Shard, &format!("{resource}/{shard}")))
+    }
+
+    /// Lists new assignments for shards of one stream or cache.
+    pub(super) fn list(
+        &self,
+        resource: &ResourceId,
+        shards: impl IntoIterator<Item = (ShardIndex, Assignment)>,
+    ) -> Vec<Assigned> {
+        let shards: Vec<_> = shards.into_iter().collect();
+        let placement = self.placement(resource).filter(|_| !shards.is_empty());
+        Vec::from_iter(placement.map(|placement| Assigned {
+            resource: resource.clone(),
+            incarnation: placement.incarnation,
+            shards,
+        }))
     }
 
     fn promote(&self, resource: &ResourceId, shard: ShardIndex) -> Result<Event, Refused> {
-        let (placement, old) = self
-            .placement(resource)
-            .zip(self.assignment(resource, shard))
-            .ok_or_else(|| Missing::new(Kind::Shard, &format!("{resource}/{shard}")))?;
+        let old = self.find_shard(resource, shard)?;
         let (mut replicas, lost): (Vec<_>, Vec<_>) = old
             .replicas
             .iter()
@@ -203,7 +356,7 @@ impl Cluster {
             let successors = lost
                 .iter()
                 .filter_map(|name| self.broker_named(name.as_str()));
-            let mut candidates = successors.chain(self.brokers()).map(|broker| broker.id);
+            let mut candidates = successors.chain(self.holders()).map(|broker| broker.id);
             replicas.extend(candidates.find(|id| self.is_live(*id)));
         }
         let leader = *replicas.first().ok_or(Conflict::NoLiveBroker)?;
@@ -211,77 +364,20 @@ impl Cluster {
             what: "generations",
             limit: old.generation.0 as usize,
         })?;
-        let shards = vec![(
-            shard,
-            Assignment {
-                generation,
-                leader,
-                replicas,
-                joining: Vec::new(),
-            },
-        )];
-        let assigned = vec![Assigned {
-            resource: resource.clone(),
-            incarnation: placement.incarnation,
-            shards,
-        }];
+        let next = Assignment {
+            generation,
+            replicas,
+            loss_generation: Some(generation),
+            losses: old.losses.saturating_add(1),
+            mib: old.mib,
+            ..Assignment::alone(leader)
+        };
+        let assigned = self.list(resource, [(shard, next)]);
         Ok(Event::PromotedWithLoss {
             resource: resource.clone(),
             shard,
             lost,
             assigned,
         })
-    }
-
-    fn grant_all(&self, leader: BrokerId, requests: &[ShardRequest]) -> Vec<Assigned> {
-        let mut granted = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for request in requests {
-            if let Some(next) = self.grant(leader, request) {
-                let shards = granted
-                    .entry((&request.resource, request.incarnation))
-                    .or_default();
-                // A second request for one shard compared itself with a state that the first has changed.
-                shards.entry(request.shard).or_insert(next);
-            }
-        }
-        granted
-            .into_iter()
-            .map(|((resource, incarnation), shards)| Assigned {
-                resource: resource.clone(),
-                incarnation,
-                shards: shards.into_iter().collect(),
-            })
-            .collect()
-    }
-
-    fn grant(&self, leader: BrokerId, request: &ShardRequest) -> Option<Assignment> {
-        let placement = self.placement(&request.resource)?;
-        let mut shard = placement.shards.get(request.shard.0 as usize)?.clone();
-        if (placement.incarnation, shard.generation, shard.leader)
-            != (request.incarnation, request.generation, leader)
-        {
-            return None;
-        }
-        match request.change {
-            ShardChange::NewGeneration { above } => {
-                shard.generation = above.max(shard.generation).next()?
-            }
-            ShardChange::Seated if shard.joining.is_empty() => return None,
-            ShardChange::Seated => shard.replicas = std::mem::take(&mut shard.joining),
-            ShardChange::Resign => {
-                // Round robin, so that two broken replicas do not hand the shard back and forth.
-                let others = shard
-                    .replicas
-                    .iter()
-                    .copied()
-                    .filter(|id| *id != leader && self.is_live(*id));
-                shard.leader = others.min_by_key(|id| (*id < leader, *id))?;
-                shard.generation = shard.generation.next()?;
-                if !shard.joining.contains(&shard.leader) {
-                    shard.joining.clear();
-                }
-            }
-        }
-        Some(shard)
     }
 }

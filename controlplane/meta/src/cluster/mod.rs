@@ -1,28 +1,39 @@
 //! Registered brokers and the shards assigned to them.
 //!
-//! `decide` and `planner` compute assignments, events list them, and this module only stores them. Placement rules can
+//! `decide`, `planner` and `balance` compute assignments, events list them, and this module only stores them. Placement rules can
 //! therefore change without changing replayed history.
 
 mod assignment;
+mod balance;
 mod broker;
 mod decide;
+mod deleted;
+mod drain;
+mod features;
+mod grant;
+mod moves;
 mod planner;
+mod register;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use felix_model::{NodeId, ShardIndex};
+use felix_model::{Incarnation, NodeId, ShardIndex};
 use serde::{Deserialize, Serialize};
 
 pub use self::assignment::{
     Assigned, Assignment, Placement, ResourceId, ShardChange, ShardRequest,
 };
-pub use self::broker::{BrokerId, BrokerRecord, BrokerSpec, BrokerState, Load};
-pub use self::decide::ClusterCommand;
+pub use self::broker::{
+    BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Load, Registration,
+};
+pub use self::decide::{ClusterCommand, ClusterConflict};
+use self::deleted::Deleted;
+pub use self::features::FEATURES;
+pub use self::moves::{Move, MoveReason};
 use crate::catalogue::Revision;
-use crate::change::Changed;
 use crate::event::Event;
-use crate::limits::REPLICATION_FACTOR_DEFAULT;
+use crate::limits::{BROKER_IDS_SKIPPED, REPLICATION_FACTOR_DEFAULT};
 use crate::shared::SharedMap;
 
 /// The brokers and assignments at one revision of the catalogue.
@@ -33,6 +44,42 @@ pub struct Cluster {
     founder: Option<(BrokerId, Revision)>,
     placements: SharedMap<ResourceId, Arc<Placement>>,
     loads: Loads,
+    #[serde(default, skip_serializing_if = "is_default")]
+    status: PlacementStatus,
+    /// The features that every broker must have.
+    #[serde(default, skip_serializing_if = "is_default")]
+    features: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    epoch: u64,
+    /// Ids up to this one may belong to brokers that a restored ledger has forgotten.
+    #[serde(default, skip_serializing_if = "is_default")]
+    reserved_ids: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    deleted: Deleted,
+}
+
+/// What the control plane may do to assignments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct PlacementStatus {
+    /// It starts no move by itself.
+    pub paused: bool,
+    /// It starts moves until the load is even.
+    pub rebalancing: bool,
+    /// The ledger was restored. Existing shards are left alone while brokers report their assignments.
+    pub recovering: bool,
+}
+
+/// A point in the history of a ledger that may be restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    /// See [`Cluster::epoch`].
+    pub epoch: u64,
+    /// The revision in that epoch.
+    pub revision: Revision,
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Cluster {
@@ -48,11 +95,66 @@ impl Cluster {
         self.founder.is_some()
     }
 
-    /// The live and down brokers, by id.
+    /// The live and down brokers, by id. A removed one stays until it stops, so that it can forward its clients' requests.
     pub fn brokers(&self) -> impl Iterator<Item = &BrokerRecord> {
-        self.brokers
-            .values()
-            .filter(|broker| broker.state != BrokerState::Replaced)
+        self.brokers.values().filter(|broker| {
+            broker.is_live()
+                || (broker.state != BrokerState::Replaced && broker.mode != BrokerMode::Removed)
+        })
+    }
+
+    /// The brokers that may hold replicas.
+    fn holders(&self) -> impl Iterator<Item = &BrokerRecord> {
+        self.brokers()
+            .filter(|broker| broker.mode != BrokerMode::Removed)
+    }
+
+    /// Whether placement is paused, rebalancing or recovering.
+    #[must_use]
+    pub const fn status(&self) -> PlacementStatus {
+        self.status
+    }
+
+    /// When the ledger was last found to be restored, in Unix milliseconds, or 0. Revisions of different epochs cannot
+    /// be compared.
+    #[must_use]
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether this is one of the streams and caches that were deleted most recently. One that is merely missing may
+    /// have been forgotten in a restore, and its files must stay.
+    #[must_use]
+    pub fn was_deleted(&self, resource: &ResourceId, incarnation: Incarnation) -> bool {
+        self.deleted.contains(resource, incarnation)
+    }
+
+    /// Whether shards may be moved to a broker.
+    #[must_use]
+    pub fn is_eligible(&self, id: BrokerId) -> bool {
+        self.broker(id).is_some_and(BrokerRecord::is_eligible)
+    }
+
+    /// Whether most of these brokers are live.
+    #[must_use]
+    pub fn has_majority(&self, set: &[BrokerId]) -> bool {
+        set.iter().filter(|id| self.is_live(**id)).count() * 2 > set.len()
+    }
+
+    /// Every assigned shard.
+    pub fn shards(&self) -> impl Iterator<Item = (&ResourceId, ShardIndex, &Assignment)> {
+        self.placements.iter().flat_map(|(resource, placement)| {
+            let shards = (0..).zip(&placement.shards);
+            shards.map(move |(index, shard)| (resource, ShardIndex(index), shard))
+        })
+    }
+
+    /// How many other members of `set` share the zone of `broker`.
+    fn zone_mates(&self, broker: BrokerId, set: &[BrokerId]) -> usize {
+        let zone = |id| self.broker(id).map(|broker| &broker.spec.zone);
+        set.iter()
+            .filter(|id| **id != broker && zone(**id) == zone(broker))
+            .count()
     }
 
     /// One broker, even if it was replaced.
@@ -83,7 +185,7 @@ impl Cluster {
     #[must_use]
     pub fn replication_factor_max(&self) -> u32 {
         if self.is_formed() {
-            self.brokers().count() as u32
+            self.holders().count() as u32
         } else {
             1
         }
@@ -126,48 +228,44 @@ impl Cluster {
     }
 
     /// Stores what the event that makes `revision` says about brokers and assignments.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "other events change only assignments"
+    )]
     pub(crate) fn apply(&mut self, event: &Event, revision: Revision) {
-        if matches!(event, Event::ClusterRestored) {
-            *self = Self::default();
-        }
-        if let Event::BrokerRegistered {
-            broker, founder, ..
-        } = event
-        {
-            self.set_state(&broker.spec.node_id, BrokerState::Replaced);
-            self.brokers.insert(broker.id, broker.clone());
-            if *founder {
-                self.founder = Some((broker.id, revision));
+        match event {
+            Event::BrokerRegistered {
+                broker, founder, ..
+            } => {
+                self.set_state(&broker.spec.node_id, BrokerState::Replaced);
+                self.brokers.insert(broker.id, broker.clone());
+                if *founder {
+                    self.founder = Some((broker.id, Revision(revision.0 + self.epoch)));
+                    self.features = self.supported_features();
+                }
             }
-        }
-        if let Event::BrokerDown { node_id, .. } = event {
-            self.set_state(node_id, BrokerState::Down);
+            Event::BrokerDown { node_id, .. } => self.set_state(node_id, BrokerState::Down),
+            Event::BrokerChanged { broker, .. } => self.brokers.insert(broker.id, broker.clone()),
+            Event::PlacementChanged { status } => self.status = *status,
+            Event::FeaturesEnabled { features } => self.features.extend(features.iter().cloned()),
+            Event::LedgerRestored { epoch } => {
+                self.epoch = *epoch;
+                self.status.recovering = true;
+                self.reserved_ids = self.last_id() + BROKER_IDS_SKIPPED;
+            }
+            Event::ClusterRestored => {
+                *self = Self {
+                    epoch: self.epoch,
+                    ..Self::default()
+                }
+            }
+            _ => {}
         }
         event.assigned().iter().for_each(|one| self.store(one));
     }
 
-    /// Drops the assignments of a stream or cache that is deleted.
-    pub(crate) fn forget_deleted(&mut self, changed: Changed) {
-        let resource = match changed {
-            Changed::Stream(tenant, namespace, stream, None) => {
-                ResourceId::Stream(felix_model::StreamId {
-                    tenant,
-                    namespace,
-                    stream,
-                })
-            }
-            Changed::Cache(tenant, namespace, cache, None) => {
-                ResourceId::Cache(felix_model::CacheId {
-                    tenant,
-                    namespace,
-                    cache,
-                })
-            }
-            Changed::Tenant(..)
-            | Changed::Namespace(..)
-            | Changed::Stream(..)
-            | Changed::Cache(..) => return,
-        };
+    /// Drops the assignments of a deleted stream or cache, and remembers the deletion.
+    pub(crate) fn delete(&mut self, resource: ResourceId, incarnation: Incarnation) {
         if let Some(placement) = self.placements.get(&resource) {
             placement
                 .shards
@@ -175,6 +273,14 @@ impl Cluster {
                 .for_each(|old| self.loads.count(old, -1));
             self.placements.remove(&resource);
         }
+        self.deleted.insert(resource, incarnation);
+    }
+
+    fn last_id(&self) -> u32 {
+        self.brokers
+            .last()
+            .map_or(0, |(id, _)| id.0)
+            .max(self.reserved_ids)
     }
 
     fn set_state(&mut self, name: &NodeId, state: BrokerState) {
@@ -215,6 +321,9 @@ impl Loads {
     fn count(&mut self, assignment: &Assignment, by: i32) {
         for id in assignment.members() {
             let load = self.0.entry(id).or_default();
+            load.mib = load
+                .mib
+                .saturating_add_signed(i64::from(by) * i64::from(assignment.mib));
             load.replicas = load.replicas.saturating_add_signed(by);
             if id == assignment.leader {
                 load.leaders = load.leaders.saturating_add_signed(by);

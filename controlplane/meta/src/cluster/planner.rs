@@ -1,18 +1,18 @@
 //! Chooses leaders and replica sets by liveness, zone and load.
 
-use felix_model::{CacheId, Generation, Incarnation, ShardIndex, StreamId};
+use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 
-use super::{Assigned, Assignment, BrokerId, BrokerRecord, Cluster, Loads, ResourceId};
-use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS};
+use super::{Assigned, Assignment, BrokerId, Cluster, Loads, ResourceId};
+use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS, REPLICATION_FACTOR_DEFAULT};
 use crate::record::{CacheRecord, StreamRecord};
 
 /// What a stream or cache asks of the cluster.
 pub(super) struct Demand {
-    resource: ResourceId,
+    pub(super) resource: ResourceId,
     incarnation: Incarnation,
     shards: u32,
     pub(super) copies: u32,
-    durable: bool,
+    pub(super) durable: bool,
 }
 
 impl Demand {
@@ -45,11 +45,21 @@ impl Demand {
     }
 
     pub(super) fn of_groups(cluster: &Cluster) -> Self {
+        let resource = ResourceId::Stream(StreamId::kafka_groups());
+        // Once it has several copies, removing a broker must not take it back to one.
+        let has_copies = |shard: &Assignment| shard.replicas.len() > 1;
+        let is_replicated = cluster
+            .placement(&resource)
+            .is_some_and(|groups| groups.shards.iter().all(has_copies));
         Self {
-            resource: ResourceId::Stream(StreamId::kafka_groups()),
+            resource,
             incarnation: Incarnation(1),
             shards: GROUPS_SHARDS,
-            copies: cluster.replication_factor_default(),
+            copies: if is_replicated {
+                REPLICATION_FACTOR_DEFAULT
+            } else {
+                cluster.replication_factor_default()
+            },
             durable: true,
         }
     }
@@ -97,12 +107,9 @@ impl Planner<'_> {
     fn change(&mut self, demand: &Demand, shard: ShardIndex) -> Option<Assignment> {
         let next = match self.cluster.assignment(&demand.resource, shard) {
             None => self.first(demand)?,
+            Some(_) if self.cluster.status.recovering => return None,
             Some(current) => {
-                let mut next = self.repair(demand, current.clone());
-                if next == *current {
-                    return None;
-                }
-                next.generation = current.generation.next()?;
+                let next = self.repair(demand, current.clone()).after(current)?;
                 self.loads.count(current, -1);
                 next
             }
@@ -114,31 +121,40 @@ impl Planner<'_> {
 
     fn first(&self, demand: &Demand) -> Option<Assignment> {
         let (founder, founded_at) = self.cluster.founder?;
-        let alone = |leader| Assignment {
-            generation: Generation(1),
-            leader,
-            replicas: vec![leader],
-            joining: Vec::new(),
-        };
         if demand.incarnation.0 <= founded_at.0 {
-            return Some(self.repair(demand, alone(founder)));
+            return Some(self.repair(demand, Assignment::alone(founder)));
         }
-        let mut first = alone(self.best_leader(self.all_brokers())?);
+        let mut first = Assignment::alone(self.best_leader(self.all_brokers())?);
         if demand.durable {
             first.replicas = self.replica_set(&first, demand.copies);
         }
         Some(first)
     }
 
-    /// Replaces a dead leader, and opens or abandons a change of the set.
+    /// Replaces a dead leader, takes a move one step further, and opens or abandons a change of the set.
     fn repair(&self, demand: &Demand, mut shard: Assignment) -> Assignment {
         let is_live = |id: &BrokerId| self.cluster.is_live(*id);
         if !is_live(&shard.leader) {
             // Only a member of the replica set can hold a durable shard's data.
             let may_lead = |id: &BrokerId| !demand.durable || shard.replicas.contains(id);
-            let successor = self.best_leader(self.all_brokers().filter(is_live).filter(may_lead));
-            let Some(successor) = successor else {
-                return shard;
+            let candidates = self
+                .cluster
+                .brokers()
+                .map(|broker| broker.id)
+                .filter(is_live)
+                .filter(may_lead);
+            let Some(successor) = shard
+                .successor
+                .filter(is_live)
+                .or_else(|| self.best_leader(candidates))
+            else {
+                if shard.moving.take().is_some() {
+                    shard.joining.clear();
+                }
+                return Assignment {
+                    successor: None,
+                    ..shard
+                };
             };
             shard.leader = successor;
         }
@@ -149,10 +165,26 @@ impl Planner<'_> {
                 ..shard
             };
         }
+        // Both of two replicas hold every committed record, so a single copy that was moving can go on with either.
+        if demand.copies == 1
+            && shard.replicas.len() == 2
+            && !self.cluster.has_majority(&shard.replicas)
+        {
+            return Assignment {
+                replicas: vec![shard.leader],
+                joining: Vec::new(),
+                successor: None,
+                moving: None,
+                ..shard
+            };
+        }
+        self.cluster.advance(&mut shard);
+        if shard.moving.is_some() {
+            return shard;
+        }
         let wanted = self.replica_set(&shard, demand.copies);
         // Writes need majorities of both sets, so a next set that is mostly down would stop the shard.
-        let has_majority = wanted.iter().copied().filter(is_live).count() * 2 > wanted.len();
-        shard.joining = if has_majority && wanted != shard.replicas {
+        shard.joining = if self.cluster.has_majority(&wanted) && wanted != shard.replicas {
             wanted
         } else {
             Vec::new()
@@ -166,14 +198,15 @@ impl Planner<'_> {
         while set.len() < copies as usize {
             let others = self
                 .cluster
-                .brokers()
+                .holders()
                 .filter(|broker| !set.contains(&broker.id));
             let best = others.min_by_key(|broker| {
                 (
                     !shard.replicas.contains(&broker.id),
                     !broker.is_live(),
                     !shard.joining.contains(&broker.id),
-                    self.in_same_zone(broker, &set),
+                    !broker.is_eligible(),
+                    self.cluster.zone_mates(broker.id, &set),
                     self.loads.of(broker.id).replicas,
                 )
             });
@@ -184,17 +217,11 @@ impl Planner<'_> {
         set
     }
 
-    fn in_same_zone(&self, broker: &BrokerRecord, set: &[BrokerId]) -> usize {
-        let members = set.iter().filter_map(|id| self.cluster.broker(*id));
-        members
-            .filter(|member| member.spec.zone == broker.spec.zone)
-            .count()
-    }
-
     fn best_leader(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
         candidates.min_by_key(|id| {
             (
                 !self.cluster.is_live(*id),
+                !self.cluster.is_eligible(*id),
                 self.own.of(*id).leaders,
                 self.loads.of(*id).leaders,
             )
@@ -202,6 +229,6 @@ impl Planner<'_> {
     }
 
     fn all_brokers(&self) -> impl Iterator<Item = BrokerId> {
-        self.cluster.brokers().map(|broker| broker.id)
+        self.cluster.holders().map(|broker| broker.id)
     }
 }

@@ -1,6 +1,6 @@
 //! Templates and the rooms that are opened by them.
 
-use felix_model::{Incarnation, Namespace, TenantId};
+use felix_model::{Namespace, TenantId};
 
 use super::{Conflict, Decision, Place, Refused, room};
 use crate::catalogue::{Catalogue, TenantEntry};
@@ -79,7 +79,7 @@ impl Catalogue {
         let place = Place {
             tenant,
             namespace,
-            incarnation: Incarnation(self.revision().next().0),
+            incarnation: self.next_incarnation(),
         };
         // What is there already stays as it is: the room is somebody's by now, and this only completes it.
         let (streams, _) = place.new_streams(space, &streams);

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::catalogue::Revision;
-use crate::cluster::{BrokerId, BrokerState, ShardRequest};
+use crate::cluster::{BrokerId, BrokerState, Position, ShardRequest};
 
 /// The answer to a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -21,6 +21,10 @@ pub struct Registered {
 pub struct Heartbeat {
     /// The disk it registered with.
     pub disk_id: String,
+    /// The furthest `epoch` and `revision` that it has seen. A ledger that is behind them was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub seen: Option<Position>,
 }
 
 /// The answer to a heartbeat.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_meta::{Catalogue, Entry, EntryRefused, Revision, changes};
+use felix_meta::{
+    Catalogue, ClusterCommand, Command, Decision, Entry, EntryRefused, Position, Revision, changes,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -62,7 +64,7 @@ pub(super) fn replay(ledger: &dyn Ledger) -> Result<(Catalogue, Vault, History),
     Ok((catalogue, vault, history))
 }
 
-/// The snapshot, or nothing. The ledger holds every record from the first, so a snapshot that cannot be used costs only
+/// The snapshot, or nothing. The ledger and its archive hold every record, so a snapshot that cannot be used costs only
 /// time.
 fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
     let found = match ledger.snapshot() {
@@ -106,11 +108,32 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
             record,
         };
         let state = serde_json::to_vec(&state).map_err(|error| ReadFailed(error.to_string()))?;
-        ledger.keep_snapshot(at, &state)
+        ledger.keep_snapshot(at, &state)?;
+        ledger.trim()
     });
     if let Err(error) = kept {
-        tracing::warn!(%error, "no snapshot of the ledger; the next start takes longer");
+        tracing::warn!(%error, "the ledger was not trimmed behind a snapshot; the next start takes longer");
     }
+}
+
+/// The record that tells a restored ledger of a cluster that brokers may know more. `None` if it has no brokers.
+pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Option<Bytes>, StartFailed> {
+    let (catalogue, now) = (replay(ledger)?.0, crate::clock::now());
+    let seen = Position {
+        revision: catalogue.revision().next(),
+        ..catalogue.position()
+    };
+    let restored = catalogue.decide(&Command::Cluster(ClusterCommand::Restored { seen, now }));
+    let (Ok(Decision::Change(event)), false) = (restored, catalogue.cluster().is_empty()) else {
+        return Ok(None);
+    };
+    let record = write(&catalogue.entry(now, event, None), Vec::new());
+    Ok(Some(record.map_err(|error| ReadFailed(error.to_string()))?))
+}
+
+pub(super) fn write(entry: &Entry, secrets: Vec<Secret>) -> serde_json::Result<Bytes> {
+    let entry = serde_json::to_value(entry)?;
+    serde_json::to_vec(&Written { entry, secrets }).map(Bytes::from)
 }
 
 /// Digest of the record at a revision.

@@ -12,11 +12,13 @@ use felix_meta::{
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::record::{self, Written};
+use super::record;
 use super::{StartFailed, WriteFailed};
 use crate::history::History;
 use crate::ledger::{AppendRefused, Ledger};
-use crate::limits::{COMMANDS_PER_FLUSH, FLUSH_BYTES, FOLLOW_RETRY, RACES_MAX, REPLAY_BYTES};
+use crate::limits::{
+    COMMANDS_PER_FLUSH, FLUSH_BYTES, FOLLOW_RETRY, RACES_MAX, REPLAY_BYTES, SNAPSHOT_ENTRIES,
+};
 use crate::vault::{Secret, Vault};
 
 /// A command that waits.
@@ -100,7 +102,13 @@ impl Writer {
         let mut moved = self.ledger.watch();
         // What came between the start's reading and this.
         moved.mark_changed();
+        let (mut snapshot_at, mut snapshots) = (self.staged.revision(), None::<JoinHandle<()>>);
         loop {
+            let is_due =
+                self.staged.revision().0 / SNAPSHOT_ENTRIES > snapshot_at.0 / SNAPSHOT_ENTRIES;
+            if is_due && snapshots.as_ref().is_none_or(JoinHandle::is_finished) {
+                (snapshot_at, snapshots) = (self.staged.revision(), self.snapshot());
+            }
             match self.next(&mut waiting, &mut moved) {
                 Next::Write(first) => self.flush(*first, &mut waiting),
                 Next::Follow => {
@@ -116,8 +124,10 @@ impl Writer {
         let Self {
             ledger, trouble, ..
         } = self;
-        if reading.join().is_err() {
-            tracing::error!("the thread that reads the ledger broke");
+        for thread in snapshots.into_iter().chain([reading]) {
+            if thread.join().is_err() {
+                tracing::error!("a thread of the ledger broke");
+            }
         }
         match Arc::try_unwrap(ledger) {
             Ok(ledger) => ledger.close(),
@@ -125,6 +135,21 @@ impl Writer {
         }
         // The ledger ends before the channel that tells of the writer's end.
         drop(trouble);
+    }
+
+    /// Keeps a snapshot and trims the ledger, on a thread of its own so that writes go on.
+    fn snapshot(&self) -> Option<JoinHandle<()>> {
+        let (ledger, catalogue) = (Arc::clone(&self.ledger), self.staged.clone());
+        let vault = self
+            .vault
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        super::thread("felix-snapshot", move || {
+            record::keep_snapshot(&**ledger, &catalogue, &vault)
+        })
+        .inspect_err(|error| tracing::warn!(%error, "the ledger was not trimmed"))
+        .ok()
     }
 
     fn next(
@@ -206,13 +231,7 @@ impl Writer {
         self.staged.apply_entry(&entry);
         // Events are plain records with string keys, which always have a JSON form. Should one have none, its record
         // is empty, and the flush fails before anything is written.
-        let written = serde_json::to_value(&entry).and_then(|entry| {
-            serde_json::to_vec(&Written {
-                entry,
-                secrets: job.secrets.clone(),
-            })
-        });
-        let record = written.map_or_else(|_| Bytes::new(), Bytes::from);
+        let record = record::write(&entry, job.secrets.clone()).unwrap_or_default();
         Ok(Some(Staged {
             entry: Arc::new(entry),
             rows,

@@ -5,7 +5,9 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
 use felix_meta::http::{Page, ShardRequests, ShardsAnswer};
-use felix_meta::{Assignment, BrokerId, BrokerState, Cluster, ClusterCommand, Command, ResourceId};
+use felix_meta::{
+    Assignment, BrokerId, BrokerMode, BrokerState, Cluster, ClusterCommand, Command, ResourceId,
+};
 use felix_model::ShardIndex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -41,19 +43,12 @@ pub(crate) async fn list(
     let catalogue = app.authority.catalogue();
     let cluster = catalogue.cluster();
     let shards = cluster
-        .placements()
-        .filter(|(resource, _)| {
+        .shards()
+        .filter(|(resource, _, _)| {
             filter
                 .resource
                 .as_ref()
                 .is_none_or(|only| only == *resource)
-        })
-        .flat_map(|(resource, placement)| {
-            placement
-                .shards
-                .iter()
-                .enumerate()
-                .map(move |(index, shard)| (resource, index, shard))
         })
         .filter(|(_, _, shard)| {
             filter
@@ -157,21 +152,53 @@ pub(crate) async fn promote(
     submit(&app, ClusterCommand::Promote(resource, ShardIndex(shard))).await
 }
 
-async fn submit(app: &App, command: ClusterCommand) -> Result<Json<ShardsAnswer>, Refusal> {
-    app.authority.submit(Command::Cluster(command)).await?;
+/// Carries out a command, and wakes the task that takes the next steps.
+pub(super) async fn submit(
+    app: &App,
+    command: ClusterCommand,
+) -> Result<Json<ShardsAnswer>, Refusal> {
+    if app
+        .authority
+        .submit(Command::Cluster(command))
+        .await?
+        .is_some()
+    {
+        app.placement_changed.notify_one();
+    }
     Ok(Json(ShardsAnswer {
         revision: app.authority.catalogue().revision(),
     }))
 }
 
 /// A key that sorts as the placements do: streams first, then by name.
-fn cursor(resource: &ResourceId, index: usize) -> String {
+fn cursor(resource: &ResourceId, index: ShardIndex) -> String {
     let is_cache = u8::from(matches!(resource, ResourceId::Cache(_)));
-    format!("{is_cache}{}\0{index:010}", resource.parts().join("\0"))
+    format!("{is_cache}{}\0{:010}", resource.parts().join("\0"), index.0)
 }
 
-fn item(cluster: &Cluster, resource: &ResourceId, index: usize, shard: &Assignment) -> Value {
+/// Adds the fields that name a shard to an object, and drops those that are null.
+pub(super) fn with_key(resource: &ResourceId, index: ShardIndex, mut object: Value) -> Value {
     let [kind, tenant, namespace, name] = resource.parts();
+    if let Some(fields) = object.as_object_mut() {
+        let key = [
+            ("tenant_id", tenant),
+            ("namespace", namespace),
+            ("stream", name),
+            ("kind", kind),
+        ];
+        fields.extend(key.map(|(field, value)| (field.to_owned(), value.into())));
+        fields.insert("shard".into(), index.0.into());
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+pub(super) fn item(
+    cluster: &Cluster,
+    resource: &ResourceId,
+    index: ShardIndex,
+    shard: &Assignment,
+) -> Value {
     let names = |wanted: &dyn Fn(BrokerId) -> bool| -> Vec<String> {
         shard
             .members()
@@ -179,21 +206,32 @@ fn item(cluster: &Cluster, resource: &ResourceId, index: usize, shard: &Assignme
             .map(|id| label(cluster, id))
             .collect()
     };
-    json!({
-        "tenant_id": tenant, "namespace": namespace, "stream": name, "kind": kind, "shard": index,
+    let state = match shard.successor {
+        Some(_) => "draining",
+        None if shard.joining.is_empty() => "active",
+        None => "assigning",
+    };
+    let fields = json!({
         "generation": shard.generation,
         "leader": label(cluster, shard.leader),
         "replicas": names(&|id| id != shard.leader && shard.replicas.contains(&id)),
         "joining": names(&|id| shard.joining.contains(&id)),
         "unavailable": names(&|id| !cluster.is_live(id)),
-        "state": if shard.joining.is_empty() { "active" } else { "assigning" },
-    })
+        "state": state,
+        "mib": shard.mib,
+        "successor": shard.moving.filter(|step| step.hands_over).map(|step| label(cluster, step.to)),
+        "move_reason": shard.moving.map(|step| step.reason),
+    });
+    with_key(resource, index, fields)
 }
 
-fn label(cluster: &Cluster, id: BrokerId) -> String {
+pub(super) fn label(cluster: &Cluster, id: BrokerId) -> String {
     match cluster.broker(id) {
         Some(broker) if broker.state == BrokerState::Replaced => {
             format!("{} (old disk)", broker.spec.node_id)
+        }
+        Some(broker) if broker.mode == BrokerMode::Removed => {
+            format!("{} (removed)", broker.spec.node_id)
         }
         Some(broker) => broker.spec.node_id.to_string(),
         None => id.to_string(),

@@ -1,13 +1,17 @@
-//! Routes that register brokers, take their heartbeats and list them.
+//! Routes that register brokers, take their heartbeats, and list, drain and remove them.
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use felix_auth::{Action, Resource};
 use felix_meta::http::{Heartbeat, HeartbeatAnswer, Page, Registered};
-use felix_meta::{BrokerRecord, BrokerSpec, BrokerState, Cluster, ClusterCommand, Command};
+use felix_meta::{
+    BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterCommand, Command, Registration,
+};
 use serde_json::{Value, json};
 
-use super::body::Raw;
+use super::assignments::submit;
+use super::body::{Raw, name};
 use super::caller::Ticket;
 use super::error::Refusal;
 use super::page::Paging;
@@ -15,7 +19,7 @@ use crate::app::App;
 use crate::limits::HEARTBEAT_INTERVAL;
 
 /// Registers a broker, or marks it live again. Needs `node.manage` over that broker.
-#[utoipa::path(post, path = "/v1/nodes", tag = "nodes", request_body = BrokerSpec,
+#[utoipa::path(post, path = "/v1/nodes", tag = "nodes", request_body = Registration,
     responses((status = 200, body = Registered)))]
 pub(crate) async fn register(
     State(app): State<App>,
@@ -23,10 +27,13 @@ pub(crate) async fn register(
     body: Raw,
 ) -> Result<Json<Registered>, Refusal> {
     let caller = app.caller(&ticket)?;
-    let spec: BrokerSpec = body.read()?;
+    let registration: Registration = body.read()?;
+    let spec = &registration.spec;
     caller.must_manage_node(spec.node_id.as_str())?;
     app.authority
-        .submit(Command::Cluster(ClusterCommand::Register(spec.clone())))
+        .submit(Command::Cluster(ClusterCommand::Register(
+            registration.clone(),
+        )))
         .await?;
     let catalogue = app.authority.catalogue();
     let broker = with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id)
@@ -49,7 +56,22 @@ pub(crate) async fn heartbeat(
     body: Raw,
 ) -> Result<Json<HeartbeatAnswer>, Refusal> {
     app.caller(&ticket)?.must_manage_node(&node)?;
-    let Heartbeat { disk_id } = body.read()?;
+    let Heartbeat { disk_id, seen } = body.read()?;
+    if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
+        // Usually another instance was a moment ahead of this one, and nothing is written.
+        let restored = ClusterCommand::Restored {
+            seen,
+            now: crate::clock::now(),
+        };
+        if app
+            .authority
+            .submit(Command::Cluster(restored))
+            .await?
+            .is_some()
+        {
+            tracing::warn!(broker = %node, "the ledger is older than what a broker has seen; learning the assignments from the brokers");
+        }
+    }
     let catalogue = app.authority.catalogue();
     let lifecycle = match with_disk(catalogue.cluster(), &node, &disk_id) {
         Some(broker) if broker.is_live() => {
@@ -92,8 +114,74 @@ pub(crate) async fn get(
 ) -> Result<Json<Value>, Refusal> {
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
+    show(&app, &node)
+}
+
+/// Moves a broker's shards elsewhere, unless a shard would be left without a majority. Needs `node.manage` over that broker.
+#[utoipa::path(post, path = "/v1/nodes/{node_id}/drain", tag = "nodes", params(("node_id" = String, Path)),
+    responses((status = 200, body = Object, description = "node, placement")))]
+pub(crate) async fn drain(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?.must_manage_node(&node)?;
+    set_mode(&app, &node, BrokerMode::Draining).await?;
+    show(&app, &node)
+}
+
+/// The body that changes a broker.
+#[derive(Debug, serde::Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BrokerPatch {
+    /// `draining`, or `live` to end a drain.
+    lifecycle: String,
+}
+
+/// Starts or ends a drain. Needs `node.manage` over that broker.
+#[utoipa::path(patch, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "update_broker",
+    params(("node_id" = String, Path)), request_body = BrokerPatch,
+    responses((status = 200, body = Object, description = "node, placement")))]
+pub(crate) async fn update(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?.must_manage_node(&node)?;
+    let mode = match body.read::<BrokerPatch>()?.lifecycle.as_str() {
+        "live" => BrokerMode::Active,
+        "draining" => BrokerMode::Draining,
+        _ => return Err(Refusal::invalid("`lifecycle` must be `live` or `draining`")),
+    };
+    set_mode(&app, &node, mode).await?;
+    show(&app, &node)
+}
+
+/// Takes a broker out of every replica set for good, unless a shard would be left without a majority. Needs
+/// `node.manage` over the cluster.
+#[utoipa::path(delete, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "remove_broker",
+    params(("node_id" = String, Path)), responses((status = 204)))]
+pub(crate) async fn remove(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+) -> Result<StatusCode, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    set_mode(&app, &node, BrokerMode::Removed).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn set_mode(app: &App, node: &str, mode: BrokerMode) -> Result<(), Refusal> {
+    submit(app, ClusterCommand::SetMode(name("node_id", node)?, mode))
+        .await
+        .map(drop)
+}
+
+fn show(app: &App, node: &str) -> Result<Json<Value>, Refusal> {
     let catalogue = app.authority.catalogue();
-    let broker = catalogue.cluster().broker_named(&node);
+    let broker = catalogue.cluster().broker_named(node);
     let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
     Ok(Json(item(catalogue.cluster(), broker)))
 }
@@ -107,21 +195,31 @@ fn with_disk<'a>(cluster: &'a Cluster, name: &str, disk_id: &str) -> Option<&'a 
 fn item(cluster: &Cluster, broker: &BrokerRecord) -> Value {
     let reasons = [
         (!broker.is_live()).then_some("down"),
+        (broker.state == BrokerState::Lost).then_some("lost"),
+        (broker.mode == BrokerMode::Draining).then_some("draining"),
+        (broker.mode == BrokerMode::Removed).then_some("removed"),
         (!cluster.is_formed()).then_some("waiting_for_data"),
     ];
     let reasons: Vec<&str> = reasons.into_iter().flatten().collect();
+    let lifecycle = match broker.mode {
+        _ if !broker.is_live() => "down",
+        BrokerMode::Active => "live",
+        BrokerMode::Draining => "draining",
+        BrokerMode::Removed => "left",
+    };
     json!({
         "node": {
             "node_id": broker.spec.node_id,
             "broker_id": broker.id,
             "spec": broker.spec,
-            "status": { "lifecycle": broker.state },
+            "status": { "lifecycle": lifecycle, "features": broker.features },
         },
         "placement": {
             "eligible": reasons.is_empty(),
             "routable": broker.is_live(),
             "reasons": reasons,
             "load": cluster.load(broker.id),
+            "moves_left": if broker.mode == BrokerMode::Active { 0 } else { cluster.moves_left(broker.id) },
         },
     })
 }

@@ -174,6 +174,9 @@ impl From<Refused> for Refusal {
             Refused::Conflict(Conflict::AlreadyInitialized { .. }) => {
                 Self::new(StatusCode::CONFLICT, "already_initialized", message)
             }
+            Refused::Conflict(Conflict::Cluster(conflict)) => {
+                Self::new(StatusCode::CONFLICT, conflict.code(), message)
+            }
             Refused::Conflict(_) => Self::new(StatusCode::CONFLICT, "conflict", message),
         }
     }

@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use felix_auth::{Action, Resource};
 use felix_meta::http::{CatalogueChanges, CatalogueSnapshot};
 use felix_meta::{NamespaceRecord, Revision, TenantRecord};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::caller::Ticket;
@@ -63,12 +63,12 @@ pub(crate) async fn catalogue_snapshot(
 /// What happened after a revision. With `wait_ms` the answer is held until something happens, at most 25 s.
 #[utoipa::path(get, path = "/v1/catalogue/changes", tag = "feeds",
     params(("since" = Option<u64>, Query), ("wait_ms" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "entries, revision, resync")))]
+    responses((status = 200, body = Object, description = "entries, revision, resync, and epoch once the ledger was restored")))]
 pub(crate) async fn catalogue_changes(
     State(app): State<App>,
     ticket: Ticket,
     at: Since,
-) -> Result<Json<CatalogueChanges>, Refusal> {
+) -> Result<Json<ChangesInEpoch>, Refusal> {
     must_view(&app, &ticket)?;
     let since = Revision(at.since);
     if since > app.authority.catalogue().revision() {
@@ -81,7 +81,7 @@ pub(crate) async fn catalogue_changes(
     let changes = app.authority.history().entries_after(since);
     let nothing_yet = changes.entries.is_empty() && !changes.resync;
     if !nothing_yet || at.wait.is_zero() {
-        return Ok(Json(changes));
+        return Ok(in_epoch(&app, changes));
     }
     tokio::select! {
         _ = watch.wait_for(|catalogue| catalogue.revision() != since) => {}
@@ -89,7 +89,21 @@ pub(crate) async fn catalogue_changes(
         () = app.stopping.cancelled() => {}
     }
     let changes = app.authority.history().entries_after(since);
-    Ok(Json(changes))
+    Ok(in_epoch(&app, changes))
+}
+
+/// Changes, and the epoch that their revisions belong to.
+#[derive(Debug, Serialize)]
+pub(crate) struct ChangesInEpoch {
+    #[serde(flatten)]
+    changes: CatalogueChanges,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<u64>,
+}
+
+fn in_epoch(app: &App, changes: CatalogueChanges) -> Json<ChangesInEpoch> {
+    let epoch = Some(app.authority.catalogue().cluster().epoch()).filter(|epoch| *epoch > 0);
+    Json(ChangesInEpoch { changes, epoch })
 }
 
 /// All tenants, and the number of the next change.

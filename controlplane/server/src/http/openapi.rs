@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use utoipa::{OpenApi, ToSchema};
 
 use super::{
-    assignments, audit, brokers, caches, consistency, feeds, issuers, keys, members, namespaces,
-    nodes, quotas, rbac, resources, revocations, service_accounts, sessions, streams, system,
-    templates, tenants, tokens,
+    assignments, audit, brokers, caches, consistency, feeds, fleet, issuers, keys, members, moves,
+    namespaces, nodes, placement, quotas, rbac, resources, revocations, service_accounts, sessions,
+    streams, system, templates, tenants, tokens,
 };
 
 /// The form of a key set document, for the document's sake.
@@ -66,6 +66,20 @@ pub(crate) struct JwkDocument {
         assignments::change,
         assignments::adopt,
         assignments::promote,
+        brokers::update,
+        brokers::remove,
+        brokers::drain,
+        moves::list,
+        moves::start,
+        moves::cancel,
+        placement::plan,
+        placement::replication,
+        placement::pause,
+        placement::resume,
+        placement::rebalance,
+        fleet::features,
+        fleet::finalize,
+        fleet::finalize_one,
         members::list,
         members::add,
         members::remove,

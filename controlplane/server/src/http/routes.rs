@@ -7,9 +7,9 @@ use axum::routing::{MethodRouter, delete, get, patch, post, put};
 
 use super::error::Refusal;
 use super::{
-    assignments, audit, brokers, caches, consistency, feeds, issuers, keys, members, namespaces,
-    nodes, openapi, quotas, rbac, resources, revocations, service_accounts, sessions, streams,
-    system, templates, tenants, tokens, watch,
+    assignments, audit, brokers, caches, consistency, feeds, fleet, issuers, keys, members, moves,
+    namespaces, nodes, openapi, placement, quotas, rbac, resources, revocations, service_accounts,
+    sessions, streams, system, templates, tenants, tokens, watch,
 };
 use crate::app::App;
 use crate::limits::BODY_BYTES_MAX;
@@ -110,6 +110,32 @@ fn of_brokers(routes: Routes) -> Routes {
         .below(node, "post", "/adopt", post(assignments::adopt))
         .add("post", "/v1/placement/promote", post(assignments::promote))
         .get("/v1/shard-assignments", get(assignments::list))
+        .add("patch", node, patch(brokers::update))
+        .add("delete", node, delete(brokers::remove))
+        .below(node, "post", "/drain", post(brokers::drain))
+        .get("/v1/shard-moves", get(moves::list))
+        .add("post", "/v1/shard-moves", post(moves::start))
+        .add(
+            "delete",
+            "/v1/shard-moves/{tenant_id}/{namespace}/{name}/{shard}",
+            delete(moves::cancel),
+        )
+        .get("/v1/placement/plan", get(placement::plan))
+        .get("/v1/placement/replication", get(placement::replication))
+        .add("post", "/v1/placement/pause", post(placement::pause))
+        .add("post", "/v1/placement/resume", post(placement::resume))
+        .add(
+            "post",
+            "/v1/placement/rebalance",
+            post(placement::rebalance),
+        )
+        .get("/v1/fleet/features", get(fleet::features))
+        .add("post", "/v1/fleet/finalize", post(fleet::finalize))
+        .add(
+            "post",
+            "/v1/fleet/features/{feature}/finalize",
+            post(fleet::finalize_one),
+        )
 }
 
 fn of_quotas(routes: Routes) -> Routes {

@@ -26,11 +26,15 @@ async fn ready(State(app): State<App>) -> Result<Json<Value>, Refusal> {
 }
 
 async fn metrics(State(app): State<App>) -> impl IntoResponse {
-    let revision = app.authority.catalogue().revision().0;
-    let ledger = Ledger {
+    let catalogue = app.authority.catalogue();
+    let revision = catalogue.revision().0;
+    let mut ledger = Ledger {
         standing: app.authority.standing(),
         measures: app.authority.measures(),
     };
+    ledger
+        .measures
+        .extend(super::placement::measures(&catalogue));
     let text = app.stats.to_prometheus(app.is_ready(), revision, &ledger);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }

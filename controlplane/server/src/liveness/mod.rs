@@ -7,14 +7,14 @@ mod detector;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Revision};
+use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::detector::{Detector, Round};
 use crate::authority::Authority;
 use crate::ledger::HeartbeatCounts;
-use crate::limits::{LIVENESS_ROUND, REPAIR_PAUSE, SILENCE_MAX};
+use crate::limits::{LIVENESS_ROUND, SILENCE_MAX};
 
 /// The heartbeats that reached this instance since the last round.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     stop.run_until_cancelled(async {
         let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
         if authority.watch().wait_for(has_brokers).await.is_ok() {
-            tokio::join!(judge(&authority, &heartbeats), repair(&authority));
+            judge(&authority, &heartbeats).await;
         }
     })
     .await;
@@ -110,24 +110,5 @@ async fn mark_down(authority: Authority, brokers: Vec<BrokerId>) {
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, %id, "a silent broker could not be marked down"),
         }
-    }
-}
-
-/// Makes the assignments that did not fit into one event, or that a leader's request made possible.
-async fn repair(authority: &Authority) {
-    let mut checked = Revision(0);
-    loop {
-        let revision = authority.catalogue().revision();
-        if revision != checked {
-            match authority
-                .submit(Command::Cluster(ClusterCommand::Repair))
-                .await
-            {
-                Ok(Some(_)) => continue,
-                Ok(None) => checked = revision,
-                Err(error) => tracing::debug!(%error, "assignments were not checked"),
-            }
-        }
-        sleep(REPAIR_PAUSE).await;
     }
 }

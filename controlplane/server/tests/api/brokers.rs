@@ -104,6 +104,11 @@ async fn a_broker_speaks_only_for_itself() {
         ("nodes/b1/shards", as_other, 403),
         ("nodes/b1/adopt", json!({}), 403),
         ("placement/promote", json!({}), 403),
+        ("nodes/b2/drain", json!({}), 403),
+        ("shard-moves", json!({}), 403),
+        ("placement/pause", json!({}), 403),
+        ("placement/rebalance", json!({}), 403),
+        ("fleet/finalize", json!({}), 403),
     ] {
         let path = format!("/v1/{path}");
         assert_eq!(
@@ -117,9 +122,135 @@ async fn a_broker_speaks_only_for_itself() {
             "a tenant's administrator at {path}"
         );
     }
-    for path in ["/v1/nodes", "/v1/nodes/b1", "/v1/shard-assignments"] {
+    for path in [
+        "/v1/nodes",
+        "/v1/nodes/b1",
+        "/v1/shard-assignments",
+        "/v1/shard-moves",
+        "/v1/placement/plan",
+        "/v1/placement/replication",
+        "/v1/fleet/features",
+    ] {
         assert_eq!(world.get(path).await.status, 403);
     }
+}
+
+#[tokio::test]
+async fn an_operator_moves_cancels_drains_and_removes_by_the_published_routes() {
+    let world = World::new().await;
+    let _first = Membership::join(world.api(), spec(1)).await.unwrap();
+    world
+        .post("/v1/tenants/acme/namespaces/ns/streams", &stream("s"))
+        .await;
+    let _second = Membership::join(world.api(), spec(2)).await.unwrap();
+    let call = async |method: &str, path: &str, body: serde_json::Value| {
+        world
+            .call(method, &format!("/v1/{path}"), &world.operator, Some(&body))
+            .await
+    };
+    let to = |broker: &str, dry_run: bool| json!({"tenant_id": "acme", "namespace": "ns", "stream": "s", "shard": 0, "destination": broker, "dry_run": dry_run});
+    assert_eq!(
+        call("POST", "placement/pause", json!({})).await.body["paused"],
+        true
+    );
+    assert_eq!(
+        call("POST", "shard-moves", to("b1", false)).await.code(),
+        "already_leader"
+    );
+    assert_eq!(
+        call("POST", "shard-moves", to("b9", false)).await.status,
+        404
+    );
+    for dry_run in [true, false] {
+        assert_eq!(
+            call("POST", "shard-moves", to("b2", dry_run)).await.body["step"],
+            "stage"
+        );
+    }
+    assert_eq!(
+        call("POST", "shard-moves", to("b2", false)).await.code(),
+        "already_moving"
+    );
+    let listed = &call("GET", "shard-moves", json!({})).await.body["items"][0];
+    assert_eq!(
+        [&listed["step"], &listed["destination"], &listed["reason"]],
+        ["staged", "b2", "operator"]
+    );
+    assert_eq!(
+        call("DELETE", "shard-moves/acme/ns/s/0", json!({}))
+            .await
+            .body["step"],
+        "cancel"
+    );
+    assert_eq!(
+        call("DELETE", "shard-moves/acme/ns/s/0", json!({}))
+            .await
+            .code(),
+        "not_moving"
+    );
+
+    let drained = call("POST", "nodes/b1/drain", json!({})).await.body;
+    assert_eq!(drained["node"]["status"]["lifecycle"], "draining");
+    assert_eq!(drained["placement"]["moves_left"], 17);
+    assert_eq!(
+        call("GET", "placement/plan", json!({})).await.body["items"][16]["reason"],
+        "drain"
+    );
+    let refused = call("DELETE", "nodes/b1", json!({})).await;
+    assert_eq!(refused.code(), "no_majority");
+    assert!(
+        refused.body["message"]
+            .as_str()
+            .unwrap()
+            .contains("acme/ns/s/0"),
+        "{refused:?}"
+    );
+    assert_eq!(
+        call("PATCH", "nodes/b1", json!({"lifecycle": "down"}))
+            .await
+            .status,
+        400
+    );
+    assert_eq!(
+        call("PATCH", "nodes/b1", json!({"lifecycle": "live"}))
+            .await
+            .status,
+        200
+    );
+    assert_eq!(call("DELETE", "nodes/b2", json!({})).await.status, 204);
+    assert_eq!(
+        call("GET", "placement/replication", json!({})).await.body["under_replicated"],
+        0
+    );
+    let finalized = call("POST", "fleet/finalize", json!({})).await.body;
+    assert_eq!(
+        finalized,
+        json!({"dry_run": false, "enabled": ["shard_moves"], "newly_enabled": [], "lacking": []})
+    );
+}
+
+#[tokio::test]
+async fn a_heartbeat_from_ahead_of_the_ledger_starts_one_new_epoch_that_followers_take() {
+    let world = World::new().await;
+    let follower = Follower::start(world.api()).await.unwrap();
+    let _broker = Membership::rejoin(world.api(), spec(1), None, follower.clone())
+        .await
+        .unwrap();
+    let ahead = json!({"disk_id": "disk-1", "seen": {"epoch": 0, "revision": 1000}});
+    let mut epochs = Vec::new();
+    for _ in 0..2 {
+        world
+            .call(
+                "POST",
+                "/v1/nodes/b1/heartbeat",
+                &world.operator,
+                Some(&ahead),
+            )
+            .await;
+        epochs.push(world.plane.authority().catalogue().cluster().epoch());
+    }
+    assert!(epochs[0] > 0 && epochs[0] == epochs[1]);
+    until(&follower, |cluster| cluster.epoch() == epochs[0]).await;
 }
 
 async fn until(follower: &Follower, holds: impl Fn(&Cluster) -> bool) {

@@ -1,0 +1,283 @@
+//! Chooses the moves that empty draining and lost brokers and even out the load.
+//!
+//! A rebalance ends, because every move improves one of these without harming an earlier one: the spread of a shard
+//! over zones, bytes per broker, a stream's leaders per broker, all leaders per broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use felix_model::ShardIndex;
+
+use super::decide::listing;
+use super::{
+    Assignment, BrokerId, BrokerMode, BrokerState, Cluster, Loads, Move, MoveReason,
+    PlacementStatus, ResourceId,
+};
+use crate::catalogue::Catalogue;
+use crate::event::Event;
+use crate::limits::{HANDOVERS_MAX, SHARD_WEIGHT_MIB};
+
+impl Catalogue {
+    /// The moves that drains, lost brokers and a rebalance would start if there were no limit on their number.
+    #[must_use]
+    pub fn planned_moves(&self) -> Vec<(&ResourceId, ShardIndex, Move)> {
+        let mut balancer = Balancer::new(self, usize::MAX, usize::MAX);
+        balancer.evacuate();
+        balancer.balance();
+        balancer.moves
+    }
+
+    pub(super) fn start_moves(&self, copies_max: usize) -> Option<Event> {
+        let (cluster, status) = (&self.cluster, self.cluster.status);
+        if status.paused || cluster.check_may_move().is_err() {
+            return None;
+        }
+        let mut balancer = Balancer::new(self, copies_max, HANDOVERS_MAX);
+        balancer.evacuate();
+        if status.rebalancing {
+            balancer.balance();
+        }
+        let is_changing = |shard: &Assignment| shard.moving.is_some() || !shard.joining.is_empty();
+        if balancer.moves.is_empty() && !cluster.shards().any(|(_, _, shard)| is_changing(shard)) {
+            return cluster.set_status(PlacementStatus {
+                rebalancing: false,
+                ..status
+            });
+        }
+        let mut started = BTreeMap::<_, Vec<_>>::new();
+        for (resource, index, step) in balancer.moves {
+            let next = self.start_move(resource, cluster.assignment(resource, index)?, step);
+            started
+                .entry(resource)
+                .or_default()
+                .extend(next.map(|next| (index, next)));
+        }
+        listing(
+            started
+                .into_iter()
+                .flat_map(|(resource, shards)| cluster.list(resource, shards))
+                .collect(),
+        )
+    }
+}
+
+struct Balancer<'a> {
+    catalogue: &'a Catalogue,
+    cluster: &'a Cluster,
+    /// The loads once every running and planned move is done.
+    loads: Loads,
+    /// The same for the stream or cache at hand.
+    own: Loads,
+    copies_left: usize,
+    handovers_left: usize,
+    moves: Vec<(&'a ResourceId, ShardIndex, Move)>,
+}
+
+impl<'a> Balancer<'a> {
+    fn new(catalogue: &'a Catalogue, copies_max: usize, handovers_max: usize) -> Self {
+        let cluster = &catalogue.cluster;
+        let mut balancer = Self {
+            catalogue,
+            cluster,
+            loads: cluster.loads.clone(),
+            own: Loads::default(),
+            copies_left: copies_max,
+            handovers_left: handovers_max,
+            moves: Vec::new(),
+        };
+        for (_, _, shard) in cluster.shards() {
+            if let Some(step) = shard.moving {
+                balancer.count(shard, step);
+            }
+        }
+        balancer
+    }
+
+    fn evacuate(&mut self) {
+        let is_leaving = |broker: &super::BrokerRecord| {
+            broker.mode != BrokerMode::Active || broker.state == BrokerState::Lost
+        };
+        if self.cluster.brokers().any(is_leaving) {
+            self.choose(|_| true, Self::evacuation);
+        }
+    }
+
+    /// Shards in memory stay, because they would lose their content.
+    fn balance(&mut self) {
+        let catalogue = self.catalogue;
+        let is_durable = |resource: &ResourceId| {
+            catalogue
+                .demand(resource)
+                .is_some_and(|demand| demand.durable)
+        };
+        self.choose(is_durable, Self::better_holder);
+        self.choose(is_durable, Self::better_leader);
+    }
+
+    /// Plans the move that `rule` gives for each shard that can move, while the limits allow.
+    fn choose(
+        &mut self,
+        wanted: impl Fn(&ResourceId) -> bool,
+        rule: fn(&Self, &Assignment) -> Option<Move>,
+    ) {
+        let (cluster, planned) = (self.cluster, self.moves.iter());
+        let planned: BTreeMap<_, _> = planned
+            .map(|&(resource, index, step)| ((resource, index), step))
+            .collect();
+        for (resource, placement) in cluster
+            .placements()
+            .filter(|(resource, _)| wanted(resource))
+        {
+            let shards = || (0..).map(ShardIndex).zip(&placement.shards);
+            let mut busy = BTreeSet::new();
+            self.own = Loads::default();
+            for (index, shard) in shards() {
+                let step = shard
+                    .moving
+                    .or_else(|| planned.get(&(resource, index)).copied());
+                busy.extend(step.map(|_| index));
+                self.own.count(
+                    &step.map_or_else(|| shard.clone(), |step| outcome(shard, step)),
+                    1,
+                );
+            }
+            for (index, shard) in
+                shards().filter(|(index, shard)| !busy.contains(index) && cluster.can_move(shard))
+            {
+                if let Some(step) = rule(self, shard).filter(|step| self.has_room(*step)) {
+                    self.count(shard, step);
+                    self.moves.push((resource, index, step));
+                }
+            }
+        }
+    }
+
+    const fn has_room(&self, step: Move) -> bool {
+        0 < if step.replaces.is_some() {
+            self.copies_left
+        } else {
+            self.handovers_left
+        }
+    }
+
+    fn count(&mut self, shard: &Assignment, step: Move) {
+        let left = if step.replaces.is_some() {
+            &mut self.copies_left
+        } else {
+            &mut self.handovers_left
+        };
+        *left = left.saturating_sub(1);
+        for loads in [&mut self.loads, &mut self.own] {
+            loads.count(shard, -1);
+            loads.count(&outcome(shard, step), 1);
+        }
+    }
+
+    /// Leadership leaves first, because that copies nothing.
+    fn evacuation(&self, shard: &Assignment) -> Option<Move> {
+        if !self.cluster.is_eligible(shard.leader) {
+            let to = self
+                .least_leading(shard)
+                .or_else(|| self.best_spare(shard, shard.leader))?;
+            return Some(Move::new(shard, shard.leader, to, MoveReason::Drain));
+        }
+        let (from, reason) = shard.replicas.iter().find_map(|id| {
+            let broker = self.cluster.broker(*id)?;
+            let lost = (broker.state == BrokerState::Lost).then_some(MoveReason::Restore);
+            Some((
+                *id,
+                lost.or_else(|| {
+                    (broker.mode == BrokerMode::Draining).then_some(MoveReason::Drain)
+                })?,
+            ))
+        })?;
+        Some(Move::new(
+            shard,
+            from,
+            self.best_spare(shard, from)?,
+            reason,
+        ))
+    }
+
+    fn better_holder(&self, shard: &Assignment) -> Option<Move> {
+        if !shard
+            .replicas
+            .iter()
+            .all(|id| self.cluster.is_eligible(*id))
+        {
+            return None;
+        }
+        let gains = shard.replicas.iter().filter_map(|&from| {
+            let to = self.best_spare(shard, from)?;
+            let (before, after) = (
+                self.zone_mates(shard, from, from),
+                self.zone_mates(shard, from, to),
+            );
+            let excess = self.weight(from).saturating_sub(self.weight(to));
+            // Brokers within a tenth of each other count as even, so that growing shards do not move back and forth.
+            let is_uneven =
+                excess > (u64::from(shard.mib) + SHARD_WEIGHT_MIB).max(self.weight(from) / 10);
+            (after < before || (after == before && is_uneven))
+                .then(|| (before - after, excess, from != shard.leader, from, to))
+        });
+        let (.., from, to) = gains.max()?;
+        Some(Move::new(shard, from, to, MoveReason::Balance))
+    }
+
+    fn better_leader(&self, shard: &Assignment) -> Option<Move> {
+        let to = self.least_leading(shard)?;
+        let excess = |loads: &Loads| {
+            loads
+                .of(shard.leader)
+                .leaders
+                .saturating_sub(loads.of(to).leaders)
+        };
+        let is_uneven =
+            excess(&self.own) > 1 || (excess(&self.own) == 1 && excess(&self.loads) > 1);
+        is_uneven.then(|| Move::new(shard, shard.leader, to, MoveReason::Balance))
+    }
+
+    /// The follower that should lead if the leader does not.
+    fn least_leading(&self, shard: &Assignment) -> Option<BrokerId> {
+        let followers = shard
+            .replicas
+            .iter()
+            .copied()
+            .filter(|id| *id != shard.leader && self.cluster.is_eligible(*id));
+        followers.min_by_key(|id| (self.own.of(*id).leaders, self.loads.of(*id).leaders))
+    }
+
+    /// The broker that should take the copy of `from`.
+    fn best_spare(&self, shard: &Assignment, from: BrokerId) -> Option<BrokerId> {
+        self.cluster
+            .spares(shard)
+            .min_by_key(|id| (self.zone_mates(shard, from, *id), self.weight(*id)))
+    }
+
+    /// How many of the replicas other than `from` are in the zone of `broker`.
+    fn zone_mates(&self, shard: &Assignment, from: BrokerId, broker: BrokerId) -> usize {
+        self.cluster.zone_mates(broker, &shard.replicas) - self.cluster.zone_mates(broker, &[from])
+    }
+
+    fn weight(&self, broker: BrokerId) -> u64 {
+        let load = self.loads.of(broker);
+        load.mib + u64::from(load.replicas) * SHARD_WEIGHT_MIB
+    }
+}
+
+/// The leader and members that a shard has after a move.
+fn outcome(shard: &Assignment, step: Move) -> Assignment {
+    let others = shard
+        .replicas
+        .iter()
+        .copied()
+        .filter(|id| *id != step.to && Some(*id) != step.replaces);
+    Assignment {
+        replicas: others.chain([step.to]).collect(),
+        mib: shard.mib,
+        ..Assignment::alone(if step.hands_over {
+            step.to
+        } else {
+            shard.leader
+        })
+    }
+}

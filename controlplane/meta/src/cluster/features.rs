@@ -1,0 +1,32 @@
+//! Features that wait until every broker has them. A new cluster starts with those of its first brokers.
+
+use std::collections::BTreeSet;
+
+use super::Cluster;
+use crate::event::Event;
+
+/// Brokers can hand a shard over, and can read the events of moves and drains.
+pub(super) const SHARD_MOVES: &str = "shard_moves";
+
+/// The features of this release. A name is never taken back.
+pub const FEATURES: [&str; 1] = [SHARD_MOVES];
+
+impl Cluster {
+    /// The features in use. A broker that lacks one cannot register.
+    #[must_use]
+    pub const fn enabled_features(&self) -> &BTreeSet<String> {
+        &self.features
+    }
+
+    /// The features that every broker has. Brokers that are down count too, because they must be able to return.
+    #[must_use]
+    pub fn supported_features(&self) -> BTreeSet<String> {
+        let sets = self.holders().map(|broker| broker.features.clone());
+        sets.reduce(|all, one| &all & &one).unwrap_or_default()
+    }
+
+    pub(super) fn finalize(&self, wanted: &BTreeSet<String>) -> Option<Event> {
+        let features = Vec::from_iter(&(&self.supported_features() & wanted) - &self.features);
+        (!features.is_empty()).then_some(Event::FeaturesEnabled { features })
+    }
+}

@@ -1,0 +1,126 @@
+//! Grants brokers' requests about their shards.
+
+use std::collections::BTreeMap;
+
+use super::{Assigned, Assignment, BrokerId, Cluster, ShardChange, ShardRequest};
+use crate::limits::REPLICATION_FACTOR_MAX;
+
+impl Cluster {
+    pub(super) fn grant_all(&self, broker: BrokerId, requests: &[ShardRequest]) -> Vec<Assigned> {
+        let mut granted = BTreeMap::<_, BTreeMap<_, Assignment>>::new();
+        for request in requests {
+            let placement = self.placement(&request.resource);
+            let placement =
+                placement.filter(|placement| placement.incarnation == request.incarnation);
+            let Some(stored) =
+                placement.and_then(|placement| placement.shards.get(request.shard.0 as usize))
+            else {
+                continue;
+            };
+            let shards = granted
+                .entry((&request.resource, request.incarnation))
+                .or_default();
+            // A request sees what the earlier ones for its shard have changed.
+            let current = shards.get(&request.shard).unwrap_or(stored);
+            if let Some(next) = self
+                .grant(broker, request, current)
+                .filter(|next| next != current)
+            {
+                shards.insert(request.shard, next);
+            }
+        }
+        granted
+            .into_iter()
+            .filter(|(_, shards)| !shards.is_empty())
+            .map(|((resource, incarnation), shards)| Assigned {
+                resource: resource.clone(),
+                incarnation,
+                shards: shards.into_iter().collect(),
+            })
+            .collect()
+    }
+
+    fn grant(
+        &self,
+        broker: BrokerId,
+        request: &ShardRequest,
+        current: &Assignment,
+    ) -> Option<Assignment> {
+        let mut shard = current.clone();
+        match &request.change {
+            ShardChange::Recall {
+                leader,
+                replicas,
+                joining,
+            } => {
+                shard.generation = request.generation;
+                shard.leader = *leader;
+                shard.replicas.clone_from(replicas);
+                shard.joining.clone_from(joining);
+                return recall(shard, current);
+            }
+            _ if (shard.generation, shard.leader) != (request.generation, broker) => return None,
+            ShardChange::NewGeneration { above } => {
+                shard.generation = shard.generation.max(*above).next()?
+            }
+            ShardChange::Seated if shard.joining.is_empty() => return None,
+            ShardChange::Seated => shard.replicas = std::mem::take(&mut shard.joining),
+            ShardChange::Resign => {
+                // Round robin, so that two broken replicas do not hand the shard back and forth.
+                let others = shard
+                    .replicas
+                    .iter()
+                    .copied()
+                    .filter(|id| *id != broker && self.is_live(*id));
+                shard.set_leader(others.min_by_key(|id| (*id < broker, *id))?);
+                return shard.after(current);
+            }
+            ShardChange::HandOver { to }
+                if *to != broker && shard.replicas.contains(to) && self.is_live(*to) =>
+            {
+                shard.set_leader(*to);
+                // The old leader starts to leave the set in the same generation, which saves a pause.
+                self.advance(&mut shard);
+                return shard.after(current);
+            }
+            ShardChange::HandOver { .. } => return None,
+            ShardChange::Copied { percent } => {
+                shard.moving.as_mut()?.copied_percent = (*percent).min(100)
+            }
+            ShardChange::Measured { mib } => shard.mib = *mib,
+        }
+        Some(shard)
+    }
+}
+
+/// Takes an assignment that a broker remembers, if it is well formed and newer than the current one.
+fn recall(mut recalled: Assignment, current: &Assignment) -> Option<Assignment> {
+    for set in [&mut recalled.replicas, &mut recalled.joining] {
+        set.sort_unstable();
+        set.dedup();
+        // A move adds one replica for a while.
+        if set.len() > REPLICATION_FACTOR_MAX as usize + 1 {
+            return None;
+        }
+    }
+    if !recalled.replicas.contains(&recalled.leader) || recalled.generation < current.generation {
+        return None;
+    }
+    recalled.set_leader(recalled.leader);
+    recalled.moving = None;
+    if recalled.generation > current.generation {
+        return Some(recalled);
+    }
+    // Within a generation, one broker may have seen the seating and another not.
+    if recalled.leader == current.leader
+        && recalled.replicas == current.joining
+        && recalled.joining.is_empty()
+    {
+        return Some(recalled);
+    }
+    if recalled.replicas == current.replicas || recalled.joining == current.replicas {
+        return None;
+    }
+    // The restored ledger gave this generation out again, with another set.
+    recalled.after(current)
+}

@@ -1,0 +1,194 @@
+//! The steps of one move.
+//!
+//! ```text
+//! a follower's copy   swap it for the destination in one change of the set
+//! leadership          name a successor; the leader hands over
+//! the leader's copy   add the destination, hand over, drop the old leader
+//! ```
+//!
+//! Each step follows from the stored assignment, so any instance of the control plane can take the next one.
+
+use felix_model::{NodeId, ShardIndex};
+use serde::{Deserialize, Serialize};
+
+use super::features::SHARD_MOVES;
+use super::{Assigned, Assignment, BrokerId, Cluster, ClusterConflict, ResourceId};
+use crate::catalogue::Catalogue;
+use crate::decide::Refused;
+
+/// A shard's copy or leadership on its way to another broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// The destination.
+    pub to: BrokerId,
+    /// The broker that gives up its copy; `None` if only leadership moves.
+    pub replaces: Option<BrokerId>,
+    /// Whether the destination has yet to become the leader.
+    pub hands_over: bool,
+    /// Why it was started.
+    pub reason: MoveReason,
+    /// How much the destination has received, as the leader last reported it.
+    pub copied_percent: u8,
+}
+
+/// Why a shard moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoveReason {
+    /// An operator asked for it.
+    Operator,
+    /// Its broker is being emptied.
+    Drain,
+    /// The load is uneven.
+    Balance,
+    /// Its broker is lost.
+    Restore,
+}
+
+impl Move {
+    /// Moves the part that `from` has in a shard. If `to` holds a copy already, only leadership moves.
+    pub(super) fn new(
+        shard: &Assignment,
+        from: BrokerId,
+        to: BrokerId,
+        reason: MoveReason,
+    ) -> Self {
+        Self {
+            to,
+            replaces: (!shard.replicas.contains(&to)).then_some(from),
+            hands_over: from == shard.leader,
+            reason,
+            copied_percent: 0,
+        }
+    }
+}
+
+impl Catalogue {
+    pub(super) fn move_shard(
+        &self,
+        resource: &ResourceId,
+        index: ShardIndex,
+        name: &NodeId,
+    ) -> Result<Vec<Assigned>, Refused> {
+        let cluster = &self.cluster;
+        let (shard, to) = (
+            cluster.find_shard(resource, index)?,
+            cluster.find_broker(name)?,
+        );
+        cluster.check_may_move()?;
+        if shard.moving.is_some() || !shard.joining.is_empty() {
+            return Err(ClusterConflict::AlreadyMoving.into());
+        }
+        if to.id == shard.leader {
+            return Err(ClusterConflict::AlreadyLeader(name.clone()).into());
+        }
+        if !to.is_eligible() {
+            return Err(ClusterConflict::DestinationNotLive(name.clone()).into());
+        }
+        if !cluster.can_move(shard) {
+            return Err(ClusterConflict::LeaderUnavailable.into());
+        }
+        let started = self.start_move(
+            resource,
+            shard,
+            Move::new(shard, shard.leader, to.id, MoveReason::Operator),
+        );
+        Ok(cluster.list(resource, started.map(|next| (index, next))))
+    }
+
+    /// The assignment after the first step. A shard in memory has nothing to copy, and restarts empty at once.
+    pub(super) fn start_move(
+        &self,
+        resource: &ResourceId,
+        shard: &Assignment,
+        step: Move,
+    ) -> Option<Assignment> {
+        if !self.demand(resource)?.durable {
+            return Assignment::alone(step.to).after(shard);
+        }
+        let mut next = Assignment {
+            moving: Some(step),
+            ..shard.clone()
+        };
+        self.cluster.advance(&mut next);
+        next.after(shard)
+    }
+}
+
+impl Cluster {
+    pub(super) fn check_may_move(&self) -> Result<(), ClusterConflict> {
+        if self.status.recovering {
+            return Err(ClusterConflict::Recovering);
+        }
+        if !self.features.contains(SHARD_MOVES) {
+            return Err(ClusterConflict::NotFinalized(SHARD_MOVES));
+        }
+        Ok(())
+    }
+
+    /// Whether a shard is served and no change of it is under way.
+    pub(super) fn can_move(&self, shard: &Assignment) -> bool {
+        shard.moving.is_none()
+            && shard.joining.is_empty()
+            && self.is_live(shard.leader)
+            && self.has_majority(&shard.replicas)
+    }
+
+    /// Takes the next step of a shard's move, or ends a move that is done or cannot go on.
+    pub(super) fn advance(&self, shard: &mut Assignment) {
+        shard.successor = None;
+        let Some(mut step) = shard.moving.take() else {
+            return;
+        };
+        step.hands_over &= shard.leader != step.to;
+        let stays =
+            |id: &BrokerId| *id != step.to && (step.hands_over || Some(*id) != step.replaces);
+        let mut next: Vec<_> = shard
+            .replicas
+            .iter()
+            .copied()
+            .filter(stays)
+            .chain([step.to])
+            .collect();
+        next.sort_unstable();
+        shard.joining.clear();
+        if !self.is_eligible(step.to) || !next.contains(&shard.leader) || !self.has_majority(&next)
+        {
+            // The planner drops a surplus copy.
+            return;
+        }
+        if next != shard.replicas {
+            shard.joining = next;
+            shard.moving = Some(step);
+        } else if step.hands_over {
+            shard.successor = Some(step.to);
+            shard.moving = Some(step);
+        }
+    }
+
+    pub(super) fn cancel_move(
+        &self,
+        resource: &ResourceId,
+        index: ShardIndex,
+    ) -> Result<Vec<Assigned>, Refused> {
+        let shard = self.find_shard(resource, index)?;
+        let has_arrived = |step: &Move| {
+            step.to == shard.leader || (!step.hands_over && shard.replicas.contains(&step.to))
+        };
+        let step = shard
+            .moving
+            .filter(|step| !has_arrived(step))
+            .ok_or(ClusterConflict::NotMoving)?;
+        let mut next = Assignment {
+            joining: Vec::new(),
+            successor: None,
+            moving: None,
+            ..shard.clone()
+        };
+        if step.replaces.is_some() && shard.replicas.contains(&step.to) {
+            next.joining
+                .extend(shard.replicas.iter().filter(|id| **id != step.to));
+        }
+        Ok(self.list(resource, next.after(shard).map(|next| (index, next))))
+    }
+}

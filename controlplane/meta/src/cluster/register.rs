@@ -1,0 +1,97 @@
+//! Registers brokers and gives them their ids.
+
+use felix_model::NodeId;
+
+use super::{
+    BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterConflict, Registration,
+};
+use crate::catalogue::Catalogue;
+use crate::check;
+use crate::decide::{Conflict, Refused, room};
+use crate::event::Event;
+use crate::limits::{BROKER_ID_CLAIMED_MAX, BROKERS_MAX};
+
+impl Catalogue {
+    pub(super) fn register(&self, registration: &Registration) -> Result<Option<Event>, Refused> {
+        let Registration { spec, features, .. } = registration;
+        check::broker(spec)?;
+        check::features(features)?;
+        if let Some(feature) = self.cluster.features.difference(features).next() {
+            return Err(ClusterConflict::BrokerTooOld(feature.clone()).into());
+        }
+        let id = self.cluster.id_for(registration)?;
+        let mode = self
+            .cluster
+            .broker(id)
+            .map(|known| known.mode)
+            .unwrap_or_default();
+        if mode == BrokerMode::Removed {
+            return Err(ClusterConflict::Removed(spec.node_id.clone()).into());
+        }
+        let broker = BrokerRecord {
+            id,
+            mode,
+            features: features.clone(),
+            spec: spec.clone(),
+            state: BrokerState::Live,
+        };
+        // An empty broker must not serve streams whose records lie on a standalone broker that has yet to register.
+        let has_data = || {
+            self.streams().any(|stream| stream.durable) || self.caches().any(|cache| cache.durable)
+        };
+        let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
+        let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
+        Ok(changed.then_some(Event::BrokerRegistered {
+            broker,
+            founder,
+            assigned: Vec::new(),
+        }))
+    }
+}
+
+impl Cluster {
+    /// The id that this name and disk had before, or a new one.
+    fn id_for(&self, registration: &Registration) -> Result<BrokerId, Refused> {
+        let spec = &registration.spec;
+        let same = |known: &&BrokerRecord| {
+            known.spec.node_id == spec.node_id
+                && known.spec.disk_id == spec.disk_id
+                && known.spec.fingerprint == spec.fingerprint
+        };
+        for other in self.brokers() {
+            let node_id = other.spec.node_id.clone();
+            let same_disk = other.spec.disk_id == spec.disk_id;
+            if node_id == spec.node_id && !same(&other) && other.is_live() {
+                return Err(Conflict::BrokerNameInUse { node_id }.into());
+            }
+            if node_id != spec.node_id && (same_disk || other.spec.fingerprint == spec.fingerprint)
+            {
+                return Err(Conflict::BrokerCopied { node_id }.into());
+            }
+        }
+        if let Some(known) = self.brokers.values().find(same) {
+            return Ok(known.id);
+        }
+        room("brokers", self.brokers.len(), BROKERS_MAX)?;
+        let is_free = |id: &BrokerId| {
+            (1..=BROKER_ID_CLAIMED_MAX).contains(&id.0) && self.broker(*id).is_none()
+        };
+        Ok(registration
+            .broker_id
+            .filter(is_free)
+            .unwrap_or_else(|| BrokerId(self.last_id() + 1)))
+    }
+
+    pub(super) fn adopt(&self, name: &NodeId) -> Result<Option<Event>, Refused> {
+        let broker = self.find_broker(name)?.clone();
+        match self.founder {
+            None => Ok(Some(Event::BrokerRegistered {
+                broker,
+                founder: true,
+                assigned: Vec::new(),
+            })),
+            Some((founder, _)) if founder == broker.id => Ok(None),
+            Some(_) => Err(Conflict::AlreadyAssigned.into()),
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! A ledger that is restored from a backup, under brokers that know more.
+
+use felix_meta::{Position, Registration};
+
+use super::*;
+
+#[test]
+fn brokers_bring_back_the_newest_assignment_in_any_order() {
+    let (open, seated) = (
+        assignment(7, 2, &[1, 2, 3], &[2, 3, 4]),
+        assignment(7, 2, &[2, 3, 4], &[]),
+    );
+    let older = assignment(5, 1, &[1, 2, 3], &[]);
+    for order in [
+        [&older, &open, &seated],
+        [&seated, &open, &older],
+        [&open, &seated, &open],
+    ] {
+        let mut world = restored();
+        order
+            .into_iter()
+            .for_each(|known| recall(&mut world, known));
+        world.down(2);
+        world.settle();
+        assert_eq!(
+            world.shard(),
+            seated,
+            "nothing is assigned during the recovery"
+        );
+        world.cluster(ClusterCommand::EndRecovery).unwrap();
+        world.cluster(ClusterCommand::Repair).unwrap();
+        assert_eq!(
+            (world.shard().generation, world.shard().leader),
+            (Generation(8), BrokerId(3))
+        );
+    }
+}
+
+#[test]
+fn a_malformed_recall_changes_nothing() {
+    let mut world = restored();
+    let before = world.shard();
+    recall(&mut world, &assignment(9, 1, &[], &[]));
+    recall(&mut world, &assignment(9, 1, &[2, 3], &[]));
+    recall(
+        &mut world,
+        &assignment(9, 1, &[1, 2, 3, 4, 5, 6, 7, 8, 9], &[]),
+    );
+    assert_eq!(world.shard(), before);
+}
+
+#[test]
+fn a_forgotten_broker_gets_its_id_back_and_no_new_broker_takes_it() {
+    let mut world = restored();
+    world.register(broker(9)).unwrap();
+    for (n, claimed) in [(5, 4), (6, 1)] {
+        let registration = Registration {
+            broker_id: Some(BrokerId(claimed)),
+            ..broker(n).into()
+        };
+        world
+            .cluster(ClusterCommand::Register(registration))
+            .unwrap();
+    }
+    let id = |name| world.0.cluster().broker_named(name).unwrap().id.0;
+    assert_eq!([id("b9"), id("b5"), id("b6"), id("b1")], [104, 4, 105, 1]);
+}
+
+#[test]
+fn a_forgotten_stream_is_not_deleted_and_its_incarnation_is_not_used_again() {
+    let (mut original, mut world) = (backup(), restored());
+    let incarnation = |world: &World, name| world.0.stream("t", "ns", name).unwrap().incarnation;
+    original.create("other", 1, 1).unwrap();
+    original.create("later", 1, 1).unwrap();
+    world.create("later", 1, 1).unwrap();
+    let (forgotten, new) = (
+        incarnation(&original, "later"),
+        incarnation(&world, "later"),
+    );
+    assert!(new > forgotten);
+    world
+        .run(&Command::DeleteTenant("t".parse().unwrap()))
+        .unwrap();
+    let deleted = [forgotten, new].map(|incarnation| {
+        world
+            .0
+            .cluster()
+            .was_deleted(&resource("later"), incarnation)
+    });
+    assert_eq!(deleted, [false, true]);
+}
+
+fn backup() -> World {
+    let mut world = World::new(3);
+    world.create("s", 1, 3).unwrap();
+    world.settle();
+    world
+}
+
+fn restored() -> World {
+    let mut world = backup();
+    let seen = Position {
+        epoch: 0,
+        revision: felix_meta::Revision(1000),
+    };
+    world
+        .cluster(ClusterCommand::Restored {
+            seen,
+            now: TimeMs(1_800_000_000_000),
+        })
+        .unwrap();
+    world
+}
+
+fn recall(world: &mut World, known: &Assignment) {
+    let change = ShardChange::Recall {
+        leader: known.leader,
+        replicas: known.replicas.clone(),
+        joining: known.joining.clone(),
+    };
+    world.ask(3, known.generation.0, change);
+}

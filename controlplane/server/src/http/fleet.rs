@@ -1,0 +1,124 @@
+//! Routes for the features that wait until every broker is upgraded.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use felix_auth::{Action, Resource};
+use felix_meta::{Cluster, ClusterCommand, Command};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::caller::Ticket;
+use super::error::Refusal;
+use crate::app::App;
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Options {
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// The features that every broker has, and those in use. Needs `node.view` over the cluster.
+#[utoipa::path(get, path = "/v1/fleet/features", tag = "nodes",
+    responses((status = 200, body = Object, description = "supported, enabled, serving_nodes")))]
+pub(crate) async fn features(
+    State(app): State<App>,
+    ticket: Ticket,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    let catalogue = app.authority.catalogue();
+    let cluster = catalogue.cluster();
+    Ok(Json(json!({
+        "supported": cluster.supported_features(), "enabled": cluster.enabled_features(), "serving_nodes": serving(cluster),
+    })))
+}
+
+/// Enables every feature that all brokers have. Older brokers cannot join afterwards. `lacking` names the brokers that
+/// hold a feature back. Needs `node.manage` over the cluster.
+#[utoipa::path(post, path = "/v1/fleet/finalize", tag = "nodes", params(("dry_run" = Option<bool>, Query)),
+    responses((status = 200, body = Object, description = "dry_run, enabled, newly_enabled, lacking")))]
+pub(crate) async fn finalize(
+    State(app): State<App>,
+    ticket: Ticket,
+    options: Result<Query<Options>, QueryRejection>,
+) -> Result<Json<Value>, Refusal> {
+    let dry_run = admit(&app, &ticket, options).await?;
+    let before = app.authority.catalogue();
+    let cluster = before.cluster();
+    let new = &cluster.supported_features() - cluster.enabled_features();
+    let known = cluster.brokers().flat_map(|broker| broker.features.clone());
+    let known = known
+        .chain(felix_meta::FEATURES.map(String::from))
+        .collect();
+    let enabled = enable(&app, &new, dry_run).await?;
+    Ok(Json(
+        json!({ "dry_run": dry_run, "enabled": enabled, "newly_enabled": new, "lacking": lacking(cluster, &known) }),
+    ))
+}
+
+/// Enables one feature if all brokers have it. Needs `node.manage` over the cluster.
+#[utoipa::path(post, path = "/v1/fleet/features/{feature}/finalize", tag = "nodes",
+    params(("feature" = String, Path), ("dry_run" = Option<bool>, Query)),
+    responses((status = 200, body = Object, description = "feature, dry_run, enabled, would_enable, lacking, serving_nodes")))]
+pub(crate) async fn finalize_one(
+    State(app): State<App>,
+    Path(feature): Path<String>,
+    ticket: Ticket,
+    options: Result<Query<Options>, QueryRejection>,
+) -> Result<Json<Value>, Refusal> {
+    let dry_run = admit(&app, &ticket, options).await?;
+    let before = app.authority.catalogue();
+    let (cluster, wanted) = (before.cluster(), BTreeSet::from([feature.clone()]));
+    let enabled = enable(&app, &wanted, dry_run).await?;
+    Ok(Json(json!({
+        "feature": feature, "dry_run": dry_run, "enabled": enabled.contains(&feature),
+        "would_enable": cluster.supported_features().contains(&feature),
+        "lacking": lacking(cluster, &wanted), "serving_nodes": serving(cluster),
+    })))
+}
+
+/// Checks the caller, catches up with other instances, and returns whether this is a dry run.
+async fn admit(
+    app: &App,
+    ticket: &Ticket,
+    options: Result<Query<Options>, QueryRejection>,
+) -> Result<bool, Refusal> {
+    app.caller(ticket)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    let Query(options) = options.map_err(|error| Refusal::invalid(error.body_text()))?;
+    app.catch_up().await?;
+    Ok(options.dry_run)
+}
+
+/// Returns the features in use afterwards.
+async fn enable(
+    app: &App,
+    features: &BTreeSet<String>,
+    dry_run: bool,
+) -> Result<BTreeSet<String>, Refusal> {
+    if !dry_run {
+        app.authority
+            .submit(Command::Cluster(ClusterCommand::Finalize(features.clone())))
+            .await?;
+    }
+    Ok(app
+        .authority
+        .catalogue()
+        .cluster()
+        .enabled_features()
+        .clone())
+}
+
+fn lacking<'a>(cluster: &'a Cluster, features: &BTreeSet<String>) -> Vec<&'a str> {
+    let behind = cluster
+        .brokers()
+        .filter(|broker| !broker.features.is_superset(features));
+    behind.map(|broker| broker.spec.node_id.as_str()).collect()
+}
+
+fn serving(cluster: &Cluster) -> usize {
+    cluster.brokers().filter(|broker| broker.is_live()).count()
+}

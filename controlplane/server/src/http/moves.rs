@@ -1,0 +1,189 @@
+//! Routes that list, start and cancel moves of shards.
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use felix_auth::{Action, Resource};
+use felix_meta::{
+    Assignment, Cluster, ClusterCommand, Command, Decision, Event, Move, MoveReason, ResourceId,
+};
+use felix_model::ShardIndex;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::assignments::{item, label, with_key};
+use super::body::{Raw, name};
+use super::caller::Ticket;
+use super::error::Refusal;
+use crate::app::App;
+
+/// The moves in progress. Needs `node.view` over the cluster.
+#[utoipa::path(get, path = "/v1/shard-moves", tag = "nodes", operation_id = "list_moves",
+    responses((status = 200, body = Object, description = "paused, rebalancing, recovering, items")))]
+pub(crate) async fn list(State(app): State<App>, ticket: Ticket) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    let catalogue = app.authority.catalogue();
+    let (cluster, status) = (catalogue.cluster(), catalogue.cluster().status());
+    let items: Vec<Value> = cluster
+        .shards()
+        .filter_map(|(resource, index, shard)| {
+            Some(with_key(
+                resource,
+                index,
+                progress(cluster, shard, shard.moving?),
+            ))
+        })
+        .collect();
+    Ok(Json(json!({
+        "paused": status.paused, "rebalancing": status.rebalancing, "recovering": status.recovering, "items": items,
+    })))
+}
+
+/// The body that starts a move.
+#[derive(Debug, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MoveSpec {
+    tenant_id: String,
+    namespace: String,
+    /// The name of the stream or cache.
+    stream: String,
+    /// `stream`, the default, or `cache`.
+    kind: Option<String>,
+    shard: u32,
+    /// The broker that shall lead the shard.
+    destination: String,
+    /// Only show the first step.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// Makes a broker a shard's leader. If it holds no copy, it takes over that of the old leader. Works while moves are
+/// paused. Needs `node.manage` over the cluster.
+#[utoipa::path(post, path = "/v1/shard-moves", tag = "nodes", operation_id = "start_move", request_body = MoveSpec,
+    responses((status = 200, body = Object, description = "step, assignment, dry_run")))]
+pub(crate) async fn start(
+    State(app): State<App>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    let spec: MoveSpec = body.read()?;
+    let resource = resource(
+        spec.kind.as_deref(),
+        [&spec.tenant_id, &spec.namespace, &spec.stream],
+    )?;
+    let command = ClusterCommand::Move(
+        resource,
+        ShardIndex(spec.shard),
+        name("destination", &spec.destination)?,
+    );
+    let event = if spec.dry_run {
+        match app
+            .authority
+            .catalogue()
+            .decide(&Command::Cluster(command))?
+        {
+            Decision::Change(event) => Some(event),
+            Decision::Unchanged => None,
+        }
+    } else {
+        submit(&app, command).await?
+    };
+    let (shard, assignment) = outcome(&app, event.as_ref())?;
+    let step = if shard.joining.is_empty() {
+        "fence"
+    } else {
+        "stage"
+    };
+    Ok(Json(
+        json!({ "step": step, "assignment": assignment, "dry_run": spec.dry_run }),
+    ))
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct KindQuery {
+    kind: Option<String>,
+}
+
+/// Takes a move back. A drain starts it again unless moves are paused. Needs `node.manage` over the cluster.
+#[utoipa::path(delete, path = "/v1/shard-moves/{tenant_id}/{namespace}/{name}/{shard}", tag = "nodes",
+    operation_id = "cancel_move",
+    params(("tenant_id" = String, Path), ("namespace" = String, Path), ("name" = String, Path), ("shard" = u32, Path),
+        ("kind" = Option<String>, Query)),
+    responses((status = 200, body = Object, description = "step, assignment")))]
+pub(crate) async fn cancel(
+    State(app): State<App>,
+    Path((tenant, namespace, name, shard)): Path<(String, String, String, String)>,
+    ticket: Ticket,
+    query: Result<Query<KindQuery>, QueryRejection>,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    let Query(query) = query.map_err(|error| Refusal::invalid(error.body_text()))?;
+    let resource = resource(query.kind.as_deref(), [&tenant, &namespace, &name])?;
+    let shard = shard
+        .parse()
+        .map_err(|_| Refusal::invalid("`shard` must be a number"))?;
+    let event = submit(
+        &app,
+        ClusterCommand::CancelMove(resource, ShardIndex(shard)),
+    )
+    .await?;
+    Ok(Json(
+        json!({ "step": "cancel", "assignment": outcome(&app, event.as_ref())?.1 }),
+    ))
+}
+
+async fn submit(app: &App, command: ClusterCommand) -> Result<Option<Event>, Refusal> {
+    let event = app.authority.submit(Command::Cluster(command)).await?;
+    app.placement_changed.notify_one();
+    Ok(event)
+}
+
+fn resource(
+    kind: Option<&str>,
+    [tenant, namespace, name]: [&str; 3],
+) -> Result<ResourceId, Refusal> {
+    let kind = kind.unwrap_or("stream");
+    ResourceId::try_from(format!("{kind}:{tenant}/{namespace}/{name}")).map_err(Refusal::invalid)
+}
+
+/// The one assignment that an event changes, and its JSON.
+fn outcome<'a>(app: &App, event: Option<&'a Event>) -> Result<(&'a Assignment, Value), Refusal> {
+    let assigned = event
+        .and_then(|event| event.assigned().first())
+        .ok_or_else(Refusal::internal)?;
+    let (index, shard) = assigned.shards.first().ok_or_else(Refusal::internal)?;
+    Ok((
+        shard,
+        item(
+            app.authority.catalogue().cluster(),
+            &assigned.resource,
+            *index,
+            shard,
+        ),
+    ))
+}
+
+fn progress(cluster: &Cluster, shard: &Assignment, step: Move) -> Value {
+    let caught_up = shard.replicas.contains(&step.to);
+    let name = match step.reason {
+        _ if shard.successor.is_some() => "fenced",
+        _ if step.hands_over => "staged",
+        MoveReason::Restore => "restoring",
+        MoveReason::Operator | MoveReason::Drain | MoveReason::Balance => "replacing",
+    };
+    json!({
+        "leader": label(cluster, shard.leader),
+        "destination": label(cluster, step.to),
+        "replacing": step.replaces.map(|id| label(cluster, id)),
+        "step": name,
+        "reason": step.reason,
+        "generation": shard.generation,
+        "caught_up": caught_up,
+        "copied_percent": if caught_up { 100 } else { step.copied_percent },
+        "mib": shard.mib,
+    })
+}

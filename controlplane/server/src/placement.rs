@@ -1,0 +1,199 @@
+//! Keeps assignments in step with the brokers: repairs them, starts moves, and acts when a wait is over.
+//!
+//! Every instance runs this. The commands are decided on the newest state, so two instances cannot disagree.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_meta::{
+    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Command, Position,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::app::App;
+use crate::authority::WriteFailed;
+use crate::limits::{MOVE_PAUSE, REBALANCE_AFTER, RECOVERY_TIME, REPAIR_PAUSE};
+
+/// Runs until the control plane stops. It sleeps until the first broker registers.
+pub(crate) async fn run(app: App) {
+    let work = async {
+        let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
+        if app.authority.watch().wait_for(has_brokers).await.is_err() {
+            return;
+        }
+        let mut timers = Timers::new(Duration::from_millis(app.config.shard_restore_after_ms));
+        let (mut checked, mut began) = (Position::default(), Instant::now());
+        loop {
+            drop(timeout(REPAIR_PAUSE, app.placement_changed.notified()).await);
+            let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
+            let due = timers.advance(app.authority.catalogue().cluster(), elapsed);
+            if let Err(error) = step(&app, due, &mut checked).await {
+                tracing::debug!(%error, "assignments were not checked");
+            }
+            sleep(MOVE_PAUSE).await;
+        }
+    };
+    app.stopping.run_until_cancelled(work).await;
+}
+
+async fn step(
+    app: &App,
+    due: Vec<ClusterCommand>,
+    checked: &mut Position,
+) -> Result<(), WriteFailed> {
+    let submit = |command| app.authority.submit(Command::Cluster(command));
+    for command in due {
+        submit(command).await?;
+    }
+    let position = app.authority.catalogue().position();
+    if position != *checked {
+        let copies_max = app.config.shard_moves_max_concurrent.max(1);
+        let repaired = submit(ClusterCommand::Repair).await?;
+        if submit(ClusterCommand::StartMoves { copies_max })
+            .await?
+            .or(repaired)
+            .is_some()
+        {
+            app.placement_changed.notify_one();
+        }
+        *checked = position;
+    }
+    Ok(())
+}
+
+/// Counts how long things have been as they are. A restart begins anew, which only delays what follows.
+#[derive(Debug, Default)]
+struct Timers {
+    restore_after: Duration,
+    /// Each broker's state and mode, and for how long it has had them.
+    brokers: std::collections::BTreeMap<BrokerId, (BrokerState, BrokerMode, Duration)>,
+    recovering: Duration,
+    since_rebalance: Duration,
+}
+
+impl Timers {
+    fn new(restore_after: Duration) -> Self {
+        Self {
+            restore_after,
+            ..Self::default()
+        }
+    }
+
+    /// The commands that are due after some more time.
+    fn advance(&mut self, cluster: &Cluster, elapsed: Duration) -> Vec<ClusterCommand> {
+        // A longer time means that this process stalled, and brokers had no chance to reach it.
+        let elapsed = elapsed.min(2 * REPAIR_PAUSE);
+        let (before, mut due) = (std::mem::take(&mut self.brokers), Vec::new());
+        self.since_rebalance += elapsed;
+        for broker in cluster.brokers() {
+            let same = before
+                .get(&broker.id)
+                .filter(|(state, mode, _)| (*state, *mode) == (broker.state, broker.mode));
+            let age = same.map_or(Duration::ZERO, |(.., age)| *age + elapsed);
+            self.brokers
+                .insert(broker.id, (broker.state, broker.mode, age));
+            self.since_rebalance = self.since_rebalance.min(age);
+            if broker.state == BrokerState::Down
+                && !self.restore_after.is_zero()
+                && age >= self.restore_after
+            {
+                due.push(ClusterCommand::MarkLost(broker.id));
+            }
+        }
+        let status = cluster.status();
+        // The first round does not count, because the recovery may have begun at its very end.
+        self.recovering = match (status.recovering, self.recovering.is_zero()) {
+            (false, _) => Duration::ZERO,
+            (true, true) => MOVE_PAUSE,
+            (true, false) => self.recovering + elapsed,
+        };
+        if self.recovering >= RECOVERY_TIME {
+            due.push(ClusterCommand::EndRecovery);
+        }
+        if self.since_rebalance >= REBALANCE_AFTER && !status.paused {
+            self.since_rebalance = Duration::ZERO;
+            due.push(ClusterCommand::Rebalance);
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_meta::Decision;
+
+    use super::*;
+
+    #[test]
+    fn a_broker_is_lost_only_after_the_wait_that_this_process_saw() {
+        let mut catalogue = with_broker();
+        run(&mut catalogue, ClusterCommand::MarkDown(BrokerId(1)));
+        let lost = ClusterCommand::MarkLost(BrokerId(1));
+        assert_eq!(
+            first_due(&catalogue, Duration::from_secs(60), REPAIR_PAUSE),
+            (20, lost.clone())
+        );
+        assert_eq!(
+            first_due(
+                &catalogue,
+                Duration::from_secs(60),
+                Duration::from_secs(3600)
+            ),
+            (10, lost)
+        );
+        assert_eq!(
+            first_due(&catalogue, Duration::ZERO, REPAIR_PAUSE),
+            (100, ClusterCommand::Rebalance)
+        );
+    }
+
+    #[test]
+    fn a_recovery_ends_after_its_time() {
+        let mut catalogue = with_broker();
+        let seen = Position {
+            epoch: 1,
+            ..Position::default()
+        };
+        run(
+            &mut catalogue,
+            ClusterCommand::Restored {
+                seen,
+                now: felix_model::TimeMs(5),
+            },
+        );
+        assert_eq!(
+            first_due(&catalogue, Duration::ZERO, REPAIR_PAUSE),
+            (4, ClusterCommand::EndRecovery)
+        );
+    }
+
+    fn first_due(
+        catalogue: &Catalogue,
+        restore_after: Duration,
+        round: Duration,
+    ) -> (u32, ClusterCommand) {
+        let mut timers = Timers::new(restore_after);
+        (0..1000)
+            .find_map(|n| Some((n, timers.advance(catalogue.cluster(), round).pop()?)))
+            .unwrap()
+    }
+
+    fn with_broker() -> Catalogue {
+        let body = serde_json::json!({
+            "node_id": "b", "client_addr": "b:1", "advertise_addr": "b:2", "disk_id": "d", "fingerprint": "0".repeat(64),
+        });
+        let mut catalogue = Catalogue::default();
+        run(
+            &mut catalogue,
+            ClusterCommand::Register(serde_json::from_value(body).unwrap()),
+        );
+        catalogue
+    }
+
+    fn run(catalogue: &mut Catalogue, command: ClusterCommand) {
+        let Ok(Decision::Change(event)) = catalogue.decide(&Command::Cluster(command)) else {
+            panic!("nothing changed");
+        };
+        catalogue.apply(&event);
+    }
+}
