@@ -14,6 +14,35 @@ pub enum BrokerCommand {
         /// The broker
         name: String,
     },
+    /// Move a broker's shards to other brokers, so that it can be stopped
+    #[command(after_help = "\
+Followers stay if there is no spare broker for them. In-memory streams and caches restart empty
+elsewhere. The broker stays drained, also after a restart, until `felixctl broker restore`.
+
+Examples:
+  felixctl broker drain dev-2 --wait")]
+    Drain {
+        /// The broker
+        name: String,
+        /// Show progress until the broker can be stopped
+        #[arg(long)]
+        wait: bool,
+    },
+    /// End a drain, so that the broker gets shards again
+    #[command(visible_alias = "undrain")]
+    Restore {
+        /// The broker
+        name: String,
+    },
+    /// Remove a drained or dead broker for good, and rebuild its replicas elsewhere
+    #[command(visible_alias = "rm")]
+    Remove {
+        /// The broker
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
     /// Give a broker the streams and caches that were created before the cluster
     #[command(after_help = "\
 A new cluster waits for the standalone broker that holds the existing data. Use this only if there
@@ -42,6 +71,40 @@ pub enum ShardCommand {
     /// Show the leader and replicas of one shard in a cluster
     #[command(visible_alias = "describe")]
     Info(ShardName),
+    /// Make another broker a shard's leader, copying the shard to it if needed
+    #[command(after_help = "\
+If the broker has no copy, it takes over that of the old leader. An in-memory shard restarts empty.
+
+Examples:
+  felixctl shard move orders --shard 2 --to dev-3 --wait")]
+    Move {
+        /// The shard.
+        #[command(flatten)]
+        shard: ShardName,
+        /// The destination
+        #[arg(long, value_name = "BROKER")]
+        to: String,
+        /// Show progress until the move has ended
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List the moves in progress
+    Moves,
+    /// Take back a shard's move
+    Cancel(ShardName),
+    /// Start no more moves for drains, lost brokers and rebalancing
+    Pause,
+    /// Let moves start again
+    Resume,
+    /// Spread leaders and bytes evenly over brokers and zones
+    Rebalance {
+        /// Show progress until the load is even
+        #[arg(long)]
+        wait: bool,
+        /// Only list the moves that would start
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
+    },
     /// Serve a shard from its live replicas when the others are gone for good
     Promote {
         /// The shard.

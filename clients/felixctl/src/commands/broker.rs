@@ -1,9 +1,10 @@
-//! `broker ls | info | adopt`: the brokers of a cluster.
+//! Lists, drains and removes the brokers of a cluster.
 
 use serde_json::{Value, json};
 
 use super::App;
-use crate::api::quote;
+use super::shard::wait_until;
+use crate::api::{Api, quote};
 use crate::cli::BrokerCommand;
 use crate::confirm;
 use crate::exit::Failure;
@@ -17,12 +18,13 @@ const INFO_FIELDS: &[Field] = &[
     Field::plain("zone"),
     Field::plain("leaders"),
     Field::plain("replicas"),
+    Field::plain("mib"),
     Field::plain("peer_address"),
     Field::plain("kafka_address"),
     Field::plain("disk_id"),
     Field::plain("fingerprint"),
 ];
-const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(7).0;
+const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(8).0;
 
 pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
     let api = app.controlplane(&app.settings()?).await?;
@@ -46,11 +48,28 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
             }
         }
         BrokerCommand::Info { name } => {
-            let broker = api.get(&format!("/v1/nodes/{}", quote(&name))).await?;
+            let broker = api.get(&path(&name)).await?;
             app.output.report(&Report::one(
                 "felixctl.broker.info/1",
                 INFO_FIELDS,
                 &row(&broker),
+            ))?;
+        }
+        BrokerCommand::Drain { name, wait } => drain(app, &api, &name, wait).await?,
+        BrokerCommand::Restore { name } => {
+            api.patch(&path(&name), &json!({ "lifecycle": "live" }))
+                .await?;
+            app.output.say(&format!("Broker {name} takes shards again. `felixctl shard rebalance` gives it its share now."))?;
+        }
+        BrokerCommand::Remove { name, yes } => {
+            confirm::destroy(
+                &format!("broker {name} and its replicas"),
+                &name,
+                yes.into(),
+            )?;
+            api.delete(&path(&name)).await?;
+            app.output.say(&format!(
+                "Broker {name} is removed. Once `felixctl shard ls` no longer names it, stop it and delete its data."
             ))?;
         }
         BrokerCommand::Adopt { name, yes } => {
@@ -59,14 +78,53 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
                 &name,
                 yes.into(),
             )?;
-            api.post(&format!("/v1/nodes/{}/adopt", quote(&name)), None)
-                .await?;
+            api.post(&format!("{}/adopt", path(&name)), None).await?;
             app.output.say(&format!(
                 "Broker {name} now holds the existing streams and caches."
             ))?;
         }
     }
     Ok(())
+}
+
+async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failure> {
+    api.post(&format!("{}/drain", path(name)), None).await?;
+    if !wait {
+        return Ok(app.output.say(&format!(
+            "Broker {name} is draining. `felixctl shard moves` shows the progress."
+        ))?);
+    }
+    let number =
+        |broker: &Value, pointer| broker.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
+    wait_until(app, api, async |_| {
+        let broker = api
+            .get(&format!("{}?consistency=linearizable", path(name)))
+            .await?;
+        if broker
+            .pointer("/node/status/lifecycle")
+            .is_some_and(|state| state == "live")
+        {
+            return Err(Failure::failed(format!(
+                "the drain of broker {name} was ended by `felixctl broker restore`"
+            )));
+        }
+        let left = number(&broker, "/placement/moves_left");
+        Ok((left > 0).then(|| format!("Shards left on {name}: {left}")))
+    })
+    .await?;
+    app.output
+        .say(&format!("Broker {name} is drained and can be stopped."))?;
+    let kept = number(&api.get(&path(name)).await?, "/placement/load/replicas");
+    if kept > 0 {
+        app.output.say(&format!(
+            "There is no spare broker for {kept} of its replicas. Those shards have one copy fewer while it is stopped."
+        ))?;
+    }
+    Ok(())
+}
+
+fn path(name: &str) -> String {
+    format!("/v1/nodes/{}", quote(name))
 }
 
 fn waits_for_data(broker: &Value) -> bool {
@@ -85,6 +143,7 @@ fn row(broker: &Value) -> Value {
         "zone": broker.pointer("/node/spec/zone"),
         "leaders": broker.pointer("/placement/load/leaders"),
         "replicas": broker.pointer("/placement/load/replicas"),
+        "mib": broker.pointer("/placement/load/mib"),
         "peer_address": broker.pointer("/node/spec/advertise_addr"),
         "kafka_address": broker.pointer("/node/spec/kafka_addr"),
         "disk_id": broker.pointer("/node/spec/disk_id"),

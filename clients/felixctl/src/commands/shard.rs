@@ -1,7 +1,10 @@
-//! `shard ls | info | promote`: the brokers of each shard in a cluster, or the logs of one broker.
+//! Shows, moves and promotes the shards of a cluster, or lists the logs of one broker.
+
+mod moves;
 
 use serde_json::{Value, json};
 
+pub(super) use self::moves::wait_until;
 use super::App;
 use crate::api::{Api, quote};
 use crate::cli::{ShardCommand, ShardName};
@@ -38,6 +41,7 @@ const ASSIGNMENT_FIELDS: &[Field] = &[
 
 pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure> {
     let settings = app.settings()?;
+    let api = async || app.controlplane(&settings).await;
     let report = match command {
         ShardCommand::Ls { stream, local } => {
             let wanted = |shard: &Value| {
@@ -68,9 +72,44 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             }
         }
         ShardCommand::Info(shard) => info(app, &settings, &shard).await?,
+        ShardCommand::Move { shard, to, wait } => {
+            let api = api().await?;
+            let started = moves::start(&api, &settings, &shard, &to).await?;
+            if wait {
+                moves::wait_for(app, &api, &started).await?;
+                if text(&assignment(app, &settings, &shard).await?, "leader") != to {
+                    return Err(Failure::failed(format!(
+                        "the move to {to} was cancelled or rolled back"
+                    ))
+                    .with_hint("`felixctl broker ls` shows whether a broker went down"));
+                }
+            }
+            info(app, &settings, &shard).await?
+        }
+        ShardCommand::Cancel(shard) => {
+            moves::cancel(&api().await?, &settings, &shard).await?;
+            info(app, &settings, &shard).await?
+        }
+        ShardCommand::Moves => return moves::show(app, &api().await?).await,
+        ShardCommand::Rebalance { dry_run: true, .. } => {
+            return moves::show_plan(app, &api().await?).await;
+        }
+        ShardCommand::Rebalance { wait, .. } => {
+            return moves::rebalance(app, &api().await?, wait).await;
+        }
+        ShardCommand::Pause => {
+            api().await?.post("/v1/placement/pause", None).await?;
+            return Ok(app
+                .output
+                .say("Moves are paused. Those in progress finish, and failover goes on.")?);
+        }
+        ShardCommand::Resume => {
+            api().await?.post("/v1/placement/resume", None).await?;
+            return Ok(app.output.say("Moves are resumed.")?);
+        }
         ShardCommand::Promote { shard, accept_loss } => {
             let body = json!({ "resource": resource(&settings, &shard)?, "shard": shard.shard, "accept_loss": accept_loss });
-            app.controlplane(&settings)
+            api()
                 .await?
                 .post("/v1/placement/promote", Some(&body))
                 .await?;
@@ -97,6 +136,15 @@ async fn logs(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
 }
 
 async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Report, Failure> {
+    let found = assignment(app, settings, shard).await?;
+    Ok(Report::one(
+        "felixctl.shard.info/1",
+        ASSIGNMENT_FIELDS,
+        &row(&found),
+    ))
+}
+
+async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result<Value, Failure> {
     let resource = resource(settings, shard)?;
     let path = format!(
         "{ASSIGNMENTS}?resource={}&limit={}",
@@ -104,7 +152,7 @@ async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Repor
         felix_meta::limits::SHARDS_MAX
     );
     let shards = app.controlplane(settings).await?.list_whole(&path).await?;
-    let found = shards.get(shard.shard as usize).ok_or_else(|| {
+    shards.into_iter().nth(shard.shard as usize).ok_or_else(|| {
         Failure::new(
             Exit::NotFound,
             format!(
@@ -113,12 +161,7 @@ async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Repor
             ),
         )
         .with_hint("`felixctl shard ls` lists the shards, also those of a standalone broker")
-    })?;
-    Ok(Report::one(
-        "felixctl.shard.info/1",
-        ASSIGNMENT_FIELDS,
-        &row(found),
-    ))
+    })
 }
 
 fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
@@ -146,14 +189,13 @@ fn row(assignment: &Value) -> Value {
         "unavailable"
     } else if live < replicas.len() {
         "degraded"
-    } else if joining.len() > 0 {
+    } else if joining.len() > 0 || assignment.get("successor").is_some() {
         "changing"
     } else {
         "ok"
     };
-    let name = ["tenant_id", "namespace", "stream"].map(|part| text(assignment, part));
     json!({
-        "stream": name.join("/"),
+        "stream": full_name(assignment),
         "kind": assignment.get("kind"),
         "shard": assignment.get("shard"),
         "state": state,
@@ -163,6 +205,12 @@ fn row(assignment: &Value) -> Value {
         "joining": joining.filter(|name| !replicas.contains(name)).collect::<Vec<_>>(),
         "down": down,
     })
+}
+
+fn full_name(shard: &Value) -> String {
+    ["tenant_id", "namespace", "stream"]
+        .map(|part| text(shard, part))
+        .join("/")
 }
 
 fn text<'a>(object: &'a Value, field: &str) -> &'a str {

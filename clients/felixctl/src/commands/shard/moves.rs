@@ -1,0 +1,201 @@
+//! Starts, lists and cancels moves of shards, and waits for them.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{full_name, list, resource, text};
+use crate::api::{Api, quote};
+use crate::cli::ShardName;
+use crate::commands::App;
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report};
+use crate::settings::Settings;
+
+const MOVES: &str = "/v1/shard-moves";
+const POLL: Duration = Duration::from_millis(250);
+
+const FIELDS: &[Field] = &[
+    Field::plain("stream"),
+    Field::plain("kind"),
+    Field::plain("shard"),
+    Field::plain("reason"),
+    Field::plain("replacing"),
+    Field::plain("destination"),
+    Field::plain("step"),
+    Field::plain("copied_percent"),
+    Field::plain("mib"),
+];
+
+/// Asks for a move. The answer shows the shard's assignment after the first step.
+pub(super) async fn start(
+    api: &Api,
+    settings: &Settings,
+    shard: &ShardName,
+    to: &str,
+) -> Result<Value, Failure> {
+    let [kind, tenant, namespace, name] = parts(settings, shard)?;
+    let body = json!({
+        "tenant_id": tenant, "namespace": namespace, "stream": name, "kind": kind, "shard": shard.shard, "destination": to,
+    });
+    api.post(MOVES, Some(&body)).await
+}
+
+pub(super) async fn cancel(
+    api: &Api,
+    settings: &Settings,
+    shard: &ShardName,
+) -> Result<(), Failure> {
+    let [kind, tenant, namespace, name] = parts(settings, shard)?.map(|part| quote(&part));
+    api.delete(&format!(
+        "{MOVES}/{tenant}/{namespace}/{name}/{}?kind={kind}",
+        shard.shard
+    ))
+    .await
+}
+
+pub(super) async fn show(app: &App, api: &Api) -> Result<(), Failure> {
+    let moves = api.get(MOVES).await?;
+    app.output.report(&Report::list(
+        "felixctl.shard.moves/1",
+        FIELDS,
+        list(&moves, "items").iter().map(row),
+    ))?;
+    held_up(&moves).map_or(Ok(()), |why| Ok(app.output.say(why)?))
+}
+
+pub(super) async fn show_plan(app: &App, api: &Api) -> Result<(), Failure> {
+    let plan = api.get("/v1/placement/plan").await?;
+    let rows = list(&plan, "items").iter().map(row);
+    Ok(app.output.report(&Report::list(
+        "felixctl.shard.plan/1",
+        FIELDS.split_at(6).0,
+        rows,
+    ))?)
+}
+
+pub(super) async fn rebalance(app: &App, api: &Api, wait: bool) -> Result<(), Failure> {
+    let is_rebalancing = |status: &Value| status.get("rebalancing") == Some(&Value::Bool(true));
+    let status = api.post("/v1/placement/rebalance", None).await?;
+    if wait {
+        wait_until(app, api, async |moves| {
+            Ok(is_rebalancing(moves).then(|| "Rebalancing".to_owned()))
+        })
+        .await?;
+    }
+    let outcome = match held_up(&status) {
+        _ if wait || !is_rebalancing(&status) => "The load is even.",
+        Some(why) => why,
+        None => "Rebalancing. `felixctl shard moves` shows the progress.",
+    };
+    Ok(app.output.say(outcome)?)
+}
+
+/// Waits until the move that `started` answered has ended, one way or the other.
+pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<(), Failure> {
+    let key = |shard: &Value| {
+        (
+            full_name(shard),
+            shard.get("kind").cloned(),
+            shard.get("shard").cloned(),
+        )
+    };
+    let wanted = started.get("assignment").map(key);
+    let is_listed = |moves: &Value| {
+        list(moves, "items")
+            .iter()
+            .any(|item| Some(key(item)) == wanted)
+    };
+    wait_until(app, api, async |moves| {
+        Ok(is_listed(moves).then(|| "Moving".to_owned()))
+    })
+    .await
+}
+
+/// Reports progress until `left`, which is given the list of moves, has nothing to say. The control plane may restart meanwhile.
+pub(in crate::commands) async fn wait_until(
+    app: &App,
+    api: &Api,
+    left: impl AsyncFn(&Value) -> Result<Option<String>, Failure>,
+) -> Result<(), Failure> {
+    let mut shown = String::new();
+    loop {
+        let look = async {
+            let moves = api
+                .get(&format!("{MOVES}?consistency=linearizable"))
+                .await?;
+            Ok::<_, Failure>(
+                left(&moves)
+                    .await?
+                    .map(|left| format!("{left}. {}", progress(&moves))),
+            )
+        };
+        let line = match look.await {
+            Ok(None) => return Ok(()),
+            Ok(Some(line)) => line,
+            Err(failure) if failure.exit == Exit::Unavailable => {
+                "Waiting for the control plane.".to_owned()
+            }
+            Err(failure) => return Err(failure),
+        };
+        if line != shown {
+            app.output.note(&line);
+            shown = line;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn progress(moves: &Value) -> String {
+    let items = list(moves, "items");
+    let percent = |item: &Value| {
+        item.get("copied_percent")
+            .and_then(Value::as_u64)
+            .unwrap_or(0)
+    };
+    match items
+        .iter()
+        .map(percent)
+        .sum::<u64>()
+        .checked_div(items.len() as u64)
+    {
+        Some(percent) => format!("In progress: {}, {percent} % copied.", items.len()),
+        None => held_up(moves).unwrap_or_default().to_owned(),
+    }
+}
+
+/// Why no move starts by itself, if that is so.
+fn held_up(status: &Value) -> Option<&'static str> {
+    let reasons = [
+        ("paused", "Moves are paused until `felixctl shard resume`."),
+        (
+            "recovering",
+            "The control plane was restored, and is learning the assignments from the brokers.",
+        ),
+    ];
+    let found = reasons
+        .into_iter()
+        .find(|(field, _)| status.get(field) == Some(&Value::Bool(true)));
+    found.map(|(_, why)| why)
+}
+
+fn parts(settings: &Settings, shard: &ShardName) -> Result<[String; 4], Failure> {
+    let id =
+        felix_meta::ResourceId::try_from(resource(settings, shard)?).map_err(Failure::usage)?;
+    Ok(id.parts().map(str::to_owned))
+}
+
+fn row(item: &Value) -> Value {
+    let mut row = item.clone();
+    if let Some(fields) = row.as_object_mut() {
+        fields.insert("stream".into(), full_name(item).into());
+        // The API's names for the steps are fixed by other tools.
+        let step = match text(item, "step") {
+            "fenced" => "handing over",
+            _ if item.get("caught_up") == Some(&Value::Bool(true)) => "finishing",
+            _ => "copying",
+        };
+        fields.insert("step".into(), step.into());
+    }
+    row
+}
