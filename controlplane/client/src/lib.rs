@@ -13,6 +13,7 @@
 mod api;
 mod bootstrap;
 mod call;
+mod cluster_status;
 mod credential;
 mod exchange;
 mod follower;

@@ -10,6 +10,7 @@ use axum::http::{Extensions, HeaderMap, HeaderName, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use felix_client::Client;
+use felix_controlplane_client::Api;
 use felix_process::Slot;
 
 use super::limits::{BODY_BYTES, CALLS, LIVES};
@@ -45,6 +46,14 @@ impl Caller {
     /// Brokers, asked in his name.
     pub(super) async fn client(&self, namespace: &str) -> Result<Client, Refusal> {
         self.person.client(&self.app, namespace).await
+    }
+
+    /// The control plane, called with the caller's token.
+    pub(super) async fn api(&self) -> Result<Api, Refusal> {
+        let message =
+            "this needs a role at the control plane, and a sign-in rather than a pasted token";
+        let api = self.person.api(&self.app.console).await?;
+        api.ok_or_else(|| Refusal::forbidden("forbidden", message))
     }
 }
 
@@ -105,7 +114,7 @@ async fn person(parts: &Parts, app: &App) -> Result<Arc<Person>, Refusal> {
         Some(token) => Credential::Token(token),
         None => Credential::Session(
             session_of(&parts.headers)
-                .ok_or_else(|| Refusal::signed_out("nobody is signed in here"))?,
+                .ok_or_else(|| Refusal::signed_out("you are not signed in"))?,
         ),
     };
     let seen = seen(app, &parts.headers, &parts.extensions);
@@ -154,7 +163,8 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
     }
     .map_err(foreign)?;
     if !app.config.console_writes {
-        let message = "this gateway's console shows and does not change (console_writes)";
+        let message =
+            "this console is read-only; set console_writes on the gateway to allow changes";
         return Err(Refusal::forbidden("read_only", message));
     }
     Ok(())

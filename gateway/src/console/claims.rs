@@ -42,7 +42,7 @@ impl Claims {
     /// # Errors
     /// When it is none.
     pub(super) fn read(token: &str) -> Result<Self, Refusal> {
-        let none = || Refusal::signed_out("what was sent is not a token of this platform");
+        let none = || Refusal::signed_out("this is not a Felix token");
         let body = token
             .split('.')
             .nth(1)

@@ -129,7 +129,7 @@ pub(super) async fn put(
         (Some(version), false) => Condition::Version(version),
         (None, true) => Condition::Absent,
         (Some(_), true) | (None, false) => {
-            let message = "say if_version or if_absent: what was not seen is not overwritten here";
+            let message = "set if_version or if_absent, so that no newer value is overwritten";
             return Err(Refusal::invalid(message));
         }
     };
@@ -148,7 +148,7 @@ pub(super) async fn delete(
 ) -> Result<Json<Stored>, Refusal> {
     let Some(version) = wanted.if_version else {
         return Err(Refusal::invalid(
-            "say if_version: what was not seen is not removed here",
+            "set if_version, so that no newer value is removed",
         ));
     };
     let cache = caller.client(&namespace).await?.cache(&cache)?;

@@ -37,6 +37,15 @@ pub(super) struct Group {
     pub(super) shards: Vec<Standing>,
 }
 
+/// One worker of a group.
+#[derive(Debug, Serialize)]
+pub(super) struct Member {
+    name: String,
+    shards: Vec<u32>,
+    /// The time since its last heartbeat.
+    last_seen_ms: u64,
+}
+
 /// Which groups.
 #[derive(Debug, Deserialize)]
 pub(super) struct Wanted {
@@ -120,6 +129,20 @@ pub(super) async fn one(
 ) -> Result<Json<Group>, Refusal> {
     let client = caller.client(&namespace).await?;
     look(&client, &stream, &group).await.map(Json)
+}
+
+/// The workers that send heartbeats to a group.
+pub(super) async fn members(
+    caller: Caller,
+    Path((namespace, stream, group)): Path<(String, String, String)>,
+) -> Result<Json<Listing<Member>>, Refusal> {
+    let group = caller.client(&namespace).await?.group(&stream, &group)?;
+    let members = group.members().await?.into_iter().map(|member| Member {
+        name: member.name,
+        shards: member.shards,
+        last_seen_ms: u64::try_from(member.last_seen.as_millis()).unwrap_or(u64::MAX),
+    });
+    Ok(Json(Listing::whole(members.collect())))
 }
 
 /// How a group is doing on every shard.

@@ -65,3 +65,9 @@ pub(super) const LETTERS: usize = 100;
 pub(super) const VERSIONS: usize = 200;
 /// How long a history waits for the next version of a key that holds nothing now, so that its end is not known.
 pub(super) const HISTORY_QUIET: Duration = Duration::from_millis(700);
+/// Shards of one leader whose replica lag the cluster page measures. Each costs a request.
+pub(super) const LAG_SHARDS: usize = 200;
+/// Such requests that run at a time for each leader.
+pub(super) const LAG_CALLS: usize = 8;
+/// How long the cluster page waits for a leader.
+pub(super) const LAG_TIME: Duration = Duration::from_secs(3);

@@ -142,7 +142,7 @@ impl<T: Serialize> View<T> {
                 biased;
                 () = self.draining.cancelled() => {}
                 () = self.over.cancelled() => {
-                    came.push(Told::End(Refusal::signed_out("the sign-in is over")));
+                    came.push(Told::End(Refusal::signed_out("your session has ended")));
                 }
                 _ = self.told.recv_many(&mut came, TAIL_BATCH) => {}
             }

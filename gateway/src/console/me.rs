@@ -168,19 +168,19 @@ fn answer(permissions: &Permissions, question: &Question) -> Result<Explained, R
         Verdict::Restricted { would, by } => {
             let by: Vec<String> = by.iter().map(ToString::to_string).collect();
             format!(
-                "{would} would, but {} keeps it to other groups of the stream",
+                "{would} would allow it, but {} limits you to other groups of the stream",
                 by.join(" and ")
             )
         }
         Verdict::OtherTenant => "It belongs to another tenant.".to_owned(),
-        Verdict::Missing => format!("No right of yours gives {action} there."),
+        Verdict::Missing => format!("None of your permissions allows {action} on it."),
     };
     let near = explanation.near.iter().map(|miss| Near {
         grant: miss.grant.to_string(),
         lacks: match miss.lacks {
             Lacks::Action => "is for another action",
             Lacks::Name => "is for other names",
-            Lacks::Place => "is for another place",
+            Lacks::Place => "is for another resource",
         },
     });
     Ok(Explained {
@@ -205,12 +205,15 @@ fn of_many(permissions: &Permissions, ask: &Permission) -> Explained {
         },
         None => Explained {
             allowed: false,
-            because: format!("No right of yours gives {} on all of that.", ask.action),
+            because: format!(
+                "None of your permissions allows {} on everything that matches.",
+                ask.action
+            ),
             near: grants
                 .take(5)
                 .map(|grant| Near {
                     grant: grant.to_string(),
-                    lacks: "holds a part of it, or nothing",
+                    lacks: "does not cover all of it",
                 })
                 .collect(),
         },

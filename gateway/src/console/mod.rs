@@ -8,6 +8,7 @@ mod cache_watch;
 mod caches;
 mod caller;
 mod claims;
+mod cluster;
 mod dead_letters;
 mod entries;
 mod files;
@@ -16,6 +17,7 @@ mod groups;
 mod kafka;
 mod limits;
 mod live;
+mod manage;
 mod me;
 mod people;
 mod place;
@@ -52,6 +54,7 @@ fn api(app: &App) -> Router<App> {
         .route("/me", get(me::me))
         .route("/explain", get(me::explain))
         .route("/brokers", get(brokers::list))
+        .route("/cluster", get(cluster::show))
         .route("/kafka/groups", get(kafka::list))
         .merge(of_streams())
         .merge(of_caches())
@@ -68,8 +71,16 @@ fn api(app: &App) -> Router<App> {
 
 fn of_streams() -> Router<App> {
     Router::new()
-        .route("/ns/{ns}/streams", get(streams::list))
-        .route("/ns/{ns}/streams/{stream}", get(streams::one))
+        .route(
+            "/ns/{ns}/streams",
+            get(streams::list).post(manage::create_stream),
+        )
+        .route(
+            "/ns/{ns}/streams/{stream}",
+            get(streams::one)
+                .patch(manage::change_stream)
+                .delete(manage::delete_stream),
+        )
         .route(
             "/ns/{ns}/streams/{stream}/records",
             get(records::page).post(publish::publish),
@@ -84,8 +95,16 @@ fn of_streams() -> Router<App> {
 
 fn of_caches() -> Router<App> {
     Router::new()
-        .route("/ns/{ns}/caches", get(caches::list))
-        .route("/ns/{ns}/caches/{cache}", get(caches::one))
+        .route(
+            "/ns/{ns}/caches",
+            get(caches::list).post(manage::create_cache),
+        )
+        .route(
+            "/ns/{ns}/caches/{cache}",
+            get(caches::one)
+                .patch(manage::change_cache)
+                .delete(manage::delete_cache),
+        )
         .route("/ns/{ns}/caches/{cache}/keys", get(entries::keys))
         .route(
             "/ns/{ns}/caches/{cache}/entry",
@@ -105,6 +124,7 @@ fn of_groups() -> Router<App> {
     Router::new()
         .route("/ns/{ns}/groups", get(groups::list))
         .route(group, get(groups::one))
+        .route(&below("/members"), get(groups::members))
         .route(&below("/plan"), get(group_offsets::plan))
         .route(
             &below("/policy"),

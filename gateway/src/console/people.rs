@@ -118,7 +118,7 @@ impl Console {
             Credential::Token(token) => self.of_token(app, seen, &token).await,
             Credential::Session(id) => {
                 let session = app.auth.sign_in.sessions().find(&id);
-                let over = || Refusal::signed_out("nobody is signed in here");
+                let over = || Refusal::signed_out("you are not signed in");
                 let session = session.ok_or_else(over)?;
                 let key = key_of("session", &session.digest());
                 if let Some(person) = self.known(&key) {
@@ -167,7 +167,7 @@ impl Console {
         }
         // It counts over the certificate of whoever acts with it, and that is not whoever sent it here.
         if claims.actor().is_some() {
-            let message = "this token was made for somebody who acts for its owner";
+            let message = "the console does not accept delegated tokens; sign in instead";
             return Err(Refusal::forbidden("forbidden", message));
         }
         if claims.loopback_only && !seen.is_from_here {
@@ -175,7 +175,7 @@ impl Console {
             return Err(Refusal::signed_out(message));
         }
         if claims.expires_at_ms().is_some_and(|at| at <= now().0) {
-            return Err(Refusal::signed_out("the token has run out"));
+            return Err(Refusal::signed_out("the token has expired"));
         }
         Ok(())
     }
@@ -217,7 +217,7 @@ impl Console {
                 Via::Session => oldest(&people, |_| true),
                 Via::Token => None,
             });
-            let full = || Refusal::full("as many people as fit are here already");
+            let full = || Refusal::full("the console has too many users; try again later");
             Some(goes.ok_or_else(full)?)
         } else {
             None
@@ -321,14 +321,21 @@ impl Person {
 
     /// Brokers, asked in his name, in a namespace.
     pub(super) async fn client(&self, app: &App, namespace: &str) -> Result<Client, Refusal> {
-        let client = self.client.get_or_try_init(|| self.connect(&app.config));
+        let client = self
+            .client
+            .get_or_try_init(|| self.connect(&app.config, &app.config.brokers));
         let client = client.await?;
         client.in_namespace(namespace).map_err(Refusal::invalid)
     }
 
-    async fn connect(&self, config: &Config) -> Result<Client, Refusal> {
+    /// Opens a new connection to one of `brokers`, with this user's token.
+    pub(super) async fn connect(
+        &self,
+        config: &Config,
+        brokers: &[String],
+    ) -> Result<Client, Refusal> {
         let mut builder = Client::builder()
-            .brokers(config.brokers.iter().cloned())
+            .brokers(brokers.iter().cloned())
             .tenant(&config.tenant)
             .namespace(&config.namespace)
             .server_name(&config.broker_name)

@@ -37,7 +37,7 @@ pub(super) fn parse(text: &str, now: SystemTime) -> Result<Place, Refusal> {
     time.map(Place::Time).ok_or_else(|| {
         let shown: String = text.chars().take(64).collect();
         Refusal::invalid(format!(
-            "`{shown}` is no place: write earliest, latest, an offset, -10m or 2026-11-30T09:15:00Z"
+            "`{shown}` is not a position; use earliest, latest, an offset, -10m or 2026-11-30T09:15:00Z"
         ))
     })
 }

@@ -48,7 +48,9 @@ impl Places {
         let change = change.ok_or_else(|| Refusal::too_many("changes", CHANGES))?;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(bytes);
-        let bytes = bytes.map_err(|_| Refusal::full("too much is being sent at the moment"))?;
+        let bytes = bytes.map_err(|_| {
+            Refusal::full("the console is handling too many uploads; try again later")
+        })?;
         Ok(Room {
             _change: change,
             _bytes: bytes,

@@ -43,7 +43,7 @@ pub(super) async fn publish(
 ) -> Result<Json<Published>, Refusal> {
     if wanted.headers.len() > HEADERS {
         return Err(Refusal::invalid(format!(
-            "a record from here has at most {HEADERS} headers"
+            "the console can publish at most {HEADERS} headers in a record"
         )));
     }
     let key = wanted

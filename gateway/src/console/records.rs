@@ -99,7 +99,7 @@ impl Log<'_> {
         let Some((found, batches)) = fetched.iter().next() else {
             return Err(Refusal::unavailable(
                 "protocol",
-                "a broker answered no shard",
+                "the broker's answer does not include the shard",
             ));
         };
         match error(found.error) {

@@ -107,7 +107,8 @@ impl Refusal {
 
     /// The person asks for too much at once.
     pub(super) fn too_many(what: &str, most: usize) -> Self {
-        let message = format!("{most} {what} of yours are running; end some of them");
+        let message =
+            format!("you have reached the limit of {most} {what}; close some tabs or wait");
         Self {
             retry: Again::Later,
             ..Self::new(StatusCode::TOO_MANY_REQUESTS, "too_many_requests", message)

@@ -1,10 +1,13 @@
 //! Streams and their shards, as the caller's own rights show them.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::{Path, Query};
 use felix_client::Client;
 use felix_client::raw::{DescribedStream, List, RawDescribe, RawError, StreamName};
 use felix_meta::{Cleanup, Consistency, StreamRecord, SyncMode};
+use felix_process::{show_duration, show_size};
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
@@ -58,6 +61,9 @@ struct Settings {
     routing: String,
     cleanup: Cleanup,
     region: Option<String>,
+    retention_age: Option<String>,
+    retention_size: Option<String>,
+    max_record_size: String,
 }
 
 /// Which part of a listing.
@@ -157,7 +163,7 @@ pub(super) async fn look(
     match error(found.error) {
         None => Ok(Stream::of(&found)),
         Some(RawError::TopicAuthorizationFailed) => {
-            let message = format!("your roles do not show you stream {stream}");
+            let message = format!("your roles do not let you see stream {stream}");
             Err(Refusal::forbidden("forbidden", message))
         }
         Some(_) => Err(missing()),
@@ -225,10 +231,10 @@ async fn record(
 /// One sentence: what a record that was acknowledged survives.
 fn acknowledged_means(stream: &Stream, record: Option<&StreamRecord>) -> String {
     if !stream.durable {
-        return "the broker has it in memory; it does not survive the end of the broker".into();
+        return "the broker has it in memory; it is lost when the broker stops".into();
     }
     let Some(record) = record else {
-        return "the broker has written it to its log; when that is flushed is shown to those who \
+        return "the broker has written it to its log; its flush setting is shown to users who \
                 manage the stream"
             .into();
     };
@@ -287,7 +293,11 @@ impl Shard {
 
 impl Settings {
     fn of(record: StreamRecord) -> Self {
+        let age = record.retention.max_age_seconds.map(Duration::from_secs);
         Self {
+            retention_age: age.map(show_duration),
+            retention_size: record.retention.max_size_bytes.map(show_size),
+            max_record_size: show_size(record.max_record_bytes.into()),
             sync: record.sync,
             consistency: record.consistency,
             replication_factor: record.replication_factor,

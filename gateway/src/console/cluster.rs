@@ -1,0 +1,93 @@
+//! Shows operators the brokers, the shard assignments and how far replicas lag.
+
+use axum::Json;
+use felix_client::Client;
+use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::caller::Caller;
+use super::limits::{LAG_CALLS, LAG_SHARDS, LAG_TIME};
+use super::refusal::Refusal;
+
+/// The fields of an assignment that say where to ask for its lag.
+#[derive(Debug, Deserialize)]
+struct Assignment {
+    tenant_id: String,
+    namespace: String,
+    stream: String,
+    kind: String,
+    shard: u32,
+    leader: String,
+    replicas: Vec<String>,
+    joining: Vec<String>,
+}
+
+/// Passes on the control plane's lists. A shard whose leader answers in time gains `followers`.
+pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
+    let api = caller.api().await?;
+    let (brokers, mut shards) = tokio::try_join!(api.list_brokers(), api.list_assignments())?;
+    // Older control planes have no such route.
+    let moves = api.list_moves().await.ok();
+    let tenant: &str = caller.app.console.tenant().as_ref();
+    let mut replicated: Vec<(usize, Assignment)> = shards
+        .iter()
+        .enumerate()
+        .filter_map(|(index, shard)| Some((index, Assignment::deserialize(shard).ok()?)))
+        .filter(|(_, one)| one.tenant_id == tenant && one.kind == "stream")
+        .filter(|(_, one)| !one.replicas.is_empty() || !one.joining.is_empty())
+        .collect();
+    // Moving shards come first, in case not all can be measured.
+    replicated.sort_by_key(|(_, one)| one.joining.is_empty());
+    let asked = brokers
+        .iter()
+        .map(|broker| ask_leader(&caller, broker, &replicated));
+    for (index, followers) in join_all(asked).await.into_iter().flatten() {
+        if let Some(shard) = shards.get_mut(index).and_then(Value::as_object_mut) {
+            shard.insert("followers".into(), followers);
+        }
+    }
+    Ok(Json(
+        json!({ "brokers": brokers, "shards": shards, "moves": moves }),
+    ))
+}
+
+/// Only a shard's leader knows its followers' progress, so each broker is asked about the shards that it leads.
+async fn ask_leader(
+    caller: &Caller,
+    broker: &Value,
+    shards: &[(usize, Assignment)],
+) -> Vec<(usize, Value)> {
+    let text = |path| broker.pointer(path).and_then(Value::as_str);
+    let led: Vec<_> = shards
+        .iter()
+        .filter(|(_, one)| text("/node/node_id") == Some(one.leader.as_str()))
+        .take(LAG_SHARDS)
+        .collect();
+    let is_live = text("/node/status/lifecycle") != Some("down");
+    let address = text("/node/spec/client_addr").filter(|_| is_live && !led.is_empty());
+    let mut found = Vec::new();
+    let ask = async {
+        let seeds = [address?.to_owned()];
+        let client = caller.person.connect(&caller.app.config, &seeds);
+        let client = client.await.ok()?;
+        let calls: Vec<_> = led.iter().map(|one| followers(&client, one)).collect();
+        let mut answers = stream::iter(calls).buffer_unordered(LAG_CALLS);
+        while let Some(answer) = answers.next().await {
+            found.extend(answer);
+        }
+        client.close().await;
+        Some(())
+    };
+    // A broker that does not answer must not hide the rest of the cluster.
+    timeout(LAG_TIME, ask).await.ok();
+    found
+}
+
+async fn followers(client: &Client, (index, one): &(usize, Assignment)) -> Option<(usize, Value)> {
+    let client = client.in_namespace(&one.namespace).ok()?;
+    let view = client.inspect_shard(&one.stream, one.shard).await.ok()?;
+    (view.role == "leader").then(|| (*index, json!(view.replicas)))
+}
