@@ -20,15 +20,20 @@ const project = mkdtempSync(join(tmpdir(), 'felix-newcomer-'));
 const run = (program, args) => promisify(execFile)(program, args, { cwd: project });
 let node, server, origin;
 
+/// Saves each code block of a page whose first line names a file.
+function saveExamples(page, directory) {
+  mkdirSync(directory, { recursive: true });
+  for (const [, block] of readFileSync(page, 'utf8').matchAll(/```(?:js|html)\n([\s\S]*?)```/g)) {
+    const name = /^(?:\/\/|<!--) (\S+)/.exec(block)?.[1];
+    if (name !== undefined) writeFileSync(join(directory, name), block);
+  }
+}
+
 before(async () => {
   await run('npm', ['pack', PACKAGE, '--silent']);
   await run('npm', ['init', '-y']);
   await run('npm', ['install', './felix-web-0.1.0.tgz', '--offline', '--no-audit', '--no-fund']);
-  const readme = readFileSync(join(project, 'node_modules/@felix/web/README.md'), 'utf8');
-  for (const [, block] of readme.matchAll(/```(?:js|html)\n([\s\S]*?)```/g)) {
-    const name = /^(?:\/\/|<!--) (\S+)/.exec(block)?.[1];
-    if (name !== undefined) writeFileSync(join(project, name), block);
-  }
+  saveExamples(join(project, 'node_modules/@felix/web/README.md'), project);
   node = await Node.started();
 });
 
@@ -69,24 +74,28 @@ test("the README's page signs in by cookie, shows what was said, and says someth
   assert.deepEqual(faults, []);
 });
 
-test("behind Vite with the README's settings, sign-in returns to the page, which reads a stream that was just created", async (t) => {
+test("the guide's quick start runs behind Vite: sign-in returns to the page, which reads and writes the node's streams", async (t) => {
+  const root = join(project, 'quick-start');
+  saveExamples(join(PACKAGE, '../../docs/guides/browser-client.md'), root);
+  await node.does('pub', 'orders', 'from the shell');
   await node.does('stream', 'create', 'shop.orders');
   await node.does('pub', 'shop.orders', 'first order');
   process.env.FELIX_GATEWAY = node.ready.gateway_url;
-  const vite = await createVite({ root: project, logLevel: 'error', server: { host: '127.0.0.1', port: await reservePorts() } });
+  const vite = await createVite({ root, logLevel: 'error', server: { host: '127.0.0.1', port: await reservePorts() } });
   t.after(() => vite.close());
   const [url] = (await vite.listen()).resolvedUrls.local;
   const { page } = await Person.at({});
   await page.goto(url, { waitUntil: 'commit' });
   await page.click('button:has-text("Linus")');
-  await page.waitForSelector('#state:has-text("connected")');
+  await page.waitForSelector('li:has-text("from the shell")');
   assert.equal(page.url(), url);
-  const first = await page.evaluate(async () => {
-    const { connect } = await import('/node_modules/@felix/web/dist/index.js');
-    const client = await connect({ url: '/ws', scope: { field: 'board', value: 'talk' } });
-    return (await client.subscribe('shop.orders', { from: 'earliest' }).next()).value.text();
-  });
-  assert.equal(first, 'first order');
+  await page.fill('input', 'from the page');
+  await page.keyboard.press('Enter');
+  await page.waitForSelector('li:has-text("from the page")');
+  assert.match(await page.textContent('ul'), /from the shell.*from the page/s);
+  writeFileSync(join(root, 'app.js'), readFileSync(join(root, 'app.js'), 'utf8').replaceAll('"orders"', '"shop.orders"'));
+  // Vite reloads the page.
+  await page.waitForSelector('li:has-text("first order")');
 });
 
 test('a page whose origin the gateway refuses is told why', async () => {

@@ -203,3 +203,12 @@ test("at a gateway that signs people in the page learns who is here, leaves for 
     assert.equal(await gateway.offered(), false);
   }
 });
+
+test("a provider that requires a client secret is answered with the advice to use the gateway's sign-in", async () => {
+  const tab = await leave();
+  const { fetch } = tab;
+  const refusal = { status: 400, body: { error: "invalid_request", error_description: "client_secret is missing." } };
+  tab.fetch = async (url, init) => (url.endsWith("/token") ? refusal : fetch(url, init));
+  tab.comeBack({ code: "c0de", state: tab.asked("state"), iss: ISSUER });
+  await assert.rejects(new SignIn({ page: tab }).resume(), /requires a client secret.*GatewaySignIn/);
+});

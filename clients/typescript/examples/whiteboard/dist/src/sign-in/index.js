@@ -116,12 +116,12 @@ export class SignIn {
         // Gone from the address, the history and any Referer before anything else happens.
         this.#page.replace(attempt?.returnTo ?? here.pathname);
         if (attempt === null || answer.get("state") !== attempt.state) {
-            throw new SignInError("state", "this answer belongs to no sign-in that was begun in this tab");
+            throw new SignInError("state", "this sign-in was not started in this tab");
         }
         const settings = await this.#known();
         const issuer = answer.get("iss");
         if (issuer === null ? settings.saysIssuer : issuer !== settings.issuer) {
-            throw new SignInError("issuer", "the answer is not of the provider that was asked");
+            throw new SignInError("issuer", "the answer came from a different provider");
         }
         const refusal = answer.get("error");
         if (refusal !== null)
@@ -151,6 +151,10 @@ export class SignIn {
         const { status, body: answer } = await this.#page.fetch(settings.tokenEndpoint, { method: "POST", headers, body });
         if (status >= 500)
             throw new SignInError("unreachable", `the provider answered with ${status}`, "later");
+        // Google requires a secret even with PKCE, and a page cannot keep one.
+        if (status !== 200 && /client_secret/.test(String(answer?.error_description))) {
+            throw new SignInError("refused", "this provider requires a client secret, so use the gateway's sign-in (GatewaySignIn) instead");
+        }
         if (status !== 200)
             throw new UnauthorizedError("signed_out", `the provider refused with ${status}`);
         const { id_token: idToken, refresh_token: next } = answer;
@@ -164,7 +168,7 @@ export class SignIn {
         const audience = claim(token, "aud");
         const audiences = Array.isArray(audience) ? audience : [audience];
         if (claim(token, "iss") !== settings.issuer)
-            throw new SignInError("issuer", "the token is of another provider");
+            throw new SignInError("issuer", "the token is from a different provider");
         if (!audiences.includes(settings.clientId))
             throw new SignInError("token", "the token is for another application");
         if (audiences.length > 1 && claim(token, "azp") !== settings.clientId)
@@ -183,14 +187,14 @@ export class SignIn {
         const gateway = await this.#page.fetch(this.#options.oidc ?? "/oidc", {});
         const { issuer, client_id: clientId, scopes } = gateway.body;
         if (typeof issuer !== "string" || typeof clientId !== "string")
-            throw new SignInError("unreachable", "the gateway does not say how to sign in", "later");
+            throw new SignInError("unreachable", "the gateway has no sign-in provider configured", "later");
         const { body } = await this.#page.fetch(`${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`, {});
         const found = body;
         if (found["issuer"] !== issuer)
-            throw new SignInError("issuer", "the provider calls itself by another name");
+            throw new SignInError("issuer", "the provider's issuer differs from the one that the gateway is configured with");
         const { authorization_endpoint: authorization, token_endpoint: token, end_session_endpoint: end } = found;
         if (typeof authorization !== "string" || typeof token !== "string")
-            throw new SignInError("unreachable", "the provider does not say where to sign in", "later");
+            throw new SignInError("unreachable", "the provider's discovery document has no authorization or token endpoint", "later");
         return {
             issuer, clientId, authorizationEndpoint: authorization, tokenEndpoint: token,
             scopes: Array.isArray(scopes) ? scopes.join(" ") : typeof scopes === "string" ? scopes : "openid profile",
