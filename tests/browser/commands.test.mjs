@@ -96,7 +96,7 @@ test('setting, removing and counting by their commands is what the page says', a
   await edits();
   await page.waitForSelector('label:has-text("New value") textarea');
   await page.fill('label:has-text("New value") textarea', NASTY);
-  await page.fill('label:has-text("Seconds to live") input', '600');
+  await page.fill('label:has-text("Expires after") input', '600');
   await pasted(await page.textContent('form.view .command-text'));
   assert.equal((await felixctl(['cache', 'get', 'config', 'theme'])).replace(/\n$/, ''), NASTY);
   await shown('default/caches/config?key=theme', 'form .command-text');

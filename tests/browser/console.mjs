@@ -71,10 +71,10 @@ export function feeding(stream, perSecond = 120) {
   };
 }
 
-export async function begin() {
+export async function begin(...options) {
   mkdirSync(home, { recursive: true });
   const file = join(home, 'ready.json');
-  dev = spawn(join(PROGRAMS, 'felixctl'), ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', file], { env, stdio: ['ignore', 'ignore', 'pipe'] });
+  dev = spawn(join(PROGRAMS, 'felixctl'), ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', file, ...options], { env, stdio: ['ignore', 'ignore', 'pipe'] });
   let err = '';
   dev.stderr.on('data', (bytes) => (err += bytes));
   const deadline = Date.now() + PATIENCE_MS;

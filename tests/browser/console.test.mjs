@@ -99,18 +99,18 @@ test('a search looks into headers, and its filters are kept in the address', asy
 test('offsets of a group are set after a dry run that shows where it is, where it goes, and the end', async () => {
   const page = await as('Ada', '/console/default/groups/small/billing');
   await page.selectOption('select[aria-label="Move to"]', 'offset');
-  await page.fill('input[aria-label="Where to"]', '57');
+  await page.fill('input[aria-label="Target"]', '57');
   await page.click('button:has-text("Dry run")');
   await page.waitForSelector('.moves');
   const row = async () => (await page.$$eval('.moves tbody tr td', (cells) => cells.map((cell) => cell.textContent))).slice(0, 4);
   assert.deepEqual(await row(), ['0', '10', '57', '100']);
-  assert.ok(await page.isDisabled('button:has-text("Apply this")'));
+  assert.ok(await page.isDisabled('button:has-text("Apply")'));
   const where = async () => JSON.parse(await felixctl(['group', 'describe', 'small', 'billing', '--json'])).items[0].committed;
   assert.equal(await where(), 10);
   await page.click('button.switch');
   await page.waitForSelector('body.editing');
   await picture(page, 'group');
-  await page.click('button:has-text("Apply this")');
+  await page.click('button:has-text("Apply")');
   const agree = page.locator('dialog button:has-text("Move it")');
   assert.ok(await agree.isDisabled());
   await page.fill('dialog input', 'billing');
@@ -219,7 +219,7 @@ test('a person without rights is shown none of it, and who signs out leaves noth
 
 test('the page fits a telephone and the dark, and no view breaks its own rules', async (t) => {
   const phone = await as('Ada', '/console/default/overview', { viewport: { width: 380, height: 780 }, colorScheme: 'dark' });
-  for (const path of ['overview', 'streams', 'streams/small', 'streams/small/tail', 'streams/small/settings', 'caches', 'caches/config?key=theme', 'groups', 'groups/small/billing', 'groups/small/billing/letters', 'kafka']) {
+  for (const path of ['overview', 'streams', 'streams/small', 'streams/small/tail', 'streams/small/settings', 'caches', 'caches/config?key=theme', 'groups', 'groups/small/billing', 'groups/small/billing/letters', 'kafka', 'new-stream']) {
     await visit(phone, `default/${path}`);
     const wider = await phone.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     assert.ok(wider <= 0, `${path} is ${wider} px too wide`);

@@ -49,14 +49,19 @@ test('a busy tail draws only visible rows, pauses, and scrolls back', async (t) 
   await visit(page, 'default/streams/busy/tail');
   await page.waitForSelector('.live-dot.live');
   t.after(feeding('busy', 5000));
-  await until('5,000 records', async () => Number(await page.locator('.tail-line').last().getAttribute('data-offset')) > 5000);
+  const newestOffset = async () => Number(await page.locator('.tail-line').last().getAttribute('data-offset'));
+  await until('5,000 records', async () => (await newestOffset()) > 5000);
+  const [startMs, startOffset] = [Date.now(), await newestOffset()];
   await page.evaluate(() => {
-    window.clickMs = new Promise((done) => {
-      addEventListener('click', ({ timeStamp }) => requestAnimationFrame(() => done(performance.now() - timeStamp)));
-    });
+    window.clickMs = [];
+    // A timer set in an animation frame runs after that frame is painted.
+    addEventListener('click', ({ timeStamp }) => requestAnimationFrame(() => setTimeout(() => window.clickMs.push(Math.round(performance.now() - timeStamp)))));
   });
+  for (let click = 0; click < 10; click += 1) await page.getByLabel('Filter').click({ delay: 200 });
+  const rate = Math.round((((await newestOffset()) - startOffset) * 1000) / (Date.now() - startMs));
   await button('Pause').click();
-  t.diagnostic(`from the click to the next frame: ${Math.round(await page.evaluate(() => window.clickMs))} ms`);
+  await page.waitForFunction(() => window.clickMs.length === 11);
+  t.diagnostic(`ms from a click to the next paint at ${rate} records/s, the last on Pause: ${await page.evaluate(() => window.clickMs.join(' '))}`);
   await shows(/ held/);
   assert.ok((await page.locator('.tail-line').count()) <= 30);
   const first = async () => Number(await page.locator('.tail-line').first().getAttribute('data-offset'));
@@ -134,10 +139,10 @@ test('a download has whole records, as felixctl prints them', async () => {
 test('axe finds nothing serious in any view', async () => {
   await setEditing(page, true);
   const tabs = {
-    '': ['overview', 'streams', 'caches', 'groups', 'kafka'],
-    'streams/jobs': ['', '/tail?from=0', '/publish', '/settings'],
-    'caches/config': ['?key=theme', '/watch', '/counters'],
-    'groups/jobs/billing': ['', '/letters', '/policy'],
+    '': ['overview', 'streams', 'caches', 'groups', 'kafka', 'new-stream', 'new-cache', 'cluster'],
+    'streams/jobs': ['', '?q=é', '/tail?from=0', '/publish', '/groups', '/settings'],
+    'caches/config': ['?key=theme', '/watch', '/counters', '/settings'],
+    'groups/jobs/billing': ['', '/members', '/letters', '/policy'],
   };
   const views = Object.entries(tabs).flatMap(([view, endings]) => endings.map((ending) => `default/${view}${ending}`));
   const problems = [];

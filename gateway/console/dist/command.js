@@ -37,7 +37,7 @@ export async function copy(text, what) {
         toast(`${what} copied`);
     }
     catch {
-        toast("the browser does not let this page copy; select the text instead", "bad");
+        toast("The browser blocked copying. Select the text instead.", "bad");
     }
 }
 export function commandLine(line) {

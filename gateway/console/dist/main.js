@@ -15,6 +15,10 @@ const ROUTES = [
     { pattern: "/:ns/caches/:cache/:tab?", section: "caches", load: async () => (await import("./views/cache.js")).cache },
     { pattern: "/:ns/groups", section: "groups", load: async () => (await import("./views/groups.js")).groups },
     { pattern: "/:ns/groups/:stream/:group/:tab?", section: "groups", load: async () => (await import("./views/group.js")).group },
+    { pattern: "/:ns/new-stream", section: "streams", load: async () => (await import("./views/manage.js")).create("stream") },
+    { pattern: "/:ns/new-cache", section: "caches", load: async () => (await import("./views/manage.js")).create("cache") },
+    { pattern: "/:ns/pipelines", section: "pipelines", load: async () => (await import("./views/pipelines.js")).pipelines },
+    { pattern: "/:ns/cluster", section: "cluster", load: async () => (await import("./views/cluster.js")).cluster },
     { pattern: "/:ns/kafka/:group?", section: "kafka", load: async () => (await import("./views/kafka.js")).kafka },
 ];
 const MENU = [
@@ -23,6 +27,8 @@ const MENU = [
     ["caches", "Caches", ICONS.caches],
     ["groups", "Groups", ICONS.groups],
     ["kafka", "Kafka groups", ICONS.kafka],
+    ["pipelines", "Pipelines", ICONS.pipelines],
+    ["cluster", "Cluster", ICONS.cluster],
 ];
 const main = h("main", { id: "main", tabindex: -1 });
 const menu = h("nav", { class: "menu", "aria-label": "Main" });
@@ -57,10 +63,10 @@ function drawTop() {
         role: "switch",
         "aria-checked": String(state.editing),
         disabled: me?.writable !== true,
-        title: me?.writable === true ? "Let this page change things (e)" : "The gateway runs this console read-only",
+        title: me?.writable === true ? "Allow changes from this page (e)" : "This gateway's console is read-only",
         onclick: toggleEditing,
-    }, h("span", { class: "knob" }), state.editing ? "Editing" : me?.writable === true ? "Read only" : "Read only (by the gateway)");
-    fill(top, h("button", { class: "ghost menu-button", type: "button", "aria-label": "Menu", onclick: () => document.body.classList.toggle("menu-open") }, icon(ICONS.menu)), h("div", { class: "grow" }), edit, h("button", { class: "ghost", type: "button", title: "Light or dark", "aria-label": "Light or dark", onclick: toggleTheme }, icon(ICONS.sun)), me === null ? null : h("a", { class: "who", href: path("access"), title: me.principal }, icon(ICONS.access), h("span", {}, me.name ?? shortName(me.principal)), badge(me.tenant)));
+    }, h("span", { class: "knob" }), state.editing ? "Editing" : me?.writable === true ? "Read only" : "Read only (gateway setting)");
+    fill(top, h("button", { class: "ghost menu-button", type: "button", "aria-label": "Menu", onclick: () => document.body.classList.toggle("menu-open") }, icon(ICONS.menu)), h("div", { class: "grow" }), edit, h("button", { class: "ghost", type: "button", title: "Switch theme", "aria-label": "Switch theme", onclick: toggleTheme }, icon(ICONS.sun)), me === null ? null : h("a", { class: "who", href: path("access"), title: me.principal }, icon(ICONS.access), h("span", {}, me.name ?? shortName(me.principal)), badge(me.tenant)));
     document.body.classList.toggle("editing", state.editing);
 }
 export function shortName(principal) {
@@ -103,7 +109,7 @@ async function show() {
     }
     drawMenu("");
     drawTop();
-    fill(main, h("div", { class: "empty" }, h("h1", {}, "Nothing is here"), h("p", {}, "This address belongs to no view of the console."), h("a", { class: "button", href: path(namespace(), "overview") }, "Overview")));
+    fill(main, h("div", { class: "empty" }, h("h1", {}, "Page not found"), h("p", {}, "The console has no page at this address."), h("a", { class: "button", href: path(namespace(), "overview") }, "Overview")));
 }
 async function draw(route, params, signal) {
     const root = h("div", { class: "view" });
@@ -167,7 +173,7 @@ function signIn(onPurpose = false) {
     drawTop();
     const back = encodeURIComponent(location.pathname + location.search);
     const token = h("textarea", { rows: 3, spellcheck: "false", autocomplete: "off", "aria-label": "Felix token", placeholder: "eyJ…" });
-    fill(main, h("div", { class: "sign-in" }, h("img", { src: `${ROOT}/icon.svg`, alt: "", width: 56, height: 56 }), h("h1", {}, "Felix console"), reason === null ? null : h("p", { class: "notice", role: "alert" }, reason), h("p", {}, "You see and change here exactly what your own roles allow."), h("a", { class: "button primary wide", href: `/auth/login?return_to=${back}${onPurpose ? "&prompt=login" : ""}` }, "Sign in"), h("details", {}, h("summary", {}, "Use a token instead"), h("p", { class: "muted" }, "A Felix token, for example of ", h("code", {}, "felixctl token show"), ". It stays in this page's memory until the page is closed, and is never stored."), token, h("div", { class: "row end" }, h("button", { class: "primary", type: "button", onclick: () => {
+    fill(main, h("div", { class: "sign-in" }, h("img", { src: `${ROOT}/icon.svg`, alt: "", width: 56, height: 56 }), h("h1", {}, "Felix console"), reason === null ? null : h("p", { class: "notice", role: "alert" }, reason), h("p", {}, "Your roles decide what you can see and change."), h("a", { class: "button primary wide", href: `/auth/login?return_to=${back}${onPurpose ? "&prompt=login" : ""}` }, "Sign in"), h("details", {}, h("summary", {}, "Use a token instead"), h("p", { class: "muted" }, "Paste a Felix token, such as the output of ", h("code", {}, "felixctl token show"), ". The console forgets it when you close the page."), token, h("div", { class: "row end" }, h("button", { class: "primary", type: "button", onclick: () => {
             useToken(token.value.trim());
             token.value = "";
             void show();
@@ -175,7 +181,7 @@ function signIn(onPurpose = false) {
 }
 export function start() {
     setTheme(localStorage.getItem("felix.console.theme"));
-    fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to the view"), menu, h("div", { class: "stage" }, top, main));
+    fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to content"), menu, h("div", { class: "stage" }, top, main));
     catchLinks();
     listen(namespace, toggleEditing);
     for (const event of ["popstate", "felix:navigate", "felix:navigate-again"])

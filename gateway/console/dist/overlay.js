@@ -22,7 +22,7 @@ export function confirm(question) {
     return new Promise((resolve) => {
         let answer = false;
         const yes = h("button", { class: question.danger === true ? "danger" : "primary", type: "submit" }, question.button);
-        const input = question.typed === undefined ? null : h("input", { type: "text", autocomplete: "off", spellcheck: "false", "aria-label": `Type ${question.typed} to go on` });
+        const input = question.typed === undefined ? null : h("input", { type: "text", autocomplete: "off", spellcheck: "false", "aria-label": `Type ${question.typed} to confirm` });
         if (input !== null) {
             yes.disabled = true;
             input.addEventListener("input", () => {
@@ -37,7 +37,7 @@ export function confirm(question) {
                 answer = true;
                 box.close();
             },
-        }, h("div", { class: "confirm-what" }, question.what), input === null ? null : h("label", { class: "field" }, h("span", {}, "Type ", h("b", {}, question.typed ?? ""), " to go on"), input), h("p", { class: "muted" }, "The same on the command line:"), question.command, h("div", { class: "row end" }, h("button", { class: "ghost", type: "button", onclick: () => box.close() }, "Cancel"), yes));
+        }, h("div", { class: "confirm-what" }, question.what), input === null ? null : h("label", { class: "field" }, h("span", {}, "Type ", h("b", {}, question.typed ?? ""), " to confirm"), input), h("p", { class: "muted" }, "The same on the command line:"), question.command, h("div", { class: "row end" }, h("button", { class: "ghost", type: "button", onclick: () => box.close() }, "Cancel"), yes));
         const box = dialog(question.title, form);
         box.addEventListener("close", () => resolve(answer));
         (input ?? yes).focus();
@@ -45,10 +45,10 @@ export function confirm(question) {
 }
 export function problem(error, again) {
     if (error instanceof Refused) {
-        return h("div", { class: "problem", role: "alert" }, h("p", { class: "problem-what" }, h("code", { class: "code" }, error.code), " ", error.body.message), h("p", {}, advice(error.body)), h("p", { class: "muted small-text" }, "Request ", h("code", {}, error.body.request_id), error.body.number === undefined ? null : [" · stands at ", h("code", {}, error.body.number)]), again === undefined || error.body.retry === "never" ? null : h("button", { class: "ghost", type: "button", onclick: again }, "Try again"));
+        return h("div", { class: "problem", role: "alert" }, h("p", { class: "problem-what" }, h("code", { class: "code" }, error.code), " ", error.body.message), h("p", {}, advice(error.body)), h("p", { class: "muted small-text" }, "Request ", h("code", {}, error.body.request_id), error.body.number === undefined ? null : [" · current version or offset: ", h("code", {}, error.body.number)]), again === undefined || error.body.retry === "never" ? null : h("button", { class: "ghost", type: "button", onclick: again }, "Try again"));
     }
     const message = error instanceof Error ? error.message : String(error);
-    return h("div", { class: "problem", role: "alert" }, h("p", { class: "problem-what" }, h("code", { class: "code" }, "page_error"), " ", message), h("p", {}, "This is a fault of the page itself. Loading it again may help."), again === undefined ? null : h("button", { class: "ghost", type: "button", onclick: again }, "Try again"));
+    return h("div", { class: "problem", role: "alert" }, h("p", { class: "problem-what" }, h("code", { class: "code" }, "page_error"), " ", message), h("p", {}, "This is a bug in the console. Reloading the page may help."), again === undefined ? null : h("button", { class: "ghost", type: "button", onclick: again }, "Try again"));
 }
 export async function guarded(where, signal, run) {
     try {

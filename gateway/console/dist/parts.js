@@ -85,7 +85,7 @@ export function writeControls({ action, allowed, signal }, ...controls) {
         if (!allowed)
             note.textContent = `Your roles do not let you ${action} here.`;
         else
-            note.textContent = state.me?.writable === true ? `Switch editing on at the top to ${action}.` : "The gateway runs this console read-only.";
+            note.textContent = state.me?.writable === true ? `Switch editing on at the top to ${action}.` : "This gateway's console is read-only.";
     };
     state.onEditing(update, signal);
     update();

@@ -10,7 +10,7 @@ export function text(value) {
 }
 export function payload(value, how, load) {
     if (value === null)
-        return h("p", { class: "muted" }, "nothing: a tombstone, which says that the key is deleted");
+        return h("p", { class: "muted" }, "No value: this tombstone marks the key as deleted.");
     const box = h("div", { class: "payload" });
     let shown = value;
     const draw = (decoder) => {

@@ -40,6 +40,21 @@ let version = 400;
 for (let i = 0; i < 140; i += 1) CACHES.get("sessions").set(`user-${String(i).padStart(3, "0")}`, [{ version: (version += 3), value: JSON.stringify({ name: `Person ${i}`, seen: i * 17 }) }]);
 CACHES.get("config").set("theme", [{ version: 3, value: "\"light\"" }, { version: 9, value: null }, { version: 17, value: "\"dark\"" }]);
 CACHES.get("config").set("limits", [{ version: 5, value: "{\"rate\": 100}" }]);
+const blocked = [{ offset: 1842, destination: "big", code: "unavailable", reason: "the broker does not answer", since_ms: born }];
+const partitions = [0, 1].map((partition) => ({ topic: "orders", partition, committed: 1842, end: 2000, lag: 158, in_flight: 58, blocked: partition === 0 ? blocked : [] }));
+CACHES.set("pipelines", new Map([["big-orders/1", [{ version: 1, value: JSON.stringify({ pipeline: "big-orders", instance: "1", updated_at_ms: born, partitions }) }]]]));
+const shardKey = (shard) => ({ tenant_id: "acme", namespace: "default", stream: "orders", kind: "stream", shard });
+const CLUSTER = {
+  brokers: ["live", "draining", "down", "live"].map((lifecycle, i) => ({
+    node: { node_id: `b${i}`, spec: { client_addr: `broker-${i}.example:5000`, zone: `zone-${i % 3}` }, status: { lifecycle } },
+    placement: { reasons: [], load: { leaders: [1, 1, 0, 0][i], replicas: [2, 2, 1, 2][i], mib: 900 * i }, moves_left: 1 },
+  })),
+  shards: [
+    { ...shardKey(0), leader: "b1", replicas: ["b0"], joining: ["b0", "b3"], unavailable: [], state: "assigning", followers: [{ node_id: "b0", lag: 0 }, { node_id: "b3", lag: 5200 }] },
+    { ...shardKey(1), leader: "b0", replicas: ["b1", "b2"], joining: [], unavailable: ["b2"], state: "active", mib: 900 },
+  ],
+  moves: { paused: false, items: [{ ...shardKey(0), destination: "b3", step: "staged", reason: "drain", copied_percent: 62 }] },
+};
 const COUNTERS = new Map([["page-views", 48211]]);
 const GROUPS = [["orders", "billing", [120, 4, 0]], ["orders", "shipping", [0, 0, 0]], ["clicks", "sessionizer", [9100, 12000, 8000, 15020, 11, 9920, 10400, 7000]], ["invoices", "mailer", [3, 0]]]
   .map(([stream, group, lags]) => ({ stream, group, lags, letters: stream === "orders" && group === "billing" ? [57, 91, 130, 402] : [] }));
@@ -101,12 +116,13 @@ function answer(method, path, query, body) {
   }
   if (a === "explain") return query.get("action") === "stream.publish" ? { allowed: true, because: "the token grants stream.publish:stream:acme/default/*", near: [] } : { allowed: false, because: `no permission of the token is about ${query.get("action")}`, near: [{ grant: "stream.subscribe:stream:acme/*/*", lacks: "it is for another action" }] };
   if (a === "brokers") return { items: [{ address: "127.0.0.1:5000", node: "node-1", entry: true, ok: true, detail: null }], next: null };
+  if (a === "cluster") return CLUSTER;
   if (a === "kafka") return { items: [{ group: "warehouse", kind: "classic", state: "Stable", protocol: "range", members: [{ member: "c-1", client: "rdkafka", host: "10.0.0.7" }], offsets: [{ namespace: "default", stream: "orders", shard: 0, offset: 3800, end: STREAMS[4].ends[0] }] }], next: null };
   const empty = space !== "default";
   if (kind === "streams" && name === undefined) return { items: empty ? [] : STREAMS.map(streamItem), next: null };
   if (kind === "streams") {
     const s = known(empty ? [] : STREAMS, (one) => one.stream === name, `stream ${name} in ${space}`);
-    if (more === undefined) return { ...streamItem(s), acknowledged_means: s.durable === false ? "the broker has it in memory; it does not survive the end of the broker" : "flushed to disk: it survives a crash and a power cut", settings: { sync: "on_commit", consistency: "leader", replication_factor: 1, routing: "jump_hash", cleanup: s.compacted ? "compact" : "delete" } };
+    if (more === undefined) return { ...streamItem(s), acknowledged_means: s.durable === false ? "the broker has it in memory; it is lost when the broker stops" : "flushed to disk: it survives a crash and a power cut", settings: { sync: "on_commit", consistency: "leader", replication_factor: 1, routing: "jump_hash", cleanup: s.compacted ? "compact" : "delete" } };
     if (more === "records" && method === "POST") return { shard: 0, offset: s.ends[0]++ };
     if (more === "records" && last !== undefined) return recordOf(s, Number(query.get("shard") ?? 0), Number(last));
     if (more === "records") return records(s, query);
@@ -155,6 +171,7 @@ function groupAnswer(method, [stream, group, what, verb], query, body) {
   const g = known(GROUPS, (one) => one.stream === stream && one.group === group, `group ${group} of ${stream}`);
   const s = STREAMS.find((one) => one.stream === stream);
   if (what === undefined) return groupItem(g);
+  if (what === "members") return { items: [{ name: "worker-1", shards: [0], last_seen_ms: 420 }], next: null };
   if (what === "plan") return { moves: groupItem(g).shards.filter((one) => query.get("shard") === null || one.shard === Number(query.get("shard"))).map((one) => ({ shard: one.shard, current: one.committed, start: 0, end: one.tail, target: place(s, one.shard, query.get("to")), moved: false })) };
   if (what === "policy") {
     if (method !== "GET") g.policy = method === "PUT" ? body : undefined;

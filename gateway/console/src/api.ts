@@ -39,27 +39,27 @@ export function isSignedOut(error: unknown): error is Refused {
 const ADVICE: Readonly<Record<string, string>> = {
   signed_out: "Sign in again; this page keeps your place.",
   unauthenticated: "Sign in again; this page keeps your place.",
-  forbidden: "Ask whoever manages your roles; the Access page shows what you hold and explains why not.",
+  forbidden: "The Access page lists your permissions. Ask an administrator for the missing one.",
   not_found: "It may have been removed, or never existed in this namespace. Check the namespace at the top left.",
   read_only: "The gateway runs with console_writes off. Use felixctl, or ask an operator.",
-  version_mismatch: "Somebody wrote in between. Load the entry again, look, and repeat your change.",
-  offset_too_old: "Retention removed it. Begin at the oldest offset instead.",
-  offset_in_future: "Nothing is there yet. Begin at the end, or tail live.",
-  too_many_requests: "Too many requests of yours are running. Close other tabs of this console or wait a moment.",
-  unreachable: "No broker answered. The page tries again by itself.",
-  unavailable: "The server cannot answer at the moment. The page tries again by itself.",
-  timeout: "No answer came in time. Look at the state before repeating a change.",
-  outcome_unknown: "It may have happened. Look at the state before repeating it.",
+  version_mismatch: "Someone else changed the entry. Load it again, then repeat your change.",
+  offset_too_old: "Retention removed it. Start at the oldest offset instead.",
+  offset_in_future: "No record has this offset yet. Start with the newest records, or open the Live tab.",
+  too_many_requests: "Close other tabs of this console, or wait a moment.",
+  unreachable: "No broker answered. Try again in a moment.",
+  unavailable: "The server cannot answer at the moment. Try again in a moment.",
+  timeout: "The server did not answer in time. Check whether your change was made before you repeat it.",
+  outcome_unknown: "The change may have been made. Check before you repeat it.",
   offline: "Check your connection and that the gateway is running.",
   editing_off: "Switch editing on at the top.",
-  invalid: "Correct what the message names.",
+  invalid: "Correct the value and try again.",
   quota_exceeded: "A quota of the tenant, namespace or principal is used up.",
 };
 
 export function advice(body: Refusal): string {
   const known = ADVICE[body.code];
   if (known !== undefined) return known;
-  if (body.retry === "look_first") return "It may have happened. Look at the state before repeating it.";
+  if (body.retry === "look_first") return "The change may have been made. Check before you repeat it.";
   if (body.retry === "now" || body.retry === "later") return "Trying again may help.";
   return "Trying again will not help.";
 }
@@ -92,7 +92,7 @@ async function refusal(response: Response): Promise<Refused> {
   } catch {
     // An answer that is no JSON came from something between us and the gateway.
   }
-  const message = `the answer has status ${response.status} and is not the console's`;
+  const message = `a proxy in front of the gateway answered with status ${response.status}`;
   return new Refused(response.status, { code: "unavailable", message, retry: "later", request_id });
 }
 
@@ -127,6 +127,10 @@ export async function post<T>(path: readonly (string | number)[], body: unknown,
 
 export async function put<T>(path: readonly (string | number)[], body: unknown): Promise<T> {
   return (await (await send("PUT", address(path, {}), body, undefined)).json()) as T;
+}
+
+export async function patch(path: readonly (string | number)[], body: unknown): Promise<void> {
+  await send("PATCH", address(path, {}), body, undefined);
 }
 
 export async function remove<T>(path: readonly (string | number)[], query: Query): Promise<T> {

@@ -39,7 +39,7 @@ export function chart(series: Series, label: string, unit: string): HTMLElement 
   const [width, height, left, bottom] = [640, 180, 44, 22];
   const points = series.points;
   if (points.length < 2) {
-    return h("div", { class: "chart-empty" }, "The picture grows while this page is open: the first points come in a few seconds.");
+    return h("div", { class: "chart-empty" }, "Collecting data. The chart appears in a few seconds.");
   }
   const until = points.at(-1)?.at ?? 0;
   const span = Math.max(60_000, until - (points[0]?.at ?? until));

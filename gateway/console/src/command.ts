@@ -48,7 +48,7 @@ export async function copy(text: string, what: string): Promise<void> {
     await navigator.clipboard.writeText(text);
     toast(`${what} copied`);
   } catch {
-    toast("the browser does not let this page copy; select the text instead", "bad");
+    toast("The browser blocked copying. Select the text instead.", "bad");
   }
 }
 

@@ -19,6 +19,10 @@ const ROUTES: readonly Route[] = [
   { pattern: "/:ns/caches/:cache/:tab?", section: "caches", load: async () => (await import("./views/cache.js")).cache },
   { pattern: "/:ns/groups", section: "groups", load: async () => (await import("./views/groups.js")).groups },
   { pattern: "/:ns/groups/:stream/:group/:tab?", section: "groups", load: async () => (await import("./views/group.js")).group },
+  { pattern: "/:ns/new-stream", section: "streams", load: async () => (await import("./views/manage.js")).create("stream") },
+  { pattern: "/:ns/new-cache", section: "caches", load: async () => (await import("./views/manage.js")).create("cache") },
+  { pattern: "/:ns/pipelines", section: "pipelines", load: async () => (await import("./views/pipelines.js")).pipelines },
+  { pattern: "/:ns/cluster", section: "cluster", load: async () => (await import("./views/cluster.js")).cluster },
   { pattern: "/:ns/kafka/:group?", section: "kafka", load: async () => (await import("./views/kafka.js")).kafka },
 ];
 
@@ -28,6 +32,8 @@ const MENU = [
   ["caches", "Caches", ICONS.caches],
   ["groups", "Groups", ICONS.groups],
   ["kafka", "Kafka groups", ICONS.kafka],
+  ["pipelines", "Pipelines", ICONS.pipelines],
+  ["cluster", "Cluster", ICONS.cluster],
 ] as const;
 
 const main = h("main", { id: "main", tabindex: -1 });
@@ -77,18 +83,18 @@ function drawTop(): void {
       role: "switch",
       "aria-checked": String(state.editing),
       disabled: me?.writable !== true,
-      title: me?.writable === true ? "Let this page change things (e)" : "The gateway runs this console read-only",
+      title: me?.writable === true ? "Allow changes from this page (e)" : "This gateway's console is read-only",
       onclick: toggleEditing,
     },
     h("span", { class: "knob" }),
-    state.editing ? "Editing" : me?.writable === true ? "Read only" : "Read only (by the gateway)",
+    state.editing ? "Editing" : me?.writable === true ? "Read only" : "Read only (gateway setting)",
   );
   fill(
     top,
     h("button", { class: "ghost menu-button", type: "button", "aria-label": "Menu", onclick: () => document.body.classList.toggle("menu-open") }, icon(ICONS.menu)),
     h("div", { class: "grow" }),
     edit,
-    h("button", { class: "ghost", type: "button", title: "Light or dark", "aria-label": "Light or dark", onclick: toggleTheme }, icon(ICONS.sun)),
+    h("button", { class: "ghost", type: "button", title: "Switch theme", "aria-label": "Switch theme", onclick: toggleTheme }, icon(ICONS.sun)),
     me === null ? null : h("a", { class: "who", href: path("access"), title: me.principal }, icon(ICONS.access), h("span", {}, me.name ?? shortName(me.principal)), badge(me.tenant)),
   );
   document.body.classList.toggle("editing", state.editing);
@@ -137,7 +143,7 @@ async function show(): Promise<void> {
   }
   drawMenu("");
   drawTop();
-  fill(main, h("div", { class: "empty" }, h("h1", {}, "Nothing is here"), h("p", {}, "This address belongs to no view of the console."), h("a", { class: "button", href: path(namespace(), "overview") }, "Overview")));
+  fill(main, h("div", { class: "empty" }, h("h1", {}, "Page not found"), h("p", {}, "The console has no page at this address."), h("a", { class: "button", href: path(namespace(), "overview") }, "Overview")));
 }
 
 async function draw(route: Route, params: Record<string, string>, signal: AbortSignal): Promise<void> {
@@ -205,13 +211,13 @@ function signIn(onPurpose = false): void {
       h("img", { src: `${ROOT}/icon.svg`, alt: "", width: 56, height: 56 }),
       h("h1", {}, "Felix console"),
       reason === null ? null : h("p", { class: "notice", role: "alert" }, reason),
-      h("p", {}, "You see and change here exactly what your own roles allow."),
+      h("p", {}, "Your roles decide what you can see and change."),
       h("a", { class: "button primary wide", href: `/auth/login?return_to=${back}${onPurpose ? "&prompt=login" : ""}` }, "Sign in"),
       h(
         "details",
         {},
         h("summary", {}, "Use a token instead"),
-        h("p", { class: "muted" }, "A Felix token, for example of ", h("code", {}, "felixctl token show"), ". It stays in this page's memory until the page is closed, and is never stored."),
+        h("p", { class: "muted" }, "Paste a Felix token, such as the output of ", h("code", {}, "felixctl token show"), ". The console forgets it when you close the page."),
         token,
         h("div", { class: "row end" }, h("button", { class: "primary", type: "button", onclick: () => {
           useToken(token.value.trim());
@@ -225,7 +231,7 @@ function signIn(onPurpose = false): void {
 
 export function start(): void {
   setTheme(localStorage.getItem("felix.console.theme"));
-  fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to the view"), menu, h("div", { class: "stage" }, top, main));
+  fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to content"), menu, h("div", { class: "stage" }, top, main));
   catchLinks();
   listen(namespace, toggleEditing);
   for (const event of ["popstate", "felix:navigate", "felix:navigate-again"]) addEventListener(event, () => void show());

@@ -35,7 +35,7 @@ export function confirm(question: { title: string; what: Child; button: string; 
   return new Promise((resolve) => {
     let answer = false;
     const yes = h("button", { class: question.danger === true ? "danger" : "primary", type: "submit" }, question.button);
-    const input = question.typed === undefined ? null : h("input", { type: "text", autocomplete: "off", spellcheck: "false", "aria-label": `Type ${question.typed} to go on` });
+    const input = question.typed === undefined ? null : h("input", { type: "text", autocomplete: "off", spellcheck: "false", "aria-label": `Type ${question.typed} to confirm` });
     if (input !== null) {
       yes.disabled = true;
       input.addEventListener("input", () => {
@@ -53,7 +53,7 @@ export function confirm(question: { title: string; what: Child; button: string; 
         },
       },
       h("div", { class: "confirm-what" }, question.what),
-      input === null ? null : h("label", { class: "field" }, h("span", {}, "Type ", h("b", {}, question.typed ?? ""), " to go on"), input),
+      input === null ? null : h("label", { class: "field" }, h("span", {}, "Type ", h("b", {}, question.typed ?? ""), " to confirm"), input),
       h("p", { class: "muted" }, "The same on the command line:"),
       question.command,
       h("div", { class: "row end" }, h("button", { class: "ghost", type: "button", onclick: () => box.close() }, "Cancel"), yes),
@@ -77,7 +77,7 @@ export function problem(error: unknown, again?: () => void): HTMLElement {
         { class: "muted small-text" },
         "Request ",
         h("code", {}, error.body.request_id),
-        error.body.number === undefined ? null : [" · stands at ", h("code", {}, error.body.number)],
+        error.body.number === undefined ? null : [" · current version or offset: ", h("code", {}, error.body.number)],
       ),
       again === undefined || error.body.retry === "never" ? null : h("button", { class: "ghost", type: "button", onclick: again }, "Try again"),
     );
@@ -87,7 +87,7 @@ export function problem(error: unknown, again?: () => void): HTMLElement {
     "div",
     { class: "problem", role: "alert" },
     h("p", { class: "problem-what" }, h("code", { class: "code" }, "page_error"), " ", message),
-    h("p", {}, "This is a fault of the page itself. Loading it again may help."),
+    h("p", {}, "This is a bug in the console. Reloading the page may help."),
     again === undefined ? null : h("button", { class: "ghost", type: "button", onclick: again }, "Try again"),
   );
 }

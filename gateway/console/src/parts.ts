@@ -126,7 +126,7 @@ export function writeControls({ action, allowed, signal }: { action: string; all
     box.disabled = !state.mayWrite || !allowed;
     note.classList.toggle("hidden", !box.disabled);
     if (!allowed) note.textContent = `Your roles do not let you ${action} here.`;
-    else note.textContent = state.me?.writable === true ? `Switch editing on at the top to ${action}.` : "The gateway runs this console read-only.";
+    else note.textContent = state.me?.writable === true ? `Switch editing on at the top to ${action}.` : "This gateway's console is read-only.";
   };
   state.onEditing(update, signal);
   update();

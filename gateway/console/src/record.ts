@@ -15,7 +15,7 @@ export function text(value: Bytes | null): string {
 
 /** Bytes with a choice of decoders, and ways to take them along. */
 export function payload(value: Bytes | null, how: Decoder, load?: () => Promise<Bytes | null>): HTMLElement {
-  if (value === null) return h("p", { class: "muted" }, "nothing: a tombstone, which says that the key is deleted");
+  if (value === null) return h("p", { class: "muted" }, "No value: this tombstone marks the key as deleted.");
   const box = h("div", { class: "payload" });
   let shown = value;
   const draw = (decoder: Decoder) => {

@@ -55,9 +55,11 @@ export interface Stream {
   retention_bytes: number | null;
 }
 
+export type Settings = Record<string, string | number | boolean | null>;
+
 export interface StreamFull extends Stream {
   /** What the control plane keeps; null for who does not manage the stream. */
-  settings: Record<string, string | number | boolean | null> | null;
+  settings: Settings | null;
   acknowledged_means: string;
 }
 
@@ -106,7 +108,7 @@ export interface Found {
 
 export interface Cache {
   cache: string;
-  settings: Record<string, string | number | boolean | null> | null;
+  settings: Settings | null;
   may_read: boolean;
   may_write: boolean;
   may_add: boolean;
@@ -148,6 +150,12 @@ export interface Group {
   stream: string;
   group: string;
   shards: Standing[];
+}
+
+export interface Member {
+  name: string;
+  shards: number[];
+  last_seen_ms: number;
 }
 
 export interface GroupPolicy {

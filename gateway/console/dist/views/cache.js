@@ -3,6 +3,7 @@ import { commandLine, felixctl } from "../command.js";
 import { h } from "../dom.js";
 import { facts, card, heading, skeleton, tabs } from "../parts.js";
 import { path } from "../router.js";
+import { manage } from "./manage.js";
 const TABS = [
     ["keys", "Keys"],
     ["watch", "Live"],
@@ -30,7 +31,7 @@ async function show(space, name, context) {
     else
         settings(part);
 }
-function settings({ root, space, cache: found }) {
+function settings({ root, space, cache: found, signal }) {
     const rows = found.settings === null ? null : Object.entries(found.settings).map(([name, value]) => [name.replaceAll("_", " "), value === null ? "–" : String(value)]);
-    root.append(card("Settings", rows === null ? h("p", { class: "muted" }, "Settings are shown to those who manage the cache.") : facts(rows)), commandLine(() => felixctl(space, "cache", "info", found.cache)));
+    root.append(card("Settings", rows === null ? h("p", { class: "muted" }, "You need permission to manage this cache to see its settings.") : facts(rows)), found.settings === null ? "" : manage("cache", found.cache, found.settings, { space, signal }), commandLine(() => felixctl(space, "cache", "info", found.cache)));
 }

@@ -29,7 +29,7 @@ export async function keys(part) {
     const load = () => guarded(list, signal, async () => {
         const page = await get(["ns", space, "caches", cache.cache, "keys"], { prefix, after, limit: 100 }, signal);
         const next = page.next;
-        fill(list, page.items.length === 0 ? empty("No keys", prefix === "" ? "Nothing is in this cache, or it has expired." : `No key begins with “${prefix}”.`) : keyTable(page.items, open), h("div", { class: "row end" }, after === null ? null : h("button", { type: "button", class: "small", "data-page": "back", onclick: () => turn(null) }, "From the first key"), next === null ? null : h("button", { type: "button", class: "small", "data-page": "next", onclick: () => turn(next) }, "More keys")));
+        fill(list, page.items.length === 0 ? empty("No keys", prefix === "" ? "This cache is empty." : `No key begins with “${prefix}”.`) : keyTable(page.items, open), h("div", { class: "row end" }, after === null ? null : h("button", { type: "button", class: "small", "data-page": "back", onclick: () => turn(null) }, "First page"), next === null ? null : h("button", { type: "button", class: "small", "data-page": "next", onclick: () => turn(next) }, "More keys")));
         markSelected();
     });
     const turn = (to) => {
@@ -48,7 +48,7 @@ export async function keys(part) {
         } }, h("div", { class: "grow" }, search), h("button", { type: "submit" }, "List"), h("button", { type: "button", onclick: () => {
             if (search.value !== "")
                 open(search.value);
-        }, title: "Open exactly this key" }, "Open key")), h("div", { class: "grid" }, list, side), line);
+        }, title: "Open this key" }, "Open key")), h("div", { class: "grid" }, list, side), line);
     if (selected === null)
         fill(side, h("p", { class: "muted" }, "Choose a key to see its value, its version and its history."));
     else
@@ -71,7 +71,7 @@ async function entry(part, side, key, changed) {
     await guarded(side, signal, async () => {
         const found = await get(["ns", space, "caches", cache.cache, "entry"], { key }, signal);
         const past = h("div", {}, skeleton(3));
-        fill(side, card([h("code", { class: "entry-key" }, key), found.version === null ? badge("holds nothing", "warn") : badge(`version ${found.version}`, "accent"), found.expires_at_ms === null ? null : badge(`expires ${relative(found.expires_at_ms)}`)], found.value === null ? h("p", { class: "muted" }, "This key holds nothing.") : payload(found.value, "auto"), editor(part, side, found, changed), commandLine(() => felixctl(space, "cache", "get", cache.cache, key))), card("History", past));
+        fill(side, card([h("code", { class: "entry-key" }, key), found.version === null ? badge("no value", "warn") : badge(`version ${found.version}`, "accent"), found.expires_at_ms === null ? null : badge(`expires ${relative(found.expires_at_ms)}`)], found.value === null ? h("p", { class: "muted" }, "This key has no value.") : payload(found.value, "auto"), editor(part, side, found, changed), commandLine(() => felixctl(space, "cache", "get", cache.cache, key))), card("History", past));
         void guarded(past, signal, () => history(part, past, key, found.version));
     });
 }
@@ -79,7 +79,7 @@ async function history(part, where, key, current) {
     const { space, cache, signal } = part;
     const past = await get(["ns", space, "caches", cache.cache, "history"], { key }, signal);
     const rows = [...past.changes].reverse().map((change) => h("tr", {}, h("td", { class: "num offset" }, change.version), h("td", { class: "preview" }, change.value === null ? h("i", { class: "muted" }, "deleted or expired") : preview(change.value, "auto")), h("td", { class: "num muted" }, change.value === null ? "" : bytes(change.value.bytes)), h("td", {}, change.version === current ? badge("now", "accent") : null)));
-    fill(where, past.changes.length === 0 ? h("p", { class: "muted" }, "The log holds no version of this key.") : h("div", { class: "table-box" }, h("table", { class: "records" }, h("tbody", {}, rows))), past.compacted ? h("p", { class: "muted" }, "Older versions were compacted away.") : null, commandLine(() => felixctl(space, "cache", "watch", cache.cache, option("--key", key), option("--from-offset", past.changes[0]?.version ?? 0), option("--count", Math.max(1, past.changes.length)))));
+    fill(where, past.changes.length === 0 ? h("p", { class: "muted" }, "This key has no history.") : h("div", { class: "table-box" }, h("table", { class: "records" }, h("tbody", {}, rows))), past.compacted ? h("p", { class: "muted" }, "Compaction has removed older versions.") : null, commandLine(() => felixctl(space, "cache", "watch", cache.cache, option("--key", key), option("--from-offset", past.changes[0]?.version ?? 0), option("--count", Math.max(1, past.changes.length)))));
 }
 function editor(part, side, found, changed) {
     const { space, cache, signal } = part;
@@ -110,18 +110,18 @@ function editor(part, side, found, changed) {
     const save = async (event) => {
         event.preventDefault();
         const life = ttl.value === "" ? null : Number(ttl.value) * 1000;
-        const what = h("p", {}, "Key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), found.version === null ? " is set, if it still holds nothing" : ` is set, if it is still at version ${found.version}`, life === null ? "." : `, for ${duration(life)}.`);
+        const what = h("p", {}, "Set key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), found.version === null ? ", if it still has no value." : `, if it is still at version ${found.version}.`, life !== null && ` It expires after ${duration(life)}.`);
         if (!(await confirm({ title: "Set a key", what, button: "Set", command: commandLine(putLine) })))
             return;
         const body = { key: found.key, value: encodeText(value.value), ttl_ms: life, if_version: found.version, if_absent: found.version === null };
         await run(() => put(["ns", space, "caches", cache.cache, "entry"], body), "set");
     };
     const drop = async () => {
-        const what = h("p", {}, "Key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), " is removed, if it is still at this version.");
+        const what = h("p", {}, "Remove key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), ", if it is still at this version.");
         if (!(await confirm({ title: "Remove a key", what, button: "Remove", command: commandLine(rmLine), danger: true })))
             return;
         await run(() => remove(["ns", space, "caches", cache.cache, "entry"], { key: found.key, if_version: found.version }), "removed");
     };
-    const form = h("form", { class: "view", onsubmit: (event) => void save(event) }, field(found.value?.cut === true ? "New value (the present one is too long to edit here)" : "New value", value), h("div", { class: "row" }, field("Seconds to live", ttl), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)), line, said);
+    const form = h("form", { class: "view", onsubmit: (event) => void save(event) }, field(found.value?.cut === true ? "New value (the current one is too long to edit here)" : "New value", value), h("div", { class: "row" }, field("Expires after (seconds)", ttl), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)), line, said);
     return writeControls({ action: "change a key", allowed: cache.may_write, signal }, form);
 }

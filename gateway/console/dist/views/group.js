@@ -10,6 +10,7 @@ import { state } from "../state.js";
 import { total } from "./groups.js";
 const TABS = [
     ["offsets", "Progress and offsets"],
+    ["members", "Members"],
     ["letters", "Dead letters"],
     ["policy", "Retry policy"],
 ];
@@ -29,6 +30,8 @@ async function show(context) {
     const part = { ...context, root: body, space, stream, group: name };
     if (tab === "letters")
         await (await import("./group_dead_letters.js")).deadLetters(part);
+    else if (tab === "members")
+        await (await import("./group_members.js")).members(part);
     else if (tab === "policy")
         await (await import("./group_policy.js")).retryPolicy(part);
     else
@@ -65,7 +68,7 @@ function standings(rows, log) {
 function mover(part, first) {
     const { space, stream, group: name, signal, query } = part;
     const plan = h("div", { role: "status" });
-    const at = h("input", { type: "text", value: query.get("at") ?? "", placeholder: "57", size: 22, spellcheck: "false", "aria-label": "Where to" });
+    const at = h("input", { type: "text", value: query.get("at") ?? "", placeholder: "57", size: 22, spellcheck: "false", "aria-label": "Target" });
     const kind = select([["earliest", "oldest record"], ["latest", "end: skip everything"], ["offset", "offset"], ["time", "time"]], query.get("to") ?? "earliest", () => changed(), "Move to");
     const shard = select([["all", "all shards"], ...first.shards.map((one) => [String(one.shard), `shard ${one.shard}`])], "all", () => changed(), "Shards");
     const target = () => (kind.value === "offset" || kind.value === "time" ? withTimeZone(at.value.trim()) : kind.value);
@@ -83,13 +86,13 @@ function mover(part, first) {
         event.preventDefault();
         void guarded(plan, signal, async () => {
             const moves = (await get(["ns", space, "groups", stream, name, "plan"], { to: target(), shard: shard.value === "all" ? null : shard.value }, signal)).moves;
-            const apply = h("button", { type: "button", class: "danger", disabled: !state.mayWrite, title: state.mayWrite ? "" : "Switch editing on at the top", onclick: () => void run(moves) }, "Apply this");
+            const apply = h("button", { type: "button", class: "danger", disabled: !state.mayWrite, title: state.mayWrite ? "" : "Switch editing on at the top", onclick: () => void run(moves) }, "Apply");
             state.onEditing(() => (apply.disabled = !state.mayWrite), signal);
             fill(plan, h("p", {}, badge("dry run", "accent"), " Nothing has been changed. This would happen:"), moved(moves), h("div", { class: "row end" }, apply));
         });
     };
     const run = async (moves) => {
-        const what = h("div", {}, h("p", {}, "Group ", h("b", {}, name), " of stream ", h("b", {}, stream), " is moved, and claims that workers hold are void."), moved(moves));
+        const what = h("div", {}, h("p", {}, "Move group ", h("b", {}, name), " of stream ", h("b", {}, stream), ". Workers lose the records that they are working on."), moved(moves));
         if (!(await confirm({ title: "Move a group", what, button: "Move it", command: commandLine(line), typed: name, danger: true })))
             return;
         await guarded(plan, signal, async () => {
@@ -107,11 +110,11 @@ function moved(rows) {
     const step = (move) => move.target - (move.current ?? move.start);
     const shown = table([
         { name: "Shard", cell: (move) => String(move.shard) },
-        { name: "Now at", kind: "num", cell: (move) => (move.current === null ? "–" : count(move.current)) },
-        { name: "Then at", kind: "num", cell: (move) => h("b", {}, count(move.target)) },
+        { name: "Current", kind: "num", cell: (move) => (move.current === null ? "–" : count(move.current)) },
+        { name: "New", kind: "num", cell: (move) => h("b", {}, count(move.target)) },
         { name: "End", kind: "num", cell: (move) => count(move.end) },
         { name: "", cell: (move) => track(move.start, move.end, move.current, move.target, "from and to") },
-        { name: "", cell: (move) => (step(move) === 0 ? badge("stays") : step(move) > 0 ? badge(`skips ${count(step(move))}`, "warn") : badge(`repeats ${count(-step(move))}`, "warn")) },
+        { name: "", cell: (move) => (step(move) === 0 ? badge("unchanged") : step(move) > 0 ? badge(`skips ${count(step(move))}`, "warn") : badge(`repeats ${count(-step(move))}`, "warn")) },
     ], rows);
     shown.classList.add("moves");
     return shown;

@@ -50,7 +50,7 @@ export async function deadLetters(part) {
         fill(toolbar, shards.length > 1 ? field("Shard", select(shards, String(shard), choose, "Shard")) : null, button(all > SELECTED_MAX ? `Select the first ${count(SELECTED_MAX)}` : `Select all ${count(all)}`, { disabled: all === 0 }, () => selectAll(part, summary, selected).then(load)), button("Select none", { disabled: none }, () => {
             selected.clear();
             return load();
-        }), h("span", { class: "muted grow" }, `${count(selected.size)} selected`), button("Download", { disabled: none }, () => saveRecords(`${stream}-${group}-dead-letters`, stream, [...selected.values()], (letter) => loadWhole(part, letter))), button("Redrive", { class: "primary", disabled: none || !state.mayWrite }, () => act("redrive")), button("Discard", { class: "danger", disabled: none || !state.mayWrite }, () => act("discard")), state.mayWrite ? null : h("span", { class: "muted" }, "Switch editing on to move them."));
+        }), h("span", { class: "muted grow" }, `${count(selected.size)} selected`), button("Download", { disabled: none }, () => saveRecords(`${stream}-${group}-dead-letters`, stream, [...selected.values()], (letter) => loadWhole(part, letter))), button("Redrive", { class: "primary", disabled: none || !state.mayWrite }, () => act("redrive")), button("Discard", { class: "danger", disabled: none || !state.mayWrite }, () => act("discard")), state.mayWrite ? null : h("span", { class: "muted" }, "Switch editing on to redrive or discard them."));
     };
     state.onEditing(drawToolbar, signal);
     root.append(toolbar, list, line);

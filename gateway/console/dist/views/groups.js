@@ -17,7 +17,7 @@ async function show(space, { root, query, signal }) {
     let page = { items: [], next: null };
     const draw = () => {
         const shown = page.items.filter((group) => group.group.includes(filter) || group.stream.includes(filter));
-        fill(list, shown.length === 0 ? nothing(space, page.items.length > 0) : groupTable(space, shown), page.next === null ? null : h("p", { class: "muted" }, `Streams after “${page.next}” were not looked at; their groups stand at each stream.`));
+        fill(list, shown.length === 0 ? nothing(space, page.items.length > 0) : groupTable(space, shown), page.next === null ? null : h("p", { class: "muted" }, `This list stops at stream “${page.next}”. For later streams, open the stream's Groups tab.`));
     };
     const search = h("input", { type: "search", value: filter, placeholder: "Filter by name  ( / )", "data-search": true, "aria-label": "Filter by name", oninput: () => {
             filter = search.value;
@@ -49,8 +49,8 @@ function remember(space, all) {
 }
 function nothing(space, filtered, stream = "STREAM") {
     if (filtered)
-        return empty("No group has such a name", "Change the filter above.");
-    return empty("No groups yet", "A group hands records out to workers and remembers what is finished. It begins with its first poll.", commandLine(() => felixctl(space, "group", "consume", stream, "workers")));
+        return empty("No matching groups", "Change the filter above.");
+    return empty("No groups yet", "A group shares records among workers and tracks which are finished. It appears when its first worker starts.", commandLine(() => felixctl(space, "group", "consume", stream, "workers")));
 }
 export function total(group, of) {
     return group.shards.reduce((sum, shard) => sum + shard[of], 0);
@@ -62,7 +62,7 @@ function groupTable(space, rows) {
         { name: "Stream", kind: "wide", cell: (group) => h("a", { href: path(space, "streams", group.stream) }, group.stream) },
         { name: "Lag", kind: "num", cell: (group) => short(total(group, "lag")) },
         { name: "", kind: "pic", cell: (group) => meter(total(group, "lag") / top, total(group, "lag") === 0 ? "good" : "warn", `lag of ${group.group}`) },
-        { name: "Since this page", kind: "pic", cell: (group) => spark(lagSeries(`${space}/${group.stream}/${group.group}`), `lag of ${group.group}`) },
+        { name: "Trend", kind: "pic", cell: (group) => spark(lagSeries(`${space}/${group.stream}/${group.group}`), `lag of ${group.group}`) },
         { name: "In progress", kind: "num", cell: (group) => count(total(group, "in_flight")) },
         { name: "Awaiting retry", kind: "num", cell: (group) => count(total(group, "owed")) },
         { name: "Dead letters", kind: "num", cell: (group) => (total(group, "dead_letters") === 0 ? "0" : badge(count(total(group, "dead_letters")), "bad")) },

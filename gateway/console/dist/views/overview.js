@@ -19,7 +19,7 @@ async function show(space, { root, signal }) {
     const sizes = h("div", {}, skeleton());
     const lag = h("div", {}, skeleton());
     const brokers = h("div", {}, skeleton(2));
-    root.append(h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)), numbers, h("div", { class: "grid wide-first" }, card("Records a second", throughput), h("div", { class: "view" }, card("Brokers", brokers), card("Lag of groups", lag))), h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)), commandLine(() => felixctl(space, "stream", "ls")));
+    root.append(h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)), numbers, h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))), h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)), commandLine(() => felixctl(space, "stream", "ls")));
     let caches = [];
     let groups = [];
     let turn = 0;
@@ -58,7 +58,7 @@ function drawNumbers(where, space, streams, caches, groups) {
     const behind = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.lag, 0);
     const letters = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.dead_letters, 0);
     const total = rates.total(space);
-    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", rate(total.last), "records published"), stat("Kept", short(records), `records, ${bytes(size)}`), stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`), stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "nothing was set aside" : h("a", { href: path(space, "groups") }, badge("look at them", "warn"))));
+    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", rate(total.last), "records published"), stat("Stored", short(records), `records, ${bytes(size)}`), stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`), stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
 }
 function drawBusiest(where, space, streams) {
     const ranked = streams
@@ -66,7 +66,7 @@ function drawBusiest(where, space, streams) {
         .sort((a, b) => mean(b.series.points) - mean(a.series.points))
         .slice(0, SHOWN);
     fill(where, ranked.length === 0
-        ? h("p", { class: "muted" }, "No streams that you may see.")
+        ? h("p", { class: "muted" }, "No streams.")
         : h("table", { class: "plain" }, h("tbody", {}, ranked.map(({ stream, series }) => h("tr", {}, h("td", { class: "wide" }, h("a", { href: path(space, "streams", stream.stream) }, stream.stream)), h("td", { class: "pic" }, spark(series, `rate of ${stream.stream}`)), h("td", { class: "num" }, rate(series.last)))))));
 }
 function mean(points) {
@@ -79,7 +79,7 @@ function drawSizes(where, space, streams) {
         .sort((a, b) => b.value - a.value)
         .slice(0, SHOWN)
         .map((row) => ({ ...row, text: bytes(row.value), href: path(space, "streams", row.name, "settings") }));
-    fill(where, rows.length === 0 ? h("p", { class: "muted" }, "Nothing is kept yet.") : bars(rows, "bytes by stream"));
+    fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No data yet.") : bars(rows, "bytes by stream"));
 }
 function drawLag(where, space, groups) {
     const rows = groups
@@ -91,8 +91,8 @@ function drawLag(where, space, groups) {
         .sort((a, b) => b.value - a.value)
         .slice(0, SHOWN)
         .map(({ group, ...row }) => ({ ...row, tone: row.value === 0 ? "good" : row.value > 10_000 ? "bad" : "warn", href: link([space, "groups", group.stream, group.group], {}) }));
-    fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No groups. One begins with its first poll: ", h("code", {}, "felixctl group consume STREAM GROUP")) : bars(rows, "lag of groups"));
+    fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No groups yet. Start one with ", h("code", {}, "felixctl group consume STREAM GROUP")) : bars(rows, "lag of groups"));
 }
 function drawBrokers(where, brokers) {
-    fill(where, h("ul", { class: "broker-list" }, brokers.map((broker) => h("li", {}, h("span", { class: broker.ok ? "live-dot live" : "live-dot lost" }), " ", h("code", {}, broker.address), " ", broker.entry ? badge("entry", "accent") : null, broker.ok ? badge("answers", "good") : badge(broker.detail ?? "does not answer", "bad")))));
+    fill(where, h("ul", { class: "broker-list" }, brokers.map((broker) => h("li", {}, h("span", { class: broker.ok ? "live-dot live" : "live-dot lost" }), " ", h("code", {}, broker.address), " ", broker.entry ? badge("connected", "accent") : null, broker.ok ? badge("up", "good") : badge(broker.detail ?? "does not answer", "bad")))));
 }

@@ -6,12 +6,13 @@ import { bytes, count, rate } from "../format.js";
 import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
 import { rates } from "../state.js";
+import { manage } from "./manage.js";
 import { kept } from "./streams.js";
 export async function settings({ root, space, stream, signal }) {
     const picture = h("div", {});
     const sizes = h("div", {});
     const shards = h("div", {});
-    root.append(h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."), h("div", { class: "grid wide-first" }, card("Records a second", picture), card("Bytes by shard", sizes)), shards, card("Settings", known(stream)), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
+    root.append(h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
     await poll(signal, 2000, root, async () => {
         const now = await get(["ns", space, "streams", stream.stream], {}, signal);
         rates.take(space, [now], Date.now());
@@ -33,13 +34,12 @@ function shardTable(space, stream, rows) {
 }
 function known(stream) {
     const rows = [
-        ["kept on", stream.durable ? "disk" : "memory"],
-        ["kept for", kept(stream)],
+        ["storage", stream.durable ? "disk" : "memory"],
+        ["retention", kept(stream)],
         ["largest record", bytes(stream.max_record_bytes)],
-        ["you may", [stream.may_subscribe ? "subscribe" : "", stream.may_publish ? "publish" : "", stream.may_manage ? "manage" : ""].filter((word) => word !== "").join(", ")],
+        ["your access", [stream.may_subscribe ? "subscribe" : "", stream.may_publish ? "publish" : "", stream.may_manage ? "manage" : ""].filter((word) => word !== "").join(", ")],
     ];
     if (stream.settings === null)
-        return h("div", {}, facts(rows), h("p", { class: "muted" }, "The rest is shown to those who manage the stream."));
-    const more = Object.entries(stream.settings).map(([name, value]) => [name.replaceAll("_", " "), value === null ? "–" : String(value)]);
-    return facts([...rows, ...more]);
+        return h("div", {}, facts(rows), h("p", { class: "muted" }, "You need permission to manage this stream to see its other settings."));
+    return facts([...rows, ["key routing", String(stream.settings["routing"])], ["region", String(stream.settings["region"] ?? "–")]]);
 }

@@ -74,7 +74,7 @@ export async function tail(part) {
     }, "Shard") : null, numbers, h("span", { class: "grow" }), find), failure, list.element, commandLine(() => felixctl(space, "sub", stream.stream, shard === "all" ? null : option("--shard", shard), from === "latest" ? null : option("--from", from))));
     await guarded(failure, signal, () => follow(["ns", space, "streams", stream.stream, "tail"], { shard, from }, signal, (told) => take(told.event, told.data), (now, why) => {
         dot.className = `live-dot ${paused ? "paused" : now}`;
-        dot.title = now === "live" ? "live" : `interrupted: ${why}; going on by itself`;
+        dot.title = now === "live" ? "live" : `Reconnecting: ${why}`;
     }));
 }
 function tailLine(record) {

@@ -43,13 +43,13 @@ async function show(space, { root, query, signal }) {
             draw();
         },
     });
-    root.append(h("div", { class: "row center" }, heading(`Namespace ${space}`, "Streams"), h("span", { class: "grow" }), search), list, more, commandLine(() => felixctl(space, "stream", "ls")));
+    root.append(h("div", { class: "row center" }, heading(`Namespace ${space}`, "Streams"), h("span", { class: "grow" }), search, h("a", { class: "button primary", href: path(space, "new-stream") }, "New stream")), list, more, commandLine(() => felixctl(space, "stream", "ls")));
     await poll(signal, 2000, root, load);
 }
 function nothing(space, filtered) {
     if (filtered)
-        return empty("No stream has such a name", "Change the filter above.");
-    return empty("No streams yet", "A stream is a log of records. Create one, publish a record, and it is here a moment later. You see the streams that you may publish or subscribe to.", commandLine(() => felixctl(space, "stream", "create", "orders")));
+        return empty("No matching streams", "Change the filter above.");
+    return empty("No streams yet", "A stream is a log of records. This list has the streams that you may publish or subscribe to.", commandLine(() => felixctl(space, "stream", "create", "orders")));
 }
 function streamTable(space, rows) {
     const size = (stream) => stream.shards.reduce((sum, shard) => sum + shard.bytes, 0);
@@ -60,7 +60,7 @@ function streamTable(space, rows) {
         { name: "Records", kind: "num", cell: (stream) => count(stream.shards.reduce((sum, shard) => sum + shard.end - shard.start, 0)) },
         { name: "Size", kind: "num", cell: (stream) => bytes(size(stream)) },
         { name: "", kind: "pic", cell: (stream) => meter(size(stream) / top, undefined, `size of ${stream.stream}`) },
-        { name: "Kept for", kind: "num", cell: kept },
+        { name: "Retention", kind: "num", cell: kept },
         { name: "Last two minutes", kind: "pic", cell: (stream) => spark(rates.of(space, stream.stream), `rate of ${stream.stream}`) },
         { name: "Rate", kind: "num", cell: (stream) => rate(rates.of(space, stream.stream).last) },
     ], rows, (stream) => path(space, "streams", stream.stream));
@@ -72,7 +72,7 @@ export function kinds(stream) {
     if (stream.compacted)
         all.push(badge("compacted"));
     if (!stream.may_subscribe)
-        all.push(badge("no right to read"));
+        all.push(badge("no read access"));
     return all;
 }
 export function kept(stream) {
@@ -80,5 +80,5 @@ export function kept(stream) {
         return "newest of each key";
     const bounds = [stream.retention_ms === null ? null : duration(stream.retention_ms), stream.retention_bytes === null ? null : bytes(stream.retention_bytes)];
     const said = bounds.filter((bound) => bound !== null);
-    return said.length === 0 ? "ever" : said.join(", ");
+    return said.length === 0 ? "no limit" : said.join(", ");
 }

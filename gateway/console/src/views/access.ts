@@ -17,8 +17,8 @@ async function show({ root, query, signal }: Context): Promise<void> {
   state.me = me;
   root.append(
     heading("Signed in", me.name ?? "Access"),
-    h("div", { class: "grid" }, card("Who you are", who(me)), explainer(me, query, signal)),
-    card(["What your roles give", badge(String(me.grants.length))], me.grants.length === 0 ? h("p", { class: "muted" }, "Nothing.") : grants(me.grants)),
+    h("div", { class: "grid" }, card("Identity", who(me)), explainer(me, query, signal)),
+    card(["Permissions", badge(String(me.grants.length))], me.grants.length === 0 ? h("p", { class: "muted" }, "You have no permissions.") : grants(me.grants)),
     commandLine(() => felixctl(null, "whoami")),
   );
 }
@@ -31,13 +31,13 @@ function who(me: Me): HTMLElement {
       ["principal", h("code", {}, me.principal)],
       ["tenant", me.tenant],
       ["roles", me.roles.length === 0 ? "–" : me.roles.map((role) => [badge(role, "accent"), " "])],
-      ["acts for you", me.actor ?? "nobody"],
+      ["delegated to", me.actor ?? "–"],
       ["session", me.session === null ? "–" : h("code", {}, me.session)],
-      ["rights are good until", me.expires_at_ms === null ? "–" : `${time(me.expires_at_ms).slice(0, 19)}, ${relative(me.expires_at_ms)}`],
-      ["this console", me.writable ? "may write, when you switch editing on" : "is read-only by the gateway's configuration"],
+      ["token expires", me.expires_at_ms === null ? "–" : `${time(me.expires_at_ms).slice(0, 19)}, ${relative(me.expires_at_ms)}`],
+      ["this console", me.writable ? "allows changes while editing is on" : "is read-only (gateway setting)"],
       ["gateway", me.version],
     ]),
-    me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, "You use a token that you pasted; closing the page forgets it."),
+    me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, "You are using a pasted token. Close the page to sign out."),
   );
 }
 
@@ -60,16 +60,16 @@ function explainer(me: Me, query: URLSearchParams, signal: AbortSignal): HTMLEle
       fill(
         answer,
         h("p", { class: said.allowed ? "notice good" : "notice" }, h("b", {}, said.allowed ? "Yes. " : "No. "), said.because),
-        said.near.length === 0 ? null : h("div", {}, h("p", { class: "muted" }, "What comes close:"), h("ul", {}, said.near.map((near) => h("li", {}, h("code", {}, near.grant), " ", h("span", { class: "muted" }, near.lacks))))),
+        said.near.length === 0 ? null : h("div", {}, h("p", { class: "muted" }, "Similar permissions:"), h("ul", {}, said.near.map((near) => h("li", {}, h("code", {}, near.grant), " ", h("span", { class: "muted" }, near.lacks))))),
       );
     });
   if (query.get("action") !== null) void ask();
-  return card("May I, and why?", h("form", { class: "view", onsubmit: (event: Event) => {
+  return card("Check a permission", h("form", { class: "view", onsubmit: (event: Event) => {
     event.preventDefault();
     void ask();
-  } }, h("div", { class: "row" }, field("Action", action), h("div", { class: "grow" }, field("On", object)), h("button", { type: "submit", class: "primary" }, "Explain"))), answer, line);
+  } }, h("div", { class: "row" }, field("Action", action), h("div", { class: "grow" }, field("Resource", object)), h("button", { type: "submit", class: "primary" }, "Explain"))), answer, line);
 }
 
 function grants(rows: readonly Grant[]): HTMLElement {
-  return table<Grant>([{ name: "Action", cell: (grant) => h("code", {}, grant.action) }, { name: "On", kind: "wide", cell: (grant) => h("code", {}, grant.object) }], rows);
+  return table<Grant>([{ name: "Action", cell: (grant) => h("code", {}, grant.action) }, { name: "Resource", kind: "wide", cell: (grant) => h("code", {}, grant.object) }], rows);
 }

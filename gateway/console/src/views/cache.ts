@@ -6,6 +6,7 @@ import { h } from "../dom.js";
 import { facts, card, heading, skeleton, tabs } from "../parts.js";
 import { path, type Context, type View } from "../router.js";
 import type { Cache } from "../types.js";
+import { manage } from "./manage.js";
 
 /** What a tab of a cache is given. */
 export interface CachePart extends Context {
@@ -43,10 +44,11 @@ async function show(space: string, name: string, context: Context): Promise<void
   else settings(part);
 }
 
-function settings({ root, space, cache: found }: CachePart): void {
+function settings({ root, space, cache: found, signal }: CachePart): void {
   const rows = found.settings === null ? null : Object.entries(found.settings).map(([name, value]) => [name.replaceAll("_", " "), value === null ? "–" : String(value)] as const);
   root.append(
-    card("Settings", rows === null ? h("p", { class: "muted" }, "Settings are shown to those who manage the cache.") : facts(rows)),
+    card("Settings", rows === null ? h("p", { class: "muted" }, "You need permission to manage this cache to see its settings.") : facts(rows)),
+    found.settings === null ? "" : manage("cache", found.cache, found.settings, { space, signal }),
     commandLine(() => felixctl(space, "cache", "info", found.cache)),
   );
 }

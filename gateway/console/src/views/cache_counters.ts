@@ -13,7 +13,7 @@ export function counters({ root, space, cache, query, signal }: CachePart): void
   const delta = h("input", { type: "number", value: 1, step: 1, "aria-label": "Add" });
   const shown = h("div", {});
   const line = commandLine(() => felixctl(space, "counter", "get", cache.cache, key.value));
-  const draw = (value: number | string | null) => fill(shown, stat(key.value, value === null ? "–" : String(value), value === null ? "nothing was ever added" : "the sum"));
+  const draw = (value: number | string | null) => fill(shown, stat(key.value, value === null ? "–" : String(value), value === null ? "no such counter yet" : "current value"));
   const look = () =>
     guarded(shown, signal, async () => {
       setQuery({ key: key.value });
@@ -22,7 +22,7 @@ export function counters({ root, space, cache, query, signal }: CachePart): void
     });
   const add = async () => {
     const command = commandLine(() => felixctl(space, "counter", "add", cache.cache, key.value, delta.value));
-    const what = h("p", {}, h("b", {}, delta.value), " is added to counter ", h("b", {}, key.value), " of cache ", h("b", {}, cache.cache), ".");
+    const what = h("p", {}, "Add ", h("b", {}, delta.value), " to counter ", h("b", {}, key.value), " of cache ", h("b", {}, cache.cache), ".");
     if (key.value === "" || !(await confirm({ title: "Add to a counter", what, button: "Add", command }))) return;
     await guarded(shown, signal, async () => {
       draw((await post<{ value: string }>(["ns", space, "caches", cache.cache, "counter"], { key: key.value, delta: Number(delta.value) })).value);
@@ -34,7 +34,7 @@ export function counters({ root, space, cache, query, signal }: CachePart): void
     h("form", { class: "card", onsubmit: (event: Event) => {
       event.preventDefault();
       void look();
-    } }, h("p", { class: "muted" }, "A counter is a sum under a key, beside the entries of the cache. Counters are not listed; name one."), h("div", { class: "row" }, h("div", { class: "grow" }, field("Key", key)), h("button", { type: "submit" }, "Show")), edit),
+    } }, h("p", { class: "muted" }, "Counters are separate from the cache's entries, and cannot be listed. Enter the key of one."), h("div", { class: "row" }, h("div", { class: "grow" }, field("Key", key)), h("button", { type: "submit" }, "Show")), edit),
     shown,
     line,
   );

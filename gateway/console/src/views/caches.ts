@@ -26,14 +26,14 @@ async function show(space: string, { root, query, signal }: Context): Promise<vo
     setQuery({ q: filter });
     draw();
   } });
-  const name = h("input", { type: "text", placeholder: "name of a cache", "aria-label": "Name of a cache", spellcheck: "false" });
+  const name = h("input", { type: "text", placeholder: "cache name", "aria-label": "Cache name", spellcheck: "false" });
   root.append(
-    h("div", { class: "row center" }, heading(`Namespace ${space}`, "Caches"), h("span", { class: "grow" }), search),
+    h("div", { class: "row center" }, heading(`Namespace ${space}`, "Caches"), h("span", { class: "grow" }), search, h("a", { class: "button primary", href: path(space, "new-cache") }, "New cache")),
     list,
     h("form", { class: "row center", onsubmit: (event: Event) => {
       event.preventDefault();
       if (name.value !== "") go(path(space, "caches", name.value));
-    } }, h("span", { class: "muted" }, "Listed are caches that you manage or that your roles name. Another one can be opened by its name:"), name, h("button", { type: "submit" }, "Open")),
+    } }, h("span", { class: "muted" }, "The list has the caches that you manage or that your roles name. Open another:"), name, h("button", { type: "submit" }, "Open")),
     commandLine(() => felixctl(space, "cache", "ls")),
   );
   await poll(signal, 10_000, root, async () => {
@@ -43,8 +43,8 @@ async function show(space: string, { root, query, signal }: Context): Promise<vo
 }
 
 function nothing(space: string, filtered: boolean): HTMLElement {
-  if (filtered) return empty("No cache has such a name", "Change the filter above.");
-  return empty("No caches yet", "A cache holds the newest value of each key, with a version, and tells whoever watches it of changes.", commandLine(() => felixctl(space, "cache", "create", "sessions")));
+  if (filtered) return empty("No matching caches", "Change the filter above.");
+  return empty("No caches yet", "A cache holds the newest value of each key, and notifies watchers of changes.", commandLine(() => felixctl(space, "cache", "create", "sessions")));
 }
 
 function cacheTable(space: string, rows: Cache[]): HTMLElement {
@@ -52,7 +52,7 @@ function cacheTable(space: string, rows: Cache[]): HTMLElement {
   return table<Cache>(
     [
       { name: "Cache", kind: "wide", cell: (cache) => [h("a", { href: path(space, "caches", cache.cache) }, cache.cache), " ", cache.settings?.["durable"] === false ? badge("in memory", "warn") : null] },
-      { name: "You may", cell: (cache) => [cache.may_read ? badge("read", "good") : null, " ", cache.may_write ? badge("write", "good") : null, " ", cache.may_add ? badge("count", "good") : null] },
+      { name: "Your access", cell: (cache) => [cache.may_read ? badge("read", "good") : null, " ", cache.may_write ? badge("write", "good") : null, " ", cache.may_add ? badge("count", "good") : null] },
       { name: "Shards", kind: "num", cell: (cache) => setting(cache, "shards") },
       { name: "Sync", cell: (cache) => setting(cache, "sync") },
     ],

@@ -21,6 +21,7 @@ export interface GroupPart extends Context {
 
 const TABS = [
   ["offsets", "Progress and offsets"],
+  ["members", "Members"],
   ["letters", "Dead letters"],
   ["policy", "Retry policy"],
 ] as const;
@@ -41,6 +42,7 @@ async function show(context: Context): Promise<void> {
   root.append(head, tabs(TABS.map(([id, title]) => ({ id, name: title, href: id === "offsets" ? path(space, "groups", stream, name) : path(space, "groups", stream, name, id) })), tab), body);
   const part: GroupPart = { ...context, root: body, space, stream, group: name };
   if (tab === "letters") await (await import("./group_dead_letters.js")).deadLetters(part);
+  else if (tab === "members") await (await import("./group_members.js")).members(part);
   else if (tab === "policy") await (await import("./group_policy.js")).retryPolicy(part);
   else await offsets(part);
 }
@@ -88,7 +90,7 @@ function standings(rows: readonly Standing[], log: Stream | null): HTMLElement {
 function mover(part: GroupPart, first: Group): HTMLElement {
   const { space, stream, group: name, signal, query } = part;
   const plan = h("div", { role: "status" });
-  const at = h("input", { type: "text", value: query.get("at") ?? "", placeholder: "57", size: 22, spellcheck: "false", "aria-label": "Where to" });
+  const at = h("input", { type: "text", value: query.get("at") ?? "", placeholder: "57", size: 22, spellcheck: "false", "aria-label": "Target" });
   const kind = select([["earliest", "oldest record"], ["latest", "end: skip everything"], ["offset", "offset"], ["time", "time"]], query.get("to") ?? "earliest", () => changed(), "Move to");
   const shard = select([["all", "all shards"], ...first.shards.map((one) => [String(one.shard), `shard ${one.shard}`] as const)], "all", () => changed(), "Shards");
   const target = () => (kind.value === "offset" || kind.value === "time" ? withTimeZone(at.value.trim()) : kind.value);
@@ -106,13 +108,13 @@ function mover(part: GroupPart, first: Group): HTMLElement {
     event.preventDefault();
     void guarded(plan, signal, async () => {
       const moves = (await get<{ moves: Move[] }>(["ns", space, "groups", stream, name, "plan"], { to: target(), shard: shard.value === "all" ? null : shard.value }, signal)).moves;
-      const apply = h("button", { type: "button", class: "danger", disabled: !state.mayWrite, title: state.mayWrite ? "" : "Switch editing on at the top", onclick: () => void run(moves) }, "Apply this");
+      const apply = h("button", { type: "button", class: "danger", disabled: !state.mayWrite, title: state.mayWrite ? "" : "Switch editing on at the top", onclick: () => void run(moves) }, "Apply");
       state.onEditing(() => (apply.disabled = !state.mayWrite), signal);
       fill(plan, h("p", {}, badge("dry run", "accent"), " Nothing has been changed. This would happen:"), moved(moves), h("div", { class: "row end" }, apply));
     });
   };
   const run = async (moves: readonly Move[]) => {
-    const what = h("div", {}, h("p", {}, "Group ", h("b", {}, name), " of stream ", h("b", {}, stream), " is moved, and claims that workers hold are void."), moved(moves));
+    const what = h("div", {}, h("p", {}, "Move group ", h("b", {}, name), " of stream ", h("b", {}, stream), ". Workers lose the records that they are working on."), moved(moves));
     if (!(await confirm({ title: "Move a group", what, button: "Move it", command: commandLine(line), typed: name, danger: true }))) return;
     await guarded(plan, signal, async () => {
       // The offsets that were shown, not the question again: what was agreed to is what happens.
@@ -132,11 +134,11 @@ function moved(rows: readonly Move[]): HTMLElement {
   const shown = table<Move>(
     [
       { name: "Shard", cell: (move) => String(move.shard) },
-      { name: "Now at", kind: "num", cell: (move) => (move.current === null ? "–" : count(move.current)) },
-      { name: "Then at", kind: "num", cell: (move) => h("b", {}, count(move.target)) },
+      { name: "Current", kind: "num", cell: (move) => (move.current === null ? "–" : count(move.current)) },
+      { name: "New", kind: "num", cell: (move) => h("b", {}, count(move.target)) },
       { name: "End", kind: "num", cell: (move) => count(move.end) },
       { name: "", cell: (move) => track(move.start, move.end, move.current, move.target, "from and to") },
-      { name: "", cell: (move) => (step(move) === 0 ? badge("stays") : step(move) > 0 ? badge(`skips ${count(step(move))}`, "warn") : badge(`repeats ${count(-step(move))}`, "warn")) },
+      { name: "", cell: (move) => (step(move) === 0 ? badge("unchanged") : step(move) > 0 ? badge(`skips ${count(step(move))}`, "warn") : badge(`repeats ${count(-step(move))}`, "warn")) },
     ],
     rows,
   );

@@ -75,7 +75,7 @@ export async function deadLetters(part: GroupPart): Promise<void> {
       button("Download", { disabled: none }, () => saveRecords(`${stream}-${group}-dead-letters`, stream, [...selected.values()], (letter) => loadWhole(part, letter))),
       button("Redrive", { class: "primary", disabled: none || !state.mayWrite }, () => act("redrive")),
       button("Discard", { class: "danger", disabled: none || !state.mayWrite }, () => act("discard")),
-      state.mayWrite ? null : h("span", { class: "muted" }, "Switch editing on to move them."),
+      state.mayWrite ? null : h("span", { class: "muted" }, "Switch editing on to redrive or discard them."),
     );
   };
   state.onEditing(drawToolbar, signal);

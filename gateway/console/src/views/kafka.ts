@@ -20,7 +20,7 @@ async function show(only: string, { root, signal }: Context): Promise<void> {
   await poll(signal, 4000, root, async () => {
     const page = await get<Page<KafkaGroup>>(["kafka", "groups"], {}, signal);
     const shown = page.items.filter((group) => only === "" || group.group === only);
-    fill(list, shown.length === 0 ? empty("No Kafka groups", "Consumers of the Kafka protocol that join a group through the Kafka listener appear here, read-only.") : shown.map(one));
+    fill(list, shown.length === 0 ? empty("No Kafka groups", "A group appears here when a Kafka consumer joins it.") : shown.map(one));
   });
 }
 
@@ -30,14 +30,14 @@ function one(group: KafkaGroup): HTMLElement {
     [group.group, badge(group.state, group.state === "Stable" ? "good" : ""), badge(group.kind)],
     h("p", { class: "muted" }, group.members.length === 0 ? "no members" : group.members.map((member) => `${member.client} at ${member.host}`).join(", ")),
     group.offsets.length === 0
-      ? h("p", { class: "muted" }, "no positions were committed")
+      ? h("p", { class: "muted" }, "no committed offsets")
       : table(
           [
             { name: "Stream", kind: "wide", cell: (row: KafkaGroup["offsets"][number]) => `${row.namespace}/${row.stream}` },
             { name: "Shard", kind: "num", cell: (row) => String(row.shard) },
             { name: "Committed", kind: "num", cell: (row) => count(row.offset) },
             { name: "End", kind: "num", cell: (row) => (row.end === null ? "–" : count(row.end)) },
-            { name: "Behind", kind: "num", cell: behind },
+            { name: "Lag", kind: "num", cell: behind },
           ],
           group.offsets,
         ),

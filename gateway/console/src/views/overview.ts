@@ -28,7 +28,7 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
   root.append(
     h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)),
     numbers,
-    h("div", { class: "grid wide-first" }, card("Records a second", throughput), h("div", { class: "view" }, card("Brokers", brokers), card("Lag of groups", lag))),
+    h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))),
     h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)),
     commandLine(() => felixctl(space, "stream", "ls")),
   );
@@ -76,10 +76,10 @@ function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, c
     where,
     stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")),
     stat("Throughput", rate(total.last), "records published"),
-    stat("Kept", short(records), `records, ${bytes(size)}`),
+    stat("Stored", short(records), `records, ${bytes(size)}`),
     stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))),
     stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`),
-    stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "nothing was set aside" : h("a", { href: path(space, "groups") }, badge("look at them", "warn"))),
+    stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))),
   );
 }
 
@@ -91,7 +91,7 @@ function drawBusiest(where: HTMLElement, space: string, streams: Stream[]): void
   fill(
     where,
     ranked.length === 0
-      ? h("p", { class: "muted" }, "No streams that you may see.")
+      ? h("p", { class: "muted" }, "No streams.")
       : h(
           "table",
           { class: "plain" },
@@ -117,7 +117,7 @@ function drawSizes(where: HTMLElement, space: string, streams: Stream[]): void {
     .sort((a, b) => b.value - a.value)
     .slice(0, SHOWN)
     .map((row) => ({ ...row, text: bytes(row.value), href: path(space, "streams", row.name, "settings") }));
-  fill(where, rows.length === 0 ? h("p", { class: "muted" }, "Nothing is kept yet.") : bars(rows, "bytes by stream"));
+  fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No data yet.") : bars(rows, "bytes by stream"));
 }
 
 function drawLag(where: HTMLElement, space: string, groups: Group[]): void {
@@ -130,7 +130,7 @@ function drawLag(where: HTMLElement, space: string, groups: Group[]): void {
     .sort((a, b) => b.value - a.value)
     .slice(0, SHOWN)
     .map(({ group, ...row }): Bar => ({ ...row, tone: row.value === 0 ? "good" : row.value > 10_000 ? "bad" : "warn", href: link([space, "groups", group.stream, group.group], {}) }));
-  fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No groups. One begins with its first poll: ", h("code", {}, "felixctl group consume STREAM GROUP")) : bars(rows, "lag of groups"));
+  fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No groups yet. Start one with ", h("code", {}, "felixctl group consume STREAM GROUP")) : bars(rows, "lag of groups"));
 }
 
 function drawBrokers(where: HTMLElement, brokers: Broker[]): void {
@@ -140,7 +140,7 @@ function drawBrokers(where: HTMLElement, brokers: Broker[]): void {
       "ul",
       { class: "broker-list" },
       brokers.map((broker) =>
-        h("li", {}, h("span", { class: broker.ok ? "live-dot live" : "live-dot lost" }), " ", h("code", {}, broker.address), " ", broker.entry ? badge("entry", "accent") : null, broker.ok ? badge("answers", "good") : badge(broker.detail ?? "does not answer", "bad")),
+        h("li", {}, h("span", { class: broker.ok ? "live-dot live" : "live-dot lost" }), " ", h("code", {}, broker.address), " ", broker.entry ? badge("connected", "accent") : null, broker.ok ? badge("up", "good") : badge(broker.detail ?? "does not answer", "bad")),
       ),
     ),
   );

@@ -39,14 +39,14 @@ export function publish({ root, space, stream, signal, query }: Part): void {
   for (const input of [key, headers, value]) input.addEventListener("input", changed);
   const able = () => {
     button.disabled = !state.mayWrite || !stream.may_publish;
-    const why = !stream.may_publish ? "Your roles do not let you publish here." : state.me?.writable !== true ? "The gateway runs this console read-only." : !state.editing ? "Switch editing on at the top to publish." : "";
+    const why = !stream.may_publish ? "Your roles do not let you publish here." : state.me?.writable !== true ? "This gateway's console is read-only." : !state.editing ? "Switch editing on at the top to publish." : "";
     fill(note, why);
     note.classList.toggle("hidden", why === "");
   };
   const note = h("p", { class: "notice" });
   const submit = async (event: Event) => {
     event.preventDefault();
-    const what = h("p", {}, "One record goes to stream ", h("b", {}, stream.stream), key.value === "" ? " without a key." : [" under key ", h("b", {}, key.value), "."]);
+    const what = h("p", {}, "Publish one record to stream ", h("b", {}, stream.stream), key.value === "" ? " without a key." : [" with key ", h("b", {}, key.value), "."]);
     const command = commandLine(() => felixctl(space, ...words()));
     if (!(await confirm({ title: `Publish to ${stream.stream}`, what, button: "Publish", command }))) return;
     button.disabled = true;
@@ -68,8 +68,8 @@ export function publish({ root, space, stream, signal, query }: Part): void {
       "form",
       { class: "card", onsubmit: (event: Event) => void submit(event) },
       note,
-      h("div", { class: "row" }, field("Key", key, "records of one key keep their order")),
-      field("Headers, one NAME=VALUE a line", headers),
+      h("div", { class: "row" }, field("Key", key, "Records with the same key stay in order.")),
+      field("Headers (one NAME=VALUE per line)", headers),
       field("Value", value),
       h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."),
       h("div", { class: "row center" }, size, h("span", { class: "grow" }), button),

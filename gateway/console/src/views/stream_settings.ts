@@ -9,6 +9,7 @@ import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
 import { rates } from "../state.js";
 import type { Shard, StreamFull } from "../types.js";
+import { manage } from "./manage.js";
 import type { Part } from "./stream.js";
 import { kept } from "./streams.js";
 
@@ -18,9 +19,10 @@ export async function settings({ root, space, stream, signal }: Part): Promise<v
   const shards = h("div", {});
   root.append(
     h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."),
-    h("div", { class: "grid wide-first" }, card("Records a second", picture), card("Bytes by shard", sizes)),
+    h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)),
     shards,
     card("Settings", known(stream)),
+    stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }),
     commandLine(() => felixctl(space, "stream", "info", stream.stream)),
   );
   await poll(signal, 2000, root, async () => {
@@ -50,12 +52,11 @@ function shardTable(space: string, stream: string, rows: Shard[]): HTMLElement {
 
 function known(stream: StreamFull): HTMLElement {
   const rows: [string, string][] = [
-    ["kept on", stream.durable ? "disk" : "memory"],
-    ["kept for", kept(stream)],
+    ["storage", stream.durable ? "disk" : "memory"],
+    ["retention", kept(stream)],
     ["largest record", bytes(stream.max_record_bytes)],
-    ["you may", [stream.may_subscribe ? "subscribe" : "", stream.may_publish ? "publish" : "", stream.may_manage ? "manage" : ""].filter((word) => word !== "").join(", ")],
+    ["your access", [stream.may_subscribe ? "subscribe" : "", stream.may_publish ? "publish" : "", stream.may_manage ? "manage" : ""].filter((word) => word !== "").join(", ")],
   ];
-  if (stream.settings === null) return h("div", {}, facts(rows), h("p", { class: "muted" }, "The rest is shown to those who manage the stream."));
-  const more = Object.entries(stream.settings).map(([name, value]) => [name.replaceAll("_", " "), value === null ? "–" : String(value)] as [string, string]);
-  return facts([...rows, ...more]);
+  if (stream.settings === null) return h("div", {}, facts(rows), h("p", { class: "muted" }, "You need permission to manage this stream to see its other settings."));
+  return facts([...rows, ["key routing", String(stream.settings["routing"])], ["region", String(stream.settings["region"] ?? "–")]]);
 }

@@ -93,7 +93,7 @@ export async function tail(part: Part): Promise<void> {
       (told) => take(told.event, told.data),
       (now, why) => {
         dot.className = `live-dot ${paused ? "paused" : now}`;
-        dot.title = now === "live" ? "live" : `interrupted: ${why}; going on by itself`;
+        dot.title = now === "live" ? "live" : `Reconnecting: ${why}`;
       },
     ),
   );

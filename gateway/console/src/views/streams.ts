@@ -52,7 +52,7 @@ async function show(space: string, { root, query, signal }: Context): Promise<vo
     },
   });
   root.append(
-    h("div", { class: "row center" }, heading(`Namespace ${space}`, "Streams"), h("span", { class: "grow" }), search),
+    h("div", { class: "row center" }, heading(`Namespace ${space}`, "Streams"), h("span", { class: "grow" }), search, h("a", { class: "button primary", href: path(space, "new-stream") }, "New stream")),
     list,
     more,
     commandLine(() => felixctl(space, "stream", "ls")),
@@ -61,10 +61,10 @@ async function show(space: string, { root, query, signal }: Context): Promise<vo
 }
 
 function nothing(space: string, filtered: boolean): HTMLElement {
-  if (filtered) return empty("No stream has such a name", "Change the filter above.");
+  if (filtered) return empty("No matching streams", "Change the filter above.");
   return empty(
     "No streams yet",
-    "A stream is a log of records. Create one, publish a record, and it is here a moment later. You see the streams that you may publish or subscribe to.",
+    "A stream is a log of records. This list has the streams that you may publish or subscribe to.",
     commandLine(() => felixctl(space, "stream", "create", "orders")),
   );
 }
@@ -79,7 +79,7 @@ function streamTable(space: string, rows: Stream[]): HTMLElement {
       { name: "Records", kind: "num", cell: (stream) => count(stream.shards.reduce((sum, shard) => sum + shard.end - shard.start, 0)) },
       { name: "Size", kind: "num", cell: (stream) => bytes(size(stream)) },
       { name: "", kind: "pic", cell: (stream) => meter(size(stream) / top, undefined, `size of ${stream.stream}`) },
-      { name: "Kept for", kind: "num", cell: kept },
+      { name: "Retention", kind: "num", cell: kept },
       { name: "Last two minutes", kind: "pic", cell: (stream) => spark(rates.of(space, stream.stream), `rate of ${stream.stream}`) },
       { name: "Rate", kind: "num", cell: (stream) => rate(rates.of(space, stream.stream).last) },
     ],
@@ -92,7 +92,7 @@ export function kinds(stream: Stream): HTMLElement[] {
   const all: HTMLElement[] = [];
   if (!stream.durable) all.push(badge("in memory", "warn"));
   if (stream.compacted) all.push(badge("compacted"));
-  if (!stream.may_subscribe) all.push(badge("no right to read"));
+  if (!stream.may_subscribe) all.push(badge("no read access"));
   return all;
 }
 
@@ -100,5 +100,5 @@ export function kept(stream: Stream): string {
   if (stream.compacted) return "newest of each key";
   const bounds = [stream.retention_ms === null ? null : duration(stream.retention_ms), stream.retention_bytes === null ? null : bytes(stream.retention_bytes)];
   const said = bounds.filter((bound) => bound !== null);
-  return said.length === 0 ? "ever" : said.join(", ");
+  return said.length === 0 ? "no limit" : said.join(", ");
 }

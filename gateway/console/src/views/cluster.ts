@@ -1,0 +1,206 @@
+/** Shows the health of the cluster: brokers, zones, leaders, replica lag, moves and stored data. */
+
+import { get } from "../api.js";
+import { meter } from "../charts.js";
+import { commandLine, felixctl } from "../command.js";
+import { fill, h, type Child } from "../dom.js";
+import { bytes, count, plural } from "../format.js";
+import { empty } from "../overlay.js";
+import { badge, card, heading, poll, skeleton, stat, table } from "../parts.js";
+import { path, type Context, type View } from "../router.js";
+import { state } from "../state.js";
+
+/** The control plane's JSON. Optional fields are absent from older control planes. */
+interface Broker {
+  node: { node_id: string; spec: { client_addr: string; zone?: string }; status: { lifecycle: string } };
+  placement: { reasons: string[]; load: { leaders: number; replicas: number; mib?: number }; moves_left?: number };
+}
+
+interface ShardKey {
+  tenant_id: string;
+  namespace: string;
+  stream: string;
+  kind: string;
+  shard: number;
+}
+
+interface Shard extends ShardKey {
+  leader: string;
+  /** The followers. */
+  replicas: string[];
+  /** The whole next replica set, while it changes. */
+  joining: string[];
+  unavailable: string[];
+  state: string;
+  mib?: number;
+  /** Added by the gateway when the leader answered. */
+  followers?: { node_id: string; lag?: number; state: string }[];
+}
+
+interface Move extends ShardKey {
+  destination: string;
+  step: string;
+  reason: string;
+  copied_percent?: number | null;
+}
+
+interface Cluster {
+  brokers: Broker[];
+  shards: Shard[];
+  moves: { paused: boolean; items: Move[] } | null;
+}
+
+/** The states of a shard, worst first. */
+const HEALTH = ["leader down", "no majority", "replica down", "moving", "healthy"] as const;
+type Health = (typeof HEALTH)[number];
+const TONES = ["bad", "bad", "warn", "accent", "good"];
+const SHARDS_SHOWN = 200;
+const MIB = 2 ** 20;
+
+export const cluster = (): View => ({ title: "Cluster", show });
+
+async function show({ root, signal }: Context): Promise<void> {
+  const top = h("div", { class: "view" }, skeleton(6));
+  const list = h("div", {});
+  let shards: Shard[] = [];
+  const drawShards = () => fill(list, shardTable(shards.filter((shard) => [fullName(shard), shard.leader, ...shard.replicas].some((name) => name.includes(filter.value.trim())))));
+  const filter = h("input", { type: "search", placeholder: "Filter by name or broker  ( / )", "data-search": true, "aria-label": "Filter by name or broker", oninput: drawShards });
+  const shardCard = card("Shards", h("div", { class: "row center" }, filter), list);
+  shardCard.classList.add("hidden");
+  root.append(heading("All namespaces", "Cluster"), top, shardCard, commandLine(() => felixctl(null, "broker", "ls")));
+  await poll(signal, 3000, root, async () => {
+    const now = await get<Cluster>(["cluster"], {}, signal).catch((error: unknown) => {
+      // Old figures would say that all is well.
+      fill(top);
+      shardCard.classList.add("hidden");
+      throw error;
+    });
+    const brokers = now.brokers.filter(({ node }) => node.status.lifecycle !== "left");
+    shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)));
+    shardCard.classList.toggle("hidden", brokers.length === 0);
+    if (brokers.length === 0) return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
+    fill(top, verdict(brokers, shards), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), moves(now));
+    drawShards();
+  });
+}
+
+function health({ leader, replicas, unavailable, joining, followers, state: step }: Shard): Health {
+  if (unavailable.includes(leader)) return "leader down";
+  const down = replicas.filter((name) => unavailable.includes(name) || followers?.some((one) => one.node_id === name && one.state === "stalled")).length;
+  if (down > 0) return down * 2 >= replicas.length + 1 ? "no majority" : "replica down";
+  return joining.length > 0 || step !== "active" ? "moving" : "healthy";
+}
+
+function countOf(shards: readonly Shard[], ...wanted: Health[]): number {
+  return shards.filter((shard) => wanted.includes(health(shard))).length;
+}
+
+function isDown({ node }: Broker): boolean {
+  return node.status.lifecycle === "down";
+}
+
+/** Says what is wrong and what to do. */
+function verdict(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
+  const down = brokers.filter(isDown).map(({ node }) => node.node_id);
+  const [leaderless, minority, degraded] = [countOf(shards, "leader down"), countOf(shards, "no majority"), countOf(shards, "replica down")];
+  const problems = [
+    down.length > 0 && `Down: ${down.join(", ")}. Restart ${down.length === 1 ? "this broker" : "these brokers"}.`,
+    leaderless > 0 && `${plural(leaderless, "shard")} cannot be read or written until a broker with a copy is back.`,
+    minority > 0 && `${plural(minority, "shard")} cannot acknowledge quorum writes until a replica is back.`,
+    degraded > 0 && `A copy is unreachable for ${plural(degraded, "shard")}. Reads and writes continue.`,
+    brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
+  ].filter((problem) => problem !== false);
+  if (problems.length === 0) return h("p", { class: "notice good" }, "All brokers are up, and every shard has a leader.");
+  return h("div", { class: "problem" }, problems.map((problem) => h("p", {}, problem)));
+}
+
+function numbers(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
+  const zones = new Set(brokers.flatMap(({ node }) => node.spec.zone ?? []));
+  const lags = shards.flatMap(({ followers }) => followers ?? []).map(({ lag }) => lag ?? 0);
+  return h(
+    "div",
+    { class: "stats" },
+    stat("Brokers up", `${brokers.filter((broker) => !isDown(broker)).length} of ${brokers.length}`, zones.size === 0 ? "no zones set" : `in ${plural(zones.size, "zone")}`),
+    stat("Shards", count(shards.length), `${count(countOf(shards, "moving"))} moving`),
+    stat("Without a leader", count(countOf(shards, "leader down"))),
+    stat("Missing a copy", count(countOf(shards, "no majority", "replica down"))),
+    stat("Largest replica lag", lags.length === 0 ? "–" : count(lags.reduce((a, b) => Math.max(a, b))), "records"),
+  );
+}
+
+function size(mib: number | undefined): string {
+  return mib === undefined ? "–" : mib === 0 ? "< 1 MiB" : bytes(mib * MIB);
+}
+
+function brokerTable(brokers: readonly Broker[]): HTMLElement {
+  const most = Math.max(1, ...brokers.map(({ placement }) => placement.load.leaders));
+  const status = (broker: Broker): Child => {
+    const { lifecycle } = broker.node.status;
+    const left = lifecycle === "draining" ? broker.placement.moves_left : undefined;
+    return [badge(lifecycle, isDown(broker) ? "bad" : lifecycle === "live" ? "good" : "warn"), left !== undefined && ` ${plural(left, "move")} left`];
+  };
+  return table<Broker>(
+    [
+      { name: "Broker", cell: ({ node }) => h("b", {}, node.node_id) },
+      { name: "State", cell: status },
+      { name: "Zone", cell: ({ node }) => node.spec.zone ?? "–" },
+      { name: "Address", cell: ({ node }) => h("code", {}, node.spec.client_addr) },
+      { name: "Leads", kind: "num", cell: ({ placement }) => count(placement.load.leaders) },
+      { name: "", kind: "pic", cell: ({ node, placement }) => meter(placement.load.leaders / most, undefined, `shards that ${node.node_id} leads`) },
+      { name: "Replicas", kind: "num", cell: ({ placement }) => count(placement.load.replicas) },
+      { name: "Data on disk", kind: "num", cell: ({ placement }) => size(placement.load.mib) },
+    ],
+    brokers,
+  );
+}
+
+function moves({ moves: all }: Cluster): Child {
+  if (all === null || (all.items.length === 0 && !all.paused)) return null;
+  const rows = table<Move>(
+    [
+      { name: "Stream or cache", kind: "wide", cell: name },
+      { name: "Shard", kind: "num", cell: (move) => move.shard },
+      { name: "To", cell: (move) => move.destination },
+      { name: "Reason", cell: (move) => move.reason },
+      { name: "Step", cell: (move) => move.step },
+      { name: "Copied", kind: "num", cell: (move) => (typeof move.copied_percent === "number" ? `${move.copied_percent}%` : "–") },
+    ],
+    all.items.slice(0, SHARDS_SHOWN),
+  );
+  return card(["Moves", all.paused && badge("paused", "warn")], rows);
+}
+
+function fullName(key: ShardKey): string {
+  return `${key.tenant_id === state.me?.tenant ? "" : `${key.tenant_id}/`}${key.namespace}/${key.stream}`;
+}
+
+function name(key: ShardKey): Child {
+  const opens = key.tenant_id === state.me?.tenant;
+  return [opens ? h("a", { href: path(key.namespace, `${key.kind}s`, key.stream, "settings") }, fullName(key)) : fullName(key), " ", key.kind === "cache" && badge("cache")];
+}
+
+function followers(shard: Shard): Child {
+  const names = [...new Set([...shard.replicas, ...shard.joining])].filter((one) => one !== shard.leader);
+  if (names.length === 0) return "–";
+  return names.map((one) => {
+    const seen = shard.followers?.find(({ node_id }) => node_id === one);
+    const label = shard.replicas.includes(one) ? one : `${one} (joining)`;
+    if (shard.unavailable.includes(one) || seen?.state === "stalled") return [badge(`${label}: unreachable`, "bad"), " "];
+    return [seen?.lag === undefined ? badge(label) : badge(`${label}: ${seen.lag === 0 ? "in sync" : `${count(seen.lag)} behind`}`, seen.lag === 0 ? "good" : ""), " "];
+  });
+}
+
+function shardTable(shards: readonly Shard[]): Child {
+  const rows = table<Shard>(
+    [
+      { name: "Stream or cache", kind: "wide", cell: name },
+      { name: "Shard", kind: "num", cell: (shard) => shard.shard },
+      { name: "State", cell: (shard) => badge(health(shard), TONES[HEALTH.indexOf(health(shard))]) },
+      { name: "Leader", cell: (shard) => shard.leader },
+      { name: "Followers", cell: followers },
+      { name: "Size", kind: "num", cell: (shard) => size(shard.mib) },
+    ],
+    shards.slice(0, SHARDS_SHOWN),
+  );
+  return [rows, shards.length > SHARDS_SHOWN && h("p", { class: "muted" }, `Showing ${SHARDS_SHOWN} of ${count(shards.length)} shards, problems first. Use the filter to find others.`)];
+}

@@ -1,0 +1,77 @@
+/** Shows a page of records from all shards, merged by time. */
+
+import { get } from "../api.js";
+import { fill, h } from "../dom.js";
+import { plural } from "../format.js";
+import { empty, guarded } from "../overlay.js";
+import { setQuery } from "../router.js";
+import { eachShard, fromNearest, missingShards, startOf, writeOffsets } from "../shards.js";
+import type { Rec, Records } from "../types.js";
+import { downloadButton, records } from "./record_table.js";
+import type { Part } from "./stream.js";
+import type { Look, Place } from "./stream_browse.js";
+
+/** The offsets of one shard that a page covers. */
+interface Range {
+  shard: number;
+  from: number;
+  until: number;
+  count: number;
+  older: boolean;
+  newer: boolean;
+}
+
+/** Shows the records from `look.from` on, or those just below `before`, which is `end` or offsets by shard. */
+export async function mergedPage(part: Part, look: Look, place: Place, before = look.from === "newest" ? "end" : null): Promise<void> {
+  const { space, stream, signal } = part;
+  const failed = new Map<number, string>();
+  const pages = await eachShard(stream.shards.map(({ shard }) => shard), failed, (shard) =>
+    fromNearest(startOf(before ?? look.from, shard), (at) =>
+      get<Records>(["ns", space, "streams", stream.stream, "records"], { shard, count: look.count, [before === null ? "from" : "before"]: at }, signal)));
+  const rows = merge(pages, look.count, before === null ? 1 : -1);
+  const ranges = pages.map((page) => range(page, rows, before === null ? 1 : -1));
+  // A shard that failed keeps its position.
+  const kept = [...failed.keys()].map((shard) => [shard, startOf(before ?? look.from, shard)] as const).filter(([, at]) => /^\d+$/.test(at));
+  const offsets = (edge: "from" | "until") => writeOffsets([...ranges.map((one) => [one.shard, one[edge]] as const), ...kept]);
+  look.shown = ranges.filter(({ count }) => count > 0);
+  if (before !== null && before !== "end") {
+    look.from = offsets("from");
+    setQuery({ from: look.from });
+  }
+  place.moved(true);
+  const older = () => void guarded(place.list, signal, () => mergedPage(part, look, place, offsets("from")));
+  const newer = () => void place.reload({ from: offsets("until") });
+  fill(
+    place.say,
+    h("b", {}, plural(rows.length, "record")),
+    h("span", { class: "muted" }, `from ${plural(pages.length, "shard")}, ordered by time`),
+    h("span", { class: "grow" }),
+    downloadButton(part, rows),
+    h("button", { type: "button", class: "small", "data-page": "back", disabled: failed.size > 0 || !ranges.some((one) => one.older), onclick: older }, "← Older"),
+    h("button", { type: "button", class: "small", "data-page": "next", disabled: !ranges.some((one) => one.newer), onclick: newer }, "Newer →"),
+  );
+  fill(place.list, missingShards(failed), rows.length === 0 ? empty("No records here", "Start earlier, or publish a record on the Publish tab.") : records(part, rows, look.as));
+}
+
+/** The oldest (1) or newest (-1) records. Each shard keeps its order, even if its timestamps go back. */
+function merge(pages: readonly Records[], count: number, direction: 1 | -1): Rec[] {
+  const queues = pages.map((page) => (direction === 1 ? [...page.records] : [...page.records].reverse()));
+  if (direction === -1) queues.reverse();
+  const rank = ([head]: Rec[]) => (head === undefined ? Infinity : direction * (head.timestamp_ms ?? 0));
+  const rows: Rec[] = [];
+  while (rows.length < count) {
+    const next = queues.reduce((best, queue) => (rank(queue) < rank(best) ? queue : best), []).shift();
+    if (next === undefined) break;
+    rows.push(next);
+  }
+  return direction === 1 ? rows : rows.reverse();
+}
+
+function range(page: Records, rows: readonly Rec[], direction: 1 | -1): Range {
+  const count = rows.filter(({ shard }) => shard === page.shard).length;
+  const end = page.next ?? page.end;
+  const offsetAt = (index: number) => page.records[index]?.offset ?? end;
+  const skipped = page.records.length - count;
+  const [from, until] = direction === 1 ? [page.from, offsetAt(count)] : [skipped === 0 ? page.from : offsetAt(skipped), end];
+  return { shard: page.shard, from, until, count, older: from > page.start, newer: until < page.end };
+}
