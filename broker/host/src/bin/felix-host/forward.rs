@@ -19,7 +19,14 @@ const CONNECT_TIME: Duration = Duration::from_secs(5);
 const LEARN_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) async fn serve(socket: TcpListener, home: Home) {
-    crate::listener::accept(socket, |connection| forward(connection, home.clone())).await;
+    let mut connections = JoinSet::new();
+    loop {
+        match socket.accept().await {
+            Ok((local, _)) => drop(connections.spawn(forward(local, home.clone()))),
+            Err(_) => tokio::time::sleep(felix_process::http::ACCEPT_RETRY).await,
+        }
+        while connections.try_join_next().is_some() {}
+    }
 }
 
 async fn forward(mut local: TcpStream, home: Home) -> Result<(), Failure> {
@@ -34,6 +41,7 @@ async fn forward(mut local: TcpStream, home: Home) -> Result<(), Failure> {
     while let Some(attempt) = attempts.join_next().await {
         if let Ok(Ok(Ok(mut member))) = attempt {
             drop(attempts);
+            local.set_nodelay(true)?;
             member.set_nodelay(true)?;
             tokio::io::copy_bidirectional(&mut local, &mut member).await?;
             return Ok(());

@@ -159,9 +159,9 @@ impl Servers {
         let host = Arc::new(Host::new(home.clone(), settings, http, registrar, copier)?);
         self.tasks.spawn(listener::serve(
             socket,
-            home.clone(),
+            home,
             api::router(Arc::clone(&host)),
-        ));
+        )?);
         if host.settings.member.is_none() {
             self.tasks
                 .spawn(forward::learn_peers(Arc::clone(&host), token.clone()));
