@@ -1,4 +1,4 @@
-# What an operator should be woken for. What to do about each stands in docs/OPERATING.md beside its metric.
+# Alerts for Felix. Each has a summary, and an action that says what to do.
 groups:
   - name: felix
     rules:
@@ -6,57 +6,132 @@ groups:
         expr: up == 0
         for: 1m
         labels: { severity: page }
-        annotations: { summary: "{{ $labels.job }} at {{ $labels.instance }} does not answer" }
+        annotations:
+          summary: "{{ $labels.job }} at {{ $labels.instance }} does not answer"
+          action: "Read `journalctl -u felix` on that machine and start the service."
       - alert: FelixLogDamaged
         expr: felix_broker_shards_corrupt > 0
         labels: { severity: page }
-        annotations: { summary: "{{ $value }} shards refuse to open because their log is damaged" }
+        annotations:
+          summary: "{{ $value }} shards refuse to open because their log is damaged"
+          action: "A replicated shard repairs itself. Otherwise run `felix-broker inspect DIR` and restore the shard."
       - alert: FelixAcknowledgedLost
         expr: increase(felix_broker_acked_publishes_dropped_total[5m]) > 0
         labels: { severity: page }
-        annotations: { summary: "publishes that were acknowledged on acceptance could not be written" }
+        annotations:
+          summary: "publishes that were acknowledged on acceptance could not be written"
+          action: "Check the disk, have publishers send those records again, and set ack_on_commit = true."
       - alert: FelixWritesFail
         expr: increase(felix_storage_write_failures_total[5m]) > 0
         labels: { severity: page }
-        annotations: { summary: "the disk of {{ $labels.instance }} refuses writes" }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} refuses writes"
+          action: "Look for disk errors in the kernel log. Drain the broker if its disk is failing."
       - alert: FelixDiskFull
         expr: increase(felix_storage_full_total[5m]) > 0
         labels: { severity: page }
-        annotations: { summary: "writes are refused because the disk of {{ $labels.instance }} is full" }
+        annotations:
+          summary: "writes are refused because the disk of {{ $labels.instance }} is full"
+          action: "Grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`."
       - alert: FelixDiskFillsUp
         expr: predict_linear(felix_storage_free_bytes[1h], 4 * 3600) < 0
         for: 15m
         labels: { severity: warn }
-        annotations: { summary: "the disk of {{ $labels.instance }} is full within four hours at this rate" }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is full within four hours at this rate"
+          action: "Grow the disk, add a broker, or shorten the retention of the largest streams."
       - alert: FelixLedgerTakesNoWrites
         expr: max(felix_controlplane_ledger_ready) == 0
         for: 30s
         labels: { severity: page }
-        annotations: { summary: "no control plane can change anything; what runs goes on" }
+        annotations:
+          summary: "no control plane can change anything; what runs goes on"
+          action: "Start the members that are down, or check the database. The control plane's /ready says why."
       - alert: FelixBrokerLagsTheCatalogue
         expr: scalar(max(felix_controlplane_revision)) - felix_broker_catalogue_revision > 0
         for: 2m
         labels: { severity: warn }
-        annotations: { summary: "{{ $labels.instance }} follows the catalogue no more" }
+        annotations:
+          summary: "{{ $labels.instance }} follows the catalogue no more"
+          action: "Check that this broker reaches the control plane. Its log says why it does not."
       - alert: FelixCredentialNotRenewed
         expr: >-
           increase(felix_broker_node_credential_failures_total[15m]) > 0
           or increase(felix_kafka_node_credential_failures_total[15m]) > 0
         for: 5m
         labels: { severity: warn }
-        annotations: { summary: "{{ $labels.instance }} cannot renew its credential and will learn nothing new" }
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew its credential and will learn nothing new"
+          action: "Read its log. Restart a member host; give any other server a new credential."
       - alert: FelixDeadLetters
         expr: felix_group_dead_letters > 0
         for: 5m
         labels: { severity: warn }
-        annotations: { summary: "{{ $value }} records were set aside: see `felixctl group dead-letters`" }
+        annotations:
+          summary: "{{ $value }} records were set aside: see `felixctl group dead-letters`"
+          action: "List them with `felixctl group dead-letters ls`, fix the worker, then redrive or discard them."
       - alert: FelixPublishSlow
         expr: histogram_quantile(0.99, sum by (le) (rate(felix_broker_publish_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels: { severity: warn }
-        annotations: { summary: "one publish in a hundred takes longer than a quarter of a second" }
+        annotations:
+          summary: "one publish in a hundred takes longer than a quarter of a second"
+          action: "Check disk latency and replica lag. Run `felixctl shard rebalance` if one broker leads most shards."
       - alert: FelixBrowsersTooSlow
         expr: rate(felix_gateway_browsers_slow_total[5m]) > 1
         for: 10m
         labels: { severity: warn }
-        annotations: { summary: "the gateway gives up on browsers that do not keep up" }
+        annotations:
+          summary: "the gateway gives up on browsers that do not keep up"
+          action: "Send fewer or smaller events to browsers, or check the network in front of the gateway."
+  - name: felix-cluster
+    rules:
+      - alert: FelixShardsUnavailable
+        expr: max(felix_cluster_shards_unavailable) > 0 or max(felix_broker_shards_unavailable) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} shards cannot serve"
+          action: "Run `felixctl doctor` and start the brokers that it names. Use `shard promote` only if their disks are lost."
+      - alert: FelixBrokerDown
+        expr: max(felix_cluster_brokers_down) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} brokers are down"
+          action: "Start them. If one is lost for good, run `felixctl cluster invite --replace NAME`."
+      - alert: FelixShardsUnderReplicated
+        expr: felix_broker_shards_under_replicated > 0
+        for: 15m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} shards led by {{ $labels.instance }} lack a copy"
+          action: "Run `felixctl shard ls`. Start the broker that is down, or wait for a new copy to catch up."
+      - alert: FelixReplicaLags
+        expr: felix_broker_replication_lag_records > 100000
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "a replica is {{ $value }} records behind {{ $labels.instance }}"
+          action: "Check the disks of the other brokers and the network to them."
+      - alert: FelixPeerUnreachable
+        expr: felix_broker_peers - felix_broker_peers_connected > scalar(max(felix_cluster_brokers_down))
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach brokers that are live"
+          action: "Open the peer port, TCP 5001 on a host, between all brokers."
+      - alert: FelixMovesTakeLong
+        expr: max(felix_cluster_moves) > 0
+        for: 6h
+        labels: { severity: warn }
+        annotations:
+          summary: "shards have been moving for six hours"
+          action: "Check their progress with `felixctl shard moves`. Resume them if they are paused, or cancel them."
+      - alert: FelixMemberMissing
+        expr: sum(felix_meta_raft_leader_known) < max(felix_meta_raft_voters)
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "a member of the control plane is missing"
+          action: "Find it with `felixctl doctor`, and start or replace its host before another fails."

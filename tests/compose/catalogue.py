@@ -52,6 +52,11 @@ def test_the_alert_rules_name_metrics_that_exist():
     check(expressions)
 
 
+def test_every_alert_says_what_to_do():
+    for alert in ALERTS.read_text().split("- alert: ")[1:]:
+        assert re.search(r'^ +action: ".{20,}"$', alert, re.MULTILINE), alert
+
+
 def test_the_dashboard_holds_nothing_that_grafanas_own_model_does_not_know():
     register_default_plugins()
     ours = json.loads(DASHBOARD.read_text())
