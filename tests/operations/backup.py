@@ -1,0 +1,170 @@
+"""Backs up a cluster under load, and restores it into clusters of other sizes.
+
+As root, with curl, kcat and SeaweedFS's weed: python3 tests/operations/backup.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
+"""
+
+import base64
+import contextlib
+import json
+import random
+import shutil
+import subprocess
+import threading
+
+from hosts import GATEWAY, main, until
+
+S3 = {
+    "AWS_ENDPOINT": f"http://{GATEWAY}:8333",
+    "AWS_ALLOW_HTTP": "true",
+    "AWS_ACCESS_KEY_ID": "felix",
+    "AWS_SECRET_ACCESS_KEY": "only-for-this-test",
+}
+
+
+@contextlib.contextmanager
+def seaweedfs(scratch):
+    (scratch / "s3").mkdir()
+    options = [f"-dir={scratch}/s3", f"-ip={GATEWAY}", "-master.telemetry=false", "-admin.ui=false", "-webdav=false"]
+    with open(scratch / "weed.out", "w") as log:
+        server = subprocess.Popen([shutil.which("weed"), "mini", *options], env=S3, stdout=log, stderr=log)
+    user = f"{S3['AWS_ACCESS_KEY_ID']}:{S3['AWS_SECRET_ACCESS_KEY']}"
+    create = ["curl", "-sf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", user, "-X", "PUT"]
+    try:
+        until("a bucket", lambda: subprocess.run([*create, f"{S3['AWS_ENDPOINT']}/backups"]).returncode == 0)
+        yield
+    finally:
+        server.kill()
+        server.wait()
+
+
+@contextlib.contextmanager
+def load(host):
+    """Publishes all the time. Yields the list of acknowledged records."""
+    acknowledged, stop = [], threading.Event()
+
+    def publish():
+        for batch in range(1_000_000):
+            records = [f"{batch}-{number}" for number in range(500)]
+            if host.attempt("felixctl pub orders --idempotent", "\n".join(records)).returncode == 0:
+                acknowledged.extend(records)
+            if stop.is_set():
+                return
+
+    thread = threading.Thread(target=publish)
+    thread.start()
+    try:
+        until("some load", lambda: len(acknowledged) >= 2000)
+        yield acknowledged
+    finally:
+        stop.set()
+        thread.join()
+
+
+def kcat(host, words):
+    token = host.run("felixctl token show").strip()
+    sasl = f"-X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN -X sasl.username=default -X sasl.password={token}"
+    return host.run(f"kcat -q -b {host.address}:9092 {sasl} -X ssl.ca.location={host.dir}/ca.pem {words}").split()
+
+
+def fill(host):
+    for line in (
+        "stream create orders --shards 3",
+        "stream create jobs",
+        "stream create ticks --durable false",
+        "cache create config --shards 2",
+        "cache put config theme dark",
+        "counter add config visits 41",
+        "commit orders order-7 paid --put status=paid",
+        "group create jobs workers --at earliest",
+    ):
+        host.run(f"felixctl {line}")
+    host.run("felixctl pub jobs", "a\nb\nc\nd\n")
+    host.run("felixctl group poll jobs workers --max 2 --wait 60s --ack")
+    assert kcat(host, "-G readers -X auto.offset.reset=earliest -c 3 jobs") == ["a", "b", "c"]
+
+
+def check(host, acknowledged):
+    until("the shards", lambda: host.attempt("felixctl read orders").returncode == 0)
+    restored = host.run("felixctl read orders").split()
+    assert set(acknowledged) <= set(restored) and len(set(restored)) == len(restored)
+    assert host.run("felixctl cache get config theme").strip() == "dark"
+    assert host.run("felixctl counter add config visits 1").strip() == "42"
+    assert host.run("felixctl state get orders order-7 status").strip() == "paid"
+    polled = host.run("felixctl group poll jobs workers --max 9 --wait 60s --ack --json")
+    assert [json.loads(line)["value"] for line in polled.splitlines()] == ["c", "d"], polled
+    assert kcat(host, "-G readers -X auto.offset.reset=earliest -c 1 jobs") == ["d"]
+    host.run("felixctl pub ticks now")
+    host.run("felixctl pub orders new")
+
+
+def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
+    one, two, three = network.cluster("one", "two", "three")
+    fill(one)
+    place = network.scratch / "backup"
+    with load(two) as acknowledged:
+        before = list(acknowledged)
+        # Its shards need new leaders while the backup runs.
+        three.lose()
+        until("the control plane", lambda: one.attempt("felixctl token show --controlplane").returncode == 0)
+        one.run(f"felixctl cluster backup {place}")
+    one.refused(f"felixctl cluster backup {place}", 7, "not empty")
+    assert not any(file.stat().st_mode & 0o077 for file in [place, *place.iterdir()])
+    one.refused(f"felixctl cluster restore {place}", 7, "only on a new host")
+    one.lose()
+    two.lose()
+
+    four = network.add("four")
+    manifest = json.loads((place / "cluster-backup.json").read_text())
+    largest = max(manifest["parts"], key=lambda part: part["bytes"])["object"]
+    for name, damage in (
+        (largest, lambda data: data[:5000] + bytes([data[5000] ^ 1]) + data[5001:]),
+        ("ledger.tar", lambda data: data[:-1024]),
+        (largest, None),
+        ("cluster-backup.json", None),
+        ("cluster-backup.json", lambda _: json.dumps(manifest | {"parts": manifest["parts"][1:]}).encode()),
+    ):
+        whole = (place / name).read_bytes()
+        (place / name).write_bytes(damage(whole)) if damage else (place / name).unlink()
+        four.refused(f"felixctl cluster restore {place}", 1, "damaged_backup")
+        assert not list(four.dir.glob("*"))
+        (place / name).write_bytes(whole)
+    (place / "cluster-backup.json").write_text("\ufeff" + json.dumps(manifest, indent=1), newline="\r\n")
+    four.run(f"felixctl cluster restore {place} --dry-run")
+    assert not list(four.dir.glob("*"))
+
+    four.run(f"felixctl cluster restore {place}")
+    network.cluster("four")
+    check(four, before)
+
+
+def test_one_host_restores_from_s3_into_three(network):
+    [one] = network.cluster("one")
+    fill(one)
+    # Large enough for an upload in parts.
+    large = base64.encodebytes(random.Random(1).randbytes(15 << 20)).decode().replace("\n", "")
+    lines = "".join(f"{large[at : at + 100_000]}\n" for at in range(0, len(large), 100_000))
+    one.run("felixctl stream create large")
+    one.run("felixctl pub large --timeout 120s", lines)
+    four = network.add("four")
+    with seaweedfs(network.scratch):
+        with load(one) as acknowledged:
+            before = list(acknowledged)
+            one.run("felixctl cluster backup s3://backups/felix/monday", **S3)
+        one.lose()
+        four.refused("felixctl cluster restore s3://backups/felix/sunday", 1, "missing", **S3)
+        four.refused(
+            "felixctl cluster restore s3://backups/felix/monday", 1, "403", **S3 | {"AWS_SECRET_ACCESS_KEY": "x"}
+        )
+        four.run("felixctl cluster restore s3://backups/felix/monday", **S3)
+    _, five, _ = network.cluster("four", "five", "six")
+    for name in ("stream set orders", "stream set jobs", "stream set large", "cache set config"):
+        five.run(f"felixctl {name} --replication 3 --consistency quorum")
+    until("the copies", lambda: all("of ticks" in found["detail"] for found in five.findings()))
+    four.lose()
+    until("new leaders", lambda: five.attempt("felixctl cache get config theme").returncode == 0)
+    check(five, before)
+    assert five.run("felixctl read large --timeout 120s") == lines
+
+
+if __name__ == "__main__":
+    main(globals())

@@ -1,0 +1,126 @@
+"""Sets up, grows and repairs clusters as docs/guides/install.md says.
+
+As root: python3 tests/operations/first_day.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
+"""
+
+import json
+import os
+import shutil
+import time
+
+from hosts import main, until
+
+
+def follow_the_guide(network):
+    """Needs four started hosts."""
+    one, two, three, four = (network.hosts[name] for name in ("one", "two", "three", "four"))
+    assert network.follow_guide("The first day") <= 6
+    stream = json.loads(three.run("felixctl stream info orders --json"))
+    assert (stream["replication_factor"], stream["consistency"].lower()) == (3, "quorum"), stream
+    assert three.run("felixctl sub orders --from earliest --count 1") == "hello\n"
+    two.await_health()
+    two.refused("felixctl cluster invite --replace one", 7, "one is running")
+
+    one.lose()
+    until("doctor's advice", lambda: any("--replace one" in found["advice"] for found in two.findings()))
+    assert two.attempt("felixctl doctor").returncode == 1
+    until("a publish", lambda: two.attempt("felixctl pub orders again --idempotent").returncode == 0)
+    assert network.follow_guide("Replacing a lost host") <= 3
+    four.await_health()
+
+    # Only a replacement that has a vote and the records can make a majority now.
+    two.lose()
+    until("a new stream", lambda: four.attempt("felixctl stream create later").returncode == 0)
+    until("a publish", lambda: four.attempt("felixctl pub orders last --idempotent").returncode == 0)
+    assert set(four.run("felixctl read orders").split()) == {"hello", "again", "last"}
+
+
+def test_the_guide_leads_to_a_quorum_publish_and_replaces_a_lost_host(network):
+    for name in ("one", "two", "three", "four"):
+        network.add(name).start()
+    follow_the_guide(network)
+    assert "export" not in network.hosts["three"].log.read_text()
+
+
+def test_a_bad_join_changes_nothing(network):
+    [one], [other] = network.cluster("one"), network.cluster("six")
+    two, three = network.add("two").start(), network.add("three").start()
+    join, expired = one.run("felixctl cluster invite").strip(), one.run("felixctl cluster invite --ttl 1s")
+    token = join.split()[-1]
+    admin_key = (one.dir / "admin.key").read_text()
+    time.sleep(1)
+
+    def state():
+        listings = ("service-account ls", "broker ls", "controlplane members ls")
+        names = [
+            [next(iter(item.values())) for item in host.items(f"felixctl {what}")]
+            for what in listings
+            for host in (one, other)
+        ]
+        return names, sorted(file.name for file in three.dir.iterdir() if file.suffix != ".lock")
+
+    before = state()
+    three.refused(join[:-5] + ("B" if join[-5] == "A" else "A") + join[-4:], 4, "bad_join_token")
+    three.refused(expired, 4, "bad_join_token")
+    three.refused(join.split("fsk_")[0] + admin_key, 4, "bad_join_token")
+    three.refused(join[:-9], 2, "not a join token")
+    three.refused(f"felixctl cluster join {other.address} {token}", 4, "wrong_cluster")
+    three.refused(f"{join} --name one", 7, "name_in_use")
+    three.refused(f"{join} --address {one.address}", 7, "address_in_use")
+    other.refused(join, 7, "already_set_up")
+    one.refused("felixctl cluster init --address 10.0.0.1", 7, "already_set_up")
+    assert state() == before
+
+    two.run(join)
+    before = state()
+    three.refused(join, 4, "bad_join_token")
+    assert state() == before
+
+    one.run("felixctl service-account create app")
+    one.run("felixctl rbac policy add sa:app namespace:default/default ns.manage")
+    key = network.scratch / "app.key"
+    one.run(f"felixctl service-account key add app --out {key}")
+    for line in ("invite", f"backup {network.scratch}/backup"):
+        one.refused(f"felixctl cluster {line} --service-account-key-file {key}", 4, "node.")
+
+
+def test_a_fourth_host_outlives_a_member_and_certificates_are_renewed(network):
+    one, two, three, four = hosts = network.cluster("one", "two", "three", "four")
+    assert len(two.items("felixctl controlplane members ls")) == 3
+    assert not (four.dir / "ca.key").exists()
+    two.run("felixctl stream create orders --shards 4")
+    two.run("felixctl pub orders hello")
+
+    os.utime(four.dir / "host.pem", (0, time.time() - 30 * 24 * 3600))
+    assert ["expires in 60 days" in found["detail"] for found in two.findings() if "four" in found["check"]] == [True]
+    certificates = {host: (host.dir / "host.pem").read_text() for host in hosts[1:]}
+    one.lose()
+    for host in hosts[1:]:
+        host.kill()
+    for host in hosts[1:]:
+        host.start()
+    until(
+        "new certificates",
+        lambda: all((host.dir / "host.pem").read_text() != old for host, old in certificates.items()),
+    )
+    until("a publish", lambda: two.attempt(f"felixctl pub orders again --brokers {four.address}:5000").returncode == 0)
+    until("a read", lambda: {"hello", "again"} == set(three.attempt("felixctl read orders").stdout.split()))
+    four.stop()
+
+
+def test_the_pipeline_launcher_passes_on_the_connection_the_arguments_and_the_status(network):
+    directory = network.scratch / "bin"
+    directory.mkdir()
+    shutil.copy(network.programs / "felixctl", directory)
+    host = network.add("one", directory)
+    host.refused("felixctl pipeline run", 3, "felix-pipeline is not installed")
+    (directory / "felix-pipeline").write_text(
+        '#!/bin/sh\necho "$FELIX_BROKERS $FELIX_NAMESPACE $FELIX_AUTH_TOKEN $*" >&2\nexit 9\n'
+    )
+    (directory / "felix-pipeline").chmod(0o755)
+    host.run("felixctl context add here --brokers 10.0.0.1:5000 --tenant t --token secret")
+    host.refused("felixctl -n shop pipeline run --json -x a.yaml", 9, "10.0.0.1:5000 shop secret run --json -x a.yaml")
+
+
+if __name__ == "__main__":
+    main(globals())
