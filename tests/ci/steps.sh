@@ -54,6 +54,7 @@ step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --read
 
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
 step typescript         quick web      10 typescript npm --prefix clients/typescript test
+step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
 step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
 step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
@@ -70,6 +71,7 @@ step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --read
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-outage        long  first    70 'programs cluster' python3 tests/cluster/recovery.py "$bin" --only control_plane --outage 3600
+step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \

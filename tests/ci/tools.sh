@@ -9,7 +9,7 @@ tool_programs() {
   [ -z "${prebuilt:-}" ] || return 0
   tool_cc || return
   echo 'building the programs and tests'
-  timeout --foreground 60m cargo build --workspace --bins --tests --examples --locked --quiet
+  timeout --foreground 60m cargo build --workspace --lib --bins --tests --examples --locked --quiet
 }
 
 # Only felix-pipeline needs more than the compiler: it builds librdkafka.
@@ -28,6 +28,7 @@ tool_valgrind() { debian valgrind valgrind; }
 tool_spin() { debian spin spin; }
 tool_faketime() { debian faketime faketime; }
 tool_python() { debian openssl openssl && virtualenv venv tests/requirements.txt; }
+tool_bindings() { virtualenv bindings-venv tests/clients/requirements.txt && tool_node && npm_install clients/node; }
 tool_typescript() { tool_node && npm_install clients/typescript; }
 
 # Optional in the quick run, where only the tests that need them are skipped.
