@@ -1,1 +1,26 @@
-//! Runs the Rust client for the Python and Node.js packages.
+//! Runs the Rust client for the Python and Node.js packages, as named calls and a queue of results.
+//!
+//! A language picks a number for each object that it opens (a *handle*) and makes [calls](Bridge::call) on it. No call
+//! blocks: its outcome arrives in a [`Results`] queue, which the language drains on its own thread. The bridge never
+//! calls into an interpreter, so an interpreter may exit at any moment.
+//!
+//! Types, names and defaults for users live in the packages. Begin with `bridge.rs`, which routes the calls.
+
+mod args;
+mod bridge;
+mod connection;
+mod failure;
+mod groups;
+mod keyed;
+mod publish;
+mod read;
+mod results;
+mod tokens;
+mod value;
+mod worker;
+
+pub use bytes::{Buf, Bytes};
+
+pub use self::bridge::Bridge;
+pub use self::results::{Answer, Reply, Results};
+pub use self::value::Value;

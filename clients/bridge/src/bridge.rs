@@ -1,0 +1,243 @@
+//! Keeps the objects that a language has opened, and routes each call to its object.
+
+use std::collections::HashMap;
+use std::mem::{ManuallyDrop, take};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use felix_client::{Client, IdempotentProducer};
+use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
+
+use crate::args::{Args, FromValue};
+use crate::connection::{self, Connection};
+use crate::failure::{Failure, Outcome};
+use crate::publish::{Command, Target, records};
+use crate::read::{self, Reader};
+use crate::results::Reply;
+use crate::tokens::Tokens;
+use crate::value::{Value, row};
+use crate::worker::Worker;
+use crate::{groups, keyed};
+
+/// A thread that runs clients, and the objects on it. Dropping it ends them all.
+#[derive(Debug)]
+pub struct Bridge {
+    /// Leaked in the child of a fork, where the thread is gone and may have held any lock.
+    state: Option<ManuallyDrop<(Runtime, Handles)>>,
+    process: u32,
+}
+
+#[derive(Clone, Debug)]
+enum Object {
+    Opening,
+    Connection(Connection),
+    Producer(Connection, IdempotentProducer),
+    /// With the token that says whether its client is closed.
+    Reader(Arc<tokio::sync::Mutex<Reader>>, CancellationToken),
+    Tokens(Arc<Tokens>),
+    Worker(Arc<Worker>),
+}
+
+/// The objects by handle, each with a token that is cancelled when the handle is released.
+#[derive(Clone, Debug, Default)]
+struct Handles(Arc<Mutex<HashMap<u64, (Object, CancellationToken)>>>);
+
+impl Bridge {
+    /// Starts the thread. One is enough, because the interpreter is slower.
+    ///
+    /// # Errors
+    /// When the system refuses a thread or a file descriptor.
+    pub fn start() -> std::io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("felix")
+            .enable_all()
+            .build()?;
+        Ok(Self {
+            state: Some(ManuallyDrop::new((runtime, Handles::default()))),
+            process: std::process::id(),
+        })
+    }
+
+    /// Whether this process is a fork of the one that started the bridge. Then every call fails.
+    pub fn is_forked(&self) -> bool {
+        self.process != std::process::id()
+    }
+
+    /// Starts a call on an object.
+    ///
+    /// The calls named `open.…` make the object, under a handle that was never used. `release` drops it, and also
+    /// cancels an unfinished `open.…`. Publishes on one client keep the order of their calls.
+    pub fn call(&self, handle: u64, name: &str, args: Value, mut reply: Reply) {
+        let Some((runtime, handles)) = self.state.as_deref().filter(|_| !self.is_forked()) else {
+            return reply.send(Err(Failure::forked()));
+        };
+        let _entered = runtime.enter();
+        let started = Args::from_value(args, "the arguments").and_then(|args| {
+            if name == "release" {
+                handles.release(handle);
+                reply.send(Ok(Value::Null));
+                return Ok(());
+            }
+            match name.strip_prefix("open.") {
+                Some(kind) => handles.open(handle, kind, args, &mut reply),
+                None => handles.call(handle, name, args, &mut reply),
+            }
+        });
+        if let Err(failure) = started {
+            reply.send(Err(failure));
+        }
+    }
+}
+
+impl Drop for Bridge {
+    fn drop(&mut self) {
+        if let Some(state) = self.state.take().filter(|_| !self.is_forked()) {
+            let (runtime, handles) = ManuallyDrop::into_inner(state);
+            let entered = runtime.enter();
+            drop(handles);
+            drop(entered);
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Handles {
+    fn open(&self, handle: u64, kind: &str, mut args: Args, reply: &mut Reply) -> Outcome<()> {
+        if kind == "connection" {
+            let source = args.optional("tokens")?.map(|handle| {
+                let (tokens, source) = Tokens::new();
+                self.insert(handle, Object::Tokens(Arc::new(tokens)));
+                source
+            });
+            self.fill(handle, reply, async move {
+                let connection = Connection::open(args, source).await?;
+                Ok((Object::Connection(connection), Value::Null))
+            });
+            return Ok(());
+        }
+        let (Object::Connection(connection), _) = self.get(args.required("connection")?)? else {
+            return Err(Failure::unknown_call(kind));
+        };
+        let client = connection.client(&mut args)?;
+        let closed = connection.closed.clone();
+        let reader = move |(reader, start): (Reader, Value)| {
+            (Object::Reader(Arc::new(reader.into()), closed), start)
+        };
+        match kind {
+            "subscription" => self.fill(handle, reply, async move {
+                Reader::subscribe(client, args).await.map(reader)
+            }),
+            "watch" => self.fill(handle, reply, async move {
+                Reader::watch(client, args).await.map(reader)
+            }),
+            "producer" => self.fill(handle, reply, async move {
+                let producer = client.idempotent_producer(&args.text("stream")?).await?;
+                Ok((Object::Producer(connection, producer), Value::Null))
+            }),
+            "worker" => {
+                self.insert(handle, Object::Worker(Worker::start(&client, args)?));
+                reply.send(Ok(Value::Null));
+            }
+            _ => return Err(Failure::unknown_call(kind)),
+        }
+        Ok(())
+    }
+
+    /// Reserves a handle for the object that `opening` makes.
+    fn fill(
+        &self,
+        handle: u64,
+        reply: &mut Reply,
+        opening: impl Future<Output = Outcome<(Object, Value)>> + Send + 'static,
+    ) {
+        let (handles, opening) = (self.clone(), Box::pin(opening));
+        let released = self.insert(handle, Object::Opening);
+        reply.spawn(async move {
+            let opened = released.run_until_cancelled(opening).await;
+            let (object, value) = opened.ok_or_else(Failure::closed)??;
+            if let Some((slot, _)) = handles.lock().get_mut(&handle) {
+                *slot = object;
+            }
+            Ok(value)
+        });
+    }
+
+    fn call(&self, handle: u64, name: &str, mut args: Args, reply: &mut Reply) -> Outcome<()> {
+        let (object, released) = self.get(handle)?;
+        match (object, name) {
+            (Object::Connection(connection), "publish") => {
+                let target = Target::stream(&connection.client(&mut args)?, &mut args)?;
+                let publish = Command::Publish(target, records(&mut args)?);
+                connection.outbox.push(publish, take(reply));
+            }
+            (Object::Producer(connection, producer), "publish") => {
+                connection.client(&mut args)?;
+                let publish = Command::Publish(Target::Producer(producer), records(&mut args)?);
+                connection.outbox.push(publish, take(reply));
+            }
+            (Object::Connection(it), "flush") => it.outbox.push(Command::Flush, take(reply)),
+            (Object::Connection(it), "close") => it.close(take(reply)),
+            (Object::Connection(it), _) => request(it.client(&mut args)?, name, args, reply),
+            (Object::Reader(reader, closed), "read") => reply.spawn(async move {
+                Ok(tokio::select! {
+                    biased;
+                    () = closed.cancelled() => row![read::end()],
+                    () = released.cancelled() => row![read::end()],
+                    signals = async { reader.lock().await.read().await } => signals,
+                })
+            }),
+            (Object::Tokens(tokens), "next") => reply.spawn(async move {
+                let wanted = released.run_until_cancelled(tokens.next(args)).await;
+                wanted.unwrap_or(Ok(Value::Bool(false)))
+            }),
+            (Object::Worker(worker), "next") => reply.spawn(async move { worker.next().await }),
+            (Object::Worker(worker), "done") => reply.send(worker.done(args)),
+            (Object::Worker(worker), "stop") => {
+                worker.stop();
+                reply.send(Ok(Value::Null));
+            }
+            _ => return Err(Failure::unknown_call(name)),
+        }
+        Ok(())
+    }
+
+    fn insert(&self, handle: u64, object: Object) -> CancellationToken {
+        let released = CancellationToken::new();
+        self.lock().insert(handle, (object, released.clone()));
+        released
+    }
+
+    fn get(&self, handle: u64) -> Outcome<(Object, CancellationToken)> {
+        self.lock()
+            .get(&handle)
+            .cloned()
+            .ok_or_else(Failure::closed)
+    }
+
+    fn release(&self, handle: u64) {
+        let removed = self.lock().remove(&handle);
+        if let Some((_, released)) = removed {
+            released.cancel();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, (Object, CancellationToken)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Starts a request that is named `AREA.OPERATION`.
+fn request(client: Client, name: &str, args: Args, reply: &mut Reply) {
+    let name = name.to_owned();
+    reply.spawn(async move {
+        match name.split_once('.') {
+            Some(("cache", name)) => Box::pin(keyed::cache(client, name, args)).await,
+            Some(("counter", name)) => Box::pin(keyed::counter(client, name, args)).await,
+            Some(("entity", name)) => Box::pin(keyed::entity(client, name, args)).await,
+            Some(("schedule", name)) => Box::pin(keyed::schedule(client, name, args)).await,
+            Some(("group", name)) => groups::call(client, name, args).await,
+            _ => Box::pin(connection::call(client, &name, args)).await,
+        }
+    });
+}

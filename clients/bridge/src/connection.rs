@@ -1,0 +1,91 @@
+//! Connects a client, and serves the calls on it that concern the connection and streams.
+
+use felix_client::{Builder, Client, ConnectFailed, TokenSource};
+use tokio_util::sync::CancellationToken;
+
+use crate::args::Args;
+use crate::failure::{Failure, Outcome};
+use crate::publish::{Command, Outbox, records};
+use crate::results::Reply;
+use crate::value::Value;
+
+/// A connected client.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    client: Client,
+    pub(crate) outbox: Outbox,
+    /// Cancelled by `close`. It ends the client's readers.
+    pub(crate) closed: CancellationToken,
+}
+
+impl Connection {
+    pub(crate) async fn open(mut args: Args, tokens: Option<TokenSource>) -> Outcome<Self> {
+        let mut builder = Client::builder().brokers(args.or_default::<Vec<String>>("brokers")?);
+        builder = args.apply(builder, "tenant", |it, name: String| it.tenant(name))?;
+        builder = args.apply(builder, "namespace", |it, name: String| it.namespace(name))?;
+        builder = args.apply(builder, "token", |it, token: String| it.token(token))?;
+        builder = args.apply(builder, "ca_file", |it, path: String| it.ca_file(path))?;
+        builder = args.apply(builder, "server_name", |it, name: String| {
+            it.server_name(name)
+        })?;
+        builder = args.apply(builder, "connect_timeout", Builder::connect_timeout)?;
+        builder = args.apply(builder, "request_timeout", Builder::request_timeout)?;
+        if let Some(chain) = args.optional::<String>("client_cert_file")? {
+            builder = builder.client_identity_files(chain, args.text("client_key_file")?);
+        }
+        if let Some(tokens) = tokens {
+            builder = builder.token_source(tokens);
+        }
+        let builder = match args.optional::<String>("context")? {
+            Some(context) => builder.with_context(&context),
+            None if args.or_default("ignore_environment")? => Ok(builder),
+            None => builder.with_env(),
+        };
+        Ok(Self {
+            client: Box::pin(builder.map_err(ConnectFailed::from)?.connect()).await?,
+            outbox: Outbox::start(),
+            closed: CancellationToken::new(),
+        })
+    }
+
+    /// The client, in the call's `namespace` if it names one.
+    pub(crate) fn client(&self, args: &mut Args) -> Outcome<Client> {
+        if self.closed.is_cancelled() {
+            return Err(Failure::closed());
+        }
+        let Some(namespace) = args.optional::<String>("namespace")? else {
+            return Ok(self.client.clone());
+        };
+        let client = self.client.in_namespace(&namespace);
+        client.map_err(|bad| Failure::new("other", "invalid_request", bad.to_string()))
+    }
+
+    pub(crate) fn close(&self, reply: Reply) {
+        self.closed.cancel();
+        self.outbox.push(Command::Close(self.client.clone()), reply);
+    }
+}
+
+pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome {
+    if name == "brokers" {
+        let others = client.topology().await?.into_iter().map(|it| it.addr);
+        let mut brokers: Vec<_> = client.broker().into_iter().chain(others).collect();
+        brokers.sort();
+        brokers.dedup();
+        return Ok(Value::list(brokers));
+    }
+    let stream = args.text("stream")?;
+    Ok(match name {
+        "shards" => client.stream_shards(&stream).await?.shards.into(),
+        "offset_for_time" => {
+            let (shard, time) = (args.or_default("shard")?, args.required("time")?);
+            client.offset_for_time(&stream, shard, time).await?.into()
+        }
+        "publish_if" => {
+            let (expected, records) = (args.required("offset")?, records(&mut args)?);
+            let published = client.publish_if(&stream, expected, records);
+            Box::pin(published).await?.offset.into()
+        }
+        _ => return Err(Failure::unknown_call(name)),
+    })
+}

@@ -1,0 +1,175 @@
+//! Serves the calls on consumer groups.
+
+use felix_client::{Claim, Client, DeadLetter, Group, GroupRecord, PollOptions, Rate, RetryPolicy};
+
+use crate::args::Args;
+use crate::failure::{Failure, Outcome};
+use crate::value::{Value, fields, row};
+
+pub(crate) fn group(client: &Client, args: &mut Args) -> Outcome<Group> {
+    Ok(client.group(&args.text("stream")?, &args.text("group")?)?)
+}
+
+pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome {
+    let group = group(&client, &mut args)?;
+    match name {
+        "poll" => Box::pin(poll(&group, args)).await,
+        "ack" | "nack" | "release" | "extend" | "set_aside" => {
+            Box::pin(settle(&group, name, args)).await
+        }
+        "configure" => Box::pin(configure(&group, args)).await,
+        _ => Box::pin(on_shards(&group, name, args)).await,
+    }
+}
+
+/// `shard, offset, attempts, payload, key, headers, time, skipped`.
+pub(crate) fn record(record: GroupRecord) -> Value {
+    row![
+        record.shard,
+        record.offset,
+        record.attempts,
+        record.value.unwrap_or_default(),
+        record.key,
+        Value::headers(record.headers),
+        Value::Int(record.timestamp_ms),
+        Value::int(record.skipped_before),
+    ]
+}
+
+async fn poll(group: &Group, mut args: Args) -> Outcome {
+    let defaults = PollOptions::default();
+    let options = PollOptions {
+        max_records: args
+            .optional("max_records")?
+            .unwrap_or(defaults.max_records),
+        wait: args.optional("wait")?.unwrap_or(defaults.wait),
+        visibility: args.or_default("visibility")?,
+        consumer: args.optional("consumer")?,
+        reclaim: args.or_default("reclaim")?,
+    };
+    let records = group.poll(args.or_default("shard")?, &options).await?;
+    Ok(Value::list(records.into_iter().map(record)))
+}
+
+/// Settles `claims`, which are pairs of offset and attempts.
+async fn settle(group: &Group, name: &str, mut args: Args) -> Outcome {
+    let shard = args.required("shard")?;
+    let claims = args.required::<Vec<(u64, u32)>>("claims")?.into_iter();
+    let claims: Vec<_> = claims
+        .map(|(offset, attempts)| Claim { offset, attempts })
+        .collect();
+    let unsettled = match name {
+        "ack" => group.ack(shard, &claims, None).await?,
+        "nack" => {
+            group
+                .nack(shard, &claims, args.or_default("delay")?, None)
+                .await?
+        }
+        "release" => group.release(shard, &claims, None).await?,
+        "extend" => {
+            group
+                .extend(shard, &claims, args.required("visibility")?, None)
+                .await?
+                .1
+        }
+        _ => {
+            group
+                .set_aside(shard, &claims, &args.text("reason")?, None)
+                .await?
+        }
+    };
+    let Some(first) = unsettled.first() else {
+        return Ok(Value::Null);
+    };
+    let (offset, code) = (first.claim.offset, &first.code);
+    let message =
+        format!("offset {offset} of shard {shard} is not claimed by this delivery ({code})");
+    Err(Failure::new("other", code, message))
+}
+
+/// Changes the settings that are given. A limit of 0 removes that limit.
+async fn configure(group: &Group, mut args: Args) -> Outcome {
+    let mut settings = group.settings().await?;
+    settings.shared = args.optional("shared")?.unwrap_or(settings.shared);
+    if let Some(jobs) = args.optional("max_running")? {
+        settings.max_running = (jobs > 0).then_some(jobs);
+    }
+    if let Some((jobs, per)) = args.optional("rate")? {
+        settings.rate = (jobs > 0).then_some(Rate { jobs, per });
+    }
+    Ok(group.set_settings(settings).await?.into())
+}
+
+/// Serves a call on the given `shard`, or else on all, and lists the results.
+async fn on_shards(group: &Group, name: &str, mut args: Args) -> Outcome {
+    let shards = match args.optional::<u32>("shard")? {
+        Some(shard) => shard..=shard,
+        None => 0..=group.shards().await?.saturating_sub(1),
+    };
+    let offsets: Option<Vec<u64>> = args.optional("offsets")?;
+    let limit = args.optional("limit")?.unwrap_or(usize::MAX);
+    let (start, policy) = (args.or_default("start")?, retry_policy(&mut args)?);
+    let mut results = Vec::new();
+    for shard in shards {
+        match name {
+            "dead_letters" if results.len() >= limit => break,
+            "dead_letters" => {
+                let letters = group
+                    .dead_letters(shard, None, limit - results.len())
+                    .await?;
+                results.extend(letters.into_iter().map(|it| dead_letter(shard, it)));
+            }
+            "redrive" | "discard" => {
+                let moved = match name {
+                    "redrive" => group.redrive(shard, offsets.as_deref()).await?,
+                    _ => group.discard(shard, offsets.as_deref()).await?,
+                };
+                if let Some(offset) = moved.missing.first() {
+                    let message = format!("offset {offset} of shard {shard} is not a dead letter");
+                    return Err(Failure::new("other", "invalid_request", message));
+                }
+                results.push(Value::int(moved.count));
+            }
+            "seek" => drop(group.seek(shard, start).await?),
+            "delete" => drop(group.delete(shard).await?),
+            "set_retry_policy" => group.set_retry_policy(shard, Some(policy)).await?,
+            "describe" => {
+                let standing = group.describe(shard).await?;
+                results.push(fields! {
+                    shard: shard,
+                    committed: standing.committed,
+                    tail: standing.tail,
+                    lag: Value::int(standing.lag),
+                    in_flight: Value::int(standing.in_flight),
+                    owed: Value::int(standing.owed),
+                    dead_letters: Value::int(standing.dead_letters),
+                });
+            }
+            _ => return Err(Failure::unknown_call(name)),
+        }
+    }
+    Ok(Value::List(results))
+}
+
+fn retry_policy(args: &mut Args) -> Outcome<RetryPolicy> {
+    let mut policy = RetryPolicy::default();
+    policy.attempts = args.optional("attempts")?.unwrap_or(policy.attempts);
+    policy.backoff = args.optional("backoff")?.unwrap_or(policy.backoff);
+    policy.backoff_max = args.optional("backoff_max")?.unwrap_or(policy.backoff_max);
+    policy.multiplier = args.optional("multiplier")?.unwrap_or(policy.multiplier);
+    policy.jitter_percent = args
+        .optional("jitter_percent")?
+        .unwrap_or(policy.jitter_percent);
+    Ok(policy)
+}
+
+fn dead_letter(shard: u32, letter: DeadLetter) -> Value {
+    fields! {
+        shard: shard,
+        offset: letter.offset,
+        attempts: letter.attempts,
+        reason: letter.reason,
+        key: letter.key,
+        payload: letter.value.unwrap_or_default(),
+    }
+}

@@ -1,0 +1,230 @@
+//! Reads subscriptions and watches in batches. Nothing is read until the language asks, which bounds memory.
+//!
+//! A read returns a list of signals, each a list that begins with its kind and its shard:
+//!
+//! * `events, shard, log, next offset, lost, rows`; a row is `offset, payload, key, headers, time, skipped, tombstone`
+//! * `change, shard, key, value, offset, expiry, retained`
+//! * `notice, shard, fields`
+//! * `failed, shard, error`
+//! * `end, null`
+
+use std::collections::BTreeMap;
+
+use felix_client::{
+    Batch, Client, LogPosition, MergedSubscription, Signal, Start, Subscription, WatchFrom,
+    WatchSignal, Watched,
+};
+use futures_util::FutureExt;
+
+use crate::args::Args;
+use crate::failure::{Failure, Outcome};
+use crate::value::{Value, fields, row};
+
+/// A read stops collecting once it holds this many bytes.
+const READ_BYTES: usize = 512 * 1024;
+
+/// What an item counts for besides its payload.
+const ITEM_BYTES: usize = 256;
+
+/// An open subscription or watch.
+#[derive(Debug)]
+pub(crate) enum Reader {
+    Shard(Box<Subscription>),
+    Stream(MergedSubscription),
+    Watch(Watched),
+}
+
+impl Reader {
+    /// Also returns where each shard begins, as `shard, log, next offset`.
+    pub(crate) async fn subscribe(client: Client, mut args: Args) -> Outcome<(Self, Value)> {
+        let stream = args.text("stream")?;
+        let start: Start = args.or_default("start")?;
+        let positions = args.optional::<String>("position")?;
+        let positions = positions.as_deref().map(parse_position).transpose()?;
+        let plain: bool = args.or_default("plain")?;
+        if let Some(shard) = args.optional("shard")? {
+            let stored = positions.and_then(|mut all| all.remove(&shard));
+            let start = stored.map_or(start, Start::Position);
+            let one = client.subscribe(&stream).shard(shard).from(start);
+            let one = if plain { one } else { one.records() }.await?;
+            let begins = row![beginning(&one)];
+            return Ok((Self::Shard(Box::new(one)), begins));
+        }
+        let mut all = client.subscribe_all(&stream).from(start);
+        all = args.apply(all, "resume", |all, offsets: Vec<(u32, u64)>| {
+            all.resume(offsets.into_iter().collect())
+        })?;
+        if let Some(positions) = positions {
+            all = all.resume_at(positions);
+        }
+        let all = if plain { all } else { all.records() }.await?;
+        let begins = Value::list(
+            (0..u32::MAX)
+                .map_while(|shard| all.shard(shard))
+                .map(beginning),
+        );
+        Ok((Self::Stream(all), begins))
+    }
+
+    pub(crate) async fn watch(client: Client, mut args: Args) -> Outcome<(Self, Value)> {
+        let cache = client.cache(&args.text("cache")?)?;
+        let watch = match args.optional::<String>("key")? {
+            Some(key) => cache.watch(&key),
+            None => cache.watch_prefix(&args.or_default::<String>("prefix")?),
+        };
+        let from = match args.optional("start")? {
+            Some(offset) => WatchFrom::Offset(offset),
+            None if args.or_default("retained")? => WatchFrom::Retained,
+            None => WatchFrom::Now,
+        };
+        let watched = watch.from(from).await?;
+        let start = watched.start();
+        let start = fields! {
+            retained_count: start.retained_count.map(Value::int),
+            resume_offset: start.resume_offset,
+            resnapshot: start.resnapshot,
+        };
+        Ok((Self::Watch(watched), start))
+    }
+
+    /// Waits for one signal, and adds those that have already arrived.
+    pub(crate) async fn read(&mut self) -> Value {
+        let (mut signals, mut bytes) = (Vec::new(), 0);
+        let mut next = self.signal(&mut bytes).await;
+        loop {
+            let Some(signal) = next else {
+                signals.push(end());
+                break;
+            };
+            signals.push(signal);
+            bytes += ITEM_BYTES;
+            if bytes >= READ_BYTES {
+                break;
+            }
+            let Some(ready) = self.signal(&mut bytes).now_or_never() else {
+                break;
+            };
+            next = ready;
+        }
+        Value::List(signals)
+    }
+
+    /// The next signal, whose size is added to `bytes`. Cancel-safe.
+    async fn signal(&mut self, bytes: &mut usize) -> Option<Value> {
+        let failed = |shard: Option<u32>, why| row!["failed", shard, Failure::from(why)];
+        Some(match self {
+            Self::Shard(one) => match one.next_signal().await {
+                Ok(signal) => describe(one, signal?, bytes),
+                Err(why) => failed(Some(one.shard()), why),
+            },
+            Self::Stream(all) => match all.next_signal().await {
+                Ok(signal) => {
+                    let (shard, signal) = signal?;
+                    describe(all.shard(shard)?, signal, bytes)
+                }
+                Err(error) => failed(Some(error.shard), error.why),
+            },
+            Self::Watch(watched) => match watched.next_signal().await {
+                Ok(signal) => describe_watch(signal?, bytes),
+                Err(why) => failed(None, why),
+            },
+        })
+    }
+}
+
+pub(crate) fn end() -> Value {
+    row!["end", ()]
+}
+
+/// Parses `0=1000@7.2,1=30@7.1`.
+fn parse_position(text: &str) -> Outcome<BTreeMap<u32, LogPosition>> {
+    let entry = |entry: &str| {
+        let (shard, position) = entry.split_once('=')?;
+        Some((shard.parse().ok()?, position.parse().ok()?))
+    };
+    let entries = text.trim().split(',').filter(|entry| !entry.is_empty());
+    let parsed: Option<_> = entries.map(entry).collect();
+    parsed.ok_or_else(|| Failure::wrong_value(format!("{text:?} is not a subscription's position")))
+}
+
+fn log(subscription: &Subscription) -> Option<String> {
+    subscription.log().map(|log| log.to_string())
+}
+
+fn beginning(subscription: &Subscription) -> Value {
+    row![
+        subscription.shard(),
+        log(subscription),
+        subscription.position()
+    ]
+}
+
+fn describe(subscription: &Subscription, signal: Signal, bytes: &mut usize) -> Value {
+    let notice = match signal {
+        Signal::Batch(batch) => return events(subscription, &batch, bytes),
+        Signal::Resumed { at } => fields! { kind: "resumed", at: at },
+        Signal::Moved { at, broker } => fields! { kind: "moved", at: at, broker: broker },
+        Signal::Lagged { lost, at } => fields! { kind: "lagged", at: at, missed: Value::int(lost) },
+        Signal::Reset { cause, at, .. } => {
+            fields! { kind: "reset", at: at, cause: cause.name(), log: log(subscription) }
+        }
+        Signal::Deleted => fields! { kind: "deleted" },
+        _ => fields! { kind: "other" },
+    };
+    row!["notice", subscription.shard(), notice]
+}
+
+fn events(subscription: &Subscription, batch: &Batch, bytes: &mut usize) -> Value {
+    let mut skipped = batch.skipped_before();
+    let rows = Value::list(batch.events().map(|event| {
+        *bytes += ITEM_BYTES + event.payload.len();
+        row![
+            event.offset,
+            event.payload,
+            event.key,
+            Value::headers(&event.headers),
+            event
+                .timestamp_micros
+                .map(|micros| Value::int(micros / 1_000)),
+            Value::int(std::mem::take(&mut skipped)),
+            event.is_tombstone,
+        ]
+    }));
+    let lost = Value::int(batch.lost_before());
+    row![
+        "events",
+        batch.shard(),
+        log(subscription),
+        batch.next_offset(),
+        lost,
+        rows
+    ]
+}
+
+fn describe_watch(signal: WatchSignal, bytes: &mut usize) -> Value {
+    match signal {
+        WatchSignal::Change(change) => {
+            *bytes += change.value.as_ref().map_or(0, |value| value.len());
+            let expiry = change.expires_at_ms.map(Value::int);
+            row![
+                "change",
+                change.shard,
+                change.key,
+                change.value,
+                change.offset,
+                expiry,
+                change.retained
+            ]
+        }
+        WatchSignal::CaughtUp { .. } => row!["notice", (), fields! { kind: "caught_up" }],
+        WatchSignal::Resnapshot { shard } => row!["notice", shard, fields! { kind: "resnapshot" }],
+        WatchSignal::Reset { shard, cause } => {
+            row![
+                "notice",
+                shard,
+                fields! { kind: "reset", cause: cause.name() }
+            ]
+        }
+        _ => row!["notice", (), fields! { kind: "other" }],
+    }
+}
