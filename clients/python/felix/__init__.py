@@ -1,0 +1,80 @@
+"""Streams, caches, counters and work queues of Felix.
+
+    import felix
+
+    with felix.connect() as client:
+        client.publish("orders", "hello")
+
+`connect_async` is the same for asyncio. `Client` and `AsyncClient` run programs written for felix-client 0.6.2.
+"""
+
+from . import _native
+from ._calls import Receipt
+from ._compat import AsyncClient, Client
+from ._compat_types import (
+    AsyncShardedSubscription,
+    CacheWatchFilter,
+    CacheWatchLagged,
+    CacheWatchShardMoved,
+    CommitOp,
+    CommitReceipt,
+    ShardedSubscriptionHandle,
+    ShardLost,
+    ShardMoved,
+    ShardRecord,
+    ShardRecovered,
+    StreamDeleted,
+)
+from ._connection import AsyncConnection, AsyncProducer, Connection, ConnectOptions, Producer, connect, connect_async
+from ._errors import (
+    AuthError,
+    ClosedError,
+    CommitError,
+    ConflictError,
+    ConnectionError,
+    CursorError,
+    EventCountError,
+    FelixError,
+    ForkedError,
+    NotFoundError,
+    NotOnOwningShardError,
+    OutcomeUnknownError,
+    OverloadedError,
+    ShardUnavailableError,
+)
+from ._groups import AsyncGroup, Group
+from ._keyed import AsyncCache, AsyncCounter, AsyncSchedule, Cache, Counter, Schedule
+from ._readers import AsyncSubscription, AsyncWatch, Subscription, Watch
+from ._records import (
+    CacheChange,
+    DeadLetter,
+    Entry,
+    Event,
+    GroupRecord,
+    Notice,
+    Scheduled,
+    ShardProgress,
+    StateValue,
+    Waiting,
+)
+from ._worker import AsyncWorker, Worker
+
+__version__: str = _native.VERSION
+
+# The names of felix-client 0.6.2.
+SubscriptionHandle = Subscription
+CacheWatchHandle = Watch
+AsyncCacheWatch = AsyncWatch
+
+__all__ = [
+    "AsyncCache", "AsyncCacheWatch", "AsyncClient", "AsyncConnection", "AsyncCounter", "AsyncGroup", "AsyncProducer",
+    "AsyncSchedule", "AsyncShardedSubscription", "AsyncSubscription", "AsyncWatch", "AsyncWorker", "AuthError", "Cache",
+    "CacheChange", "CacheWatchFilter", "CacheWatchHandle", "CacheWatchLagged", "CacheWatchShardMoved", "Client",
+    "ClosedError", "CommitError", "CommitOp", "CommitReceipt", "ConflictError", "ConnectOptions", "Connection",
+    "ConnectionError", "Counter", "CursorError", "DeadLetter", "Entry", "Event", "EventCountError", "FelixError",
+    "ForkedError", "Group", "GroupRecord", "NotFoundError", "NotOnOwningShardError", "Notice", "OutcomeUnknownError",
+    "OverloadedError", "Producer", "Receipt", "Schedule", "Scheduled", "ShardLost", "ShardMoved", "ShardProgress",
+    "ShardRecord", "ShardRecovered", "ShardUnavailableError", "ShardedSubscriptionHandle", "StateValue",
+    "StreamDeleted", "Subscription", "SubscriptionHandle", "Waiting", "Watch", "Worker", "__version__", "connect",
+    "connect_async",
+]  # fmt: skip

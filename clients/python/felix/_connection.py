@@ -1,0 +1,260 @@
+"""Connects to Felix, and publishes and subscribes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+
+from ._calls import Async, AsyncHandle, Blocking, Handle, Receipt, operation
+from ._dial import dial, dial_async
+from ._groups import AsyncGroup, Group
+from ._keyed import AsyncCache, AsyncCounter, AsyncSchedule, Cache, Counter, Schedule
+from ._readers import AsyncSubscription, Events, Subscription
+from ._records import Source, StateValue, pairs, start_of
+from ._window import Window
+
+if TYPE_CHECKING:
+    from typing import Self, Unpack
+
+    from ._readers import OnNotice
+    from ._records import Data, Headers, Start
+
+S = TypeVar("S", bound=Events)
+
+
+class ConnectOptions(TypedDict, total=False):
+    """What is not given comes from the `FELIX_…` variables, and then from the `felixctl` context."""
+
+    context: str
+    tenant: str
+    namespace: str
+    token: str
+    token_provider: Callable[[], str | Awaitable[str]]
+    """Called for the first token, and again before each expires."""
+    ca_file: str | os.PathLike[str]
+    server_name: str
+    client_cert_file: str | os.PathLike[str]
+    client_key_file: str | os.PathLike[str]
+    connect_timeout: float
+    request_timeout: float
+
+
+def connect(brokers: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]) -> Connection:
+    """Connects for blocking code. Threads may share the connection."""
+    return Connection(dial(_checked(brokers, options)))
+
+
+async def connect_async(
+    brokers: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]
+) -> AsyncConnection:
+    """Connects for asyncio."""
+    return AsyncConnection(await dial_async(AsyncHandle(), _checked(brokers, options)))
+
+
+def _checked(brokers: object, options: Mapping[str, Any]) -> dict[str, Any]:
+    for name in options.keys() - ConnectOptions.__annotations__.keys():
+        raise TypeError(f"connect() got an unexpected keyword argument {name!r}")
+    return {"brokers": brokers, **options}
+
+
+def _batch(payloads: Sequence[Data]) -> list[Data]:
+    if isinstance(payloads, (str, bytes, bytearray)):
+        raise TypeError("payloads must be a list of payloads")
+    return list(payloads)
+
+
+class _Connection(Generic[S]):
+    _subscription: type[S]
+
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
+
+    @operation
+    def publish(
+        self,
+        stream: str,
+        payload: Data,
+        *,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        shard: int | None = None,
+    ) -> int | None:
+        """Returns the offset once the record is stored, or None on an in-memory stream. Calls keep their order."""
+        args = {"stream": stream, "payload": payload, "key": key, "headers": pairs(headers), "shard": shard}
+        return self._handle.call("publish", args)
+
+    @operation
+    def publish_batch(
+        self,
+        stream: str,
+        payloads: Sequence[Data],
+        *,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        at_offset: int | None = None,
+    ) -> int | None:
+        """Publishes all records or none. Returns the first offset, which must be `at_offset` if that is given."""
+        args = {"stream": stream, "payloads": _batch(payloads), "key": key, "headers": pairs(headers)}
+        return self._handle.call("publish" if at_offset is None else "publish_if", {**args, "offset": at_offset})
+
+    @operation
+    def publish_tombstone(self, stream: str, key: Data) -> int | None:
+        """Deletes a key from a compacted stream."""
+        return self._handle.call("publish", {"stream": stream, "key": key, "tombstone": True})
+
+    @operation
+    def subscribe(
+        self,
+        stream: str,
+        *,
+        start: Start = "latest",
+        position: str | None = None,
+        shard: int | None = None,
+        on_notice: OnNotice | None = None,
+    ) -> S:
+        """Reads all shards, or one. A stored `position` takes the place of `start`."""
+        args = {"stream": stream, "start": start_of(start), "position": position, "shard": shard}
+        source = Source("", "", stream)
+        return self._handle.open("subscription", args, lambda it, at: self._subscription(it, at, source, on_notice))
+
+    @operation
+    def shards(self, stream: str) -> int:
+        return self._handle.call("shards", {"stream": stream})
+
+    @operation
+    def offset_for_time(self, stream: str, at: datetime, *, shard: int = 0) -> int | None:
+        """The first offset written at that time or later."""
+        return self._handle.call("offset_for_time", {"stream": stream, "time": datetime.timestamp(at), "shard": shard})
+
+    @operation
+    def commit(
+        self,
+        stream: str,
+        entity: Data,
+        payload: Data,
+        state: Mapping[str, Data | None] | None = None,
+        *,
+        if_versions: Mapping[str, int | None] | None = None,
+        once: Data | None = None,
+    ) -> int:
+        """Publishes an event and changes the entity's state in one write. None deletes a key. Returns the offset.
+
+        It raises `ConflictError` unless the keys have `if_versions`. Commits with the same `once` count only once.
+        """
+        args = {"stream": stream, "entity": entity, "payload": payload, "once": once}
+        return self._handle.call("entity.commit", {**args, "state": pairs(state), "if_versions": pairs(if_versions)})
+
+    @operation
+    def state_of(self, stream: str, entity: Data, key: str) -> StateValue:
+        args = {"stream": stream, "entity": entity, "key": key}
+        return self._handle.call("entity.state", args, lambda it: StateValue(**it))
+
+
+class Connection(_Connection[Subscription], Blocking):
+    """A connection to a cluster. It reconnects and follows leaders by itself."""
+
+    _subscription = Subscription
+
+    def __init__(self, handle: Handle) -> None:
+        super().__init__(handle)
+        self._window = Window(handle)
+
+    def send(
+        self, stream: str, payload: Data, *, key: Data | None = None, headers: Headers | None = None
+    ) -> Receipt[int | None]:
+        """Publishes without waiting for the answer, which the receipt has. It blocks while too much is in flight."""
+        args = {"stream": stream, "payload": payload, "key": key, "headers": pairs(headers)}
+        return self._window.send(self._handle, args)
+
+    def producer(self, stream: str) -> Producer:
+        """An idempotent producer: its records are stored once and in order, even when a broker fails."""
+        return self._handle.open("producer", {"stream": stream}, lambda handle, _: Producer(handle, self._window))
+
+    def cache(self, name: str) -> Cache:
+        return Cache(self._handle, name)
+
+    def counter(self, cache: str) -> Counter:
+        return Counter(self._handle, cache)
+
+    def group(self, stream: str, name: str) -> Group:
+        return Group(self._handle, stream, name)
+
+    def schedule(self, stream: str) -> Schedule:
+        return Schedule(self._handle, stream)
+
+    def close(self) -> None:
+        """Waits up to 30 s for publishes in flight. Subscriptions and watches end."""
+        self._handle.call("close", {}, instead={"closed": None, "forked": None})
+        self._handle.release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncConnection(_Connection[AsyncSubscription], Async):
+    """A connection to a cluster. Each call begins at once, so publishes are pipelined by awaiting them later."""
+
+    _subscription = AsyncSubscription
+
+    async def producer(self, stream: str) -> AsyncProducer:
+        """An idempotent producer: its records are stored once and in order, even when a broker fails."""
+        opened: Any = self._handle.open("producer", {"stream": stream}, lambda handle, _: handle)
+        return AsyncProducer(await opened)
+
+    def cache(self, name: str) -> AsyncCache:
+        return AsyncCache(self._handle, name)
+
+    def counter(self, cache: str) -> AsyncCounter:
+        return AsyncCounter(self._handle, cache)
+
+    def group(self, stream: str, name: str) -> AsyncGroup:
+        return AsyncGroup(self._handle, stream, name)
+
+    def schedule(self, stream: str) -> AsyncSchedule:
+        return AsyncSchedule(self._handle, stream)
+
+    async def close(self) -> None:
+        """Waits up to 30 s for publishes in flight. Subscriptions and watches end."""
+        closed: Any = self._handle.call("close", {}, instead={"closed": None, "forked": None})
+        await closed
+        self._handle.release()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class _Producer:
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
+
+    @operation
+    def publish(self, payload: Data, *, key: Data | None = None) -> int | None:
+        return self._handle.call("publish", {"payload": payload, "key": key})
+
+    @operation
+    def publish_batch(self, payloads: Sequence[Data], *, key: Data | None = None) -> int | None:
+        return self._handle.call("publish", {"payloads": _batch(payloads), "key": key})
+
+
+class Producer(_Producer, Blocking):
+    """Publishes to one stream exactly once. Its records cannot have headers."""
+
+    def __init__(self, handle: Handle, window: Window) -> None:
+        super().__init__(handle)
+        self._window = window
+
+    def send(self, payload: Data, *, key: Data | None = None) -> Receipt[int | None]:
+        """As `Connection.send`."""
+        return self._window.send(self._handle, {"payload": payload, "key": key})
+
+
+class AsyncProducer(_Producer, Async):
+    """Publishes to one stream exactly once. Its records cannot have headers."""

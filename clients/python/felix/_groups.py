@@ -1,0 +1,148 @@
+"""Consumer groups."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from ._calls import Args, Async, Blocking, Handle, nothing, operation
+from ._records import DeadLetter, GroupRecord, ShardProgress, start_of
+from ._worker import AsyncWorker, Worker
+
+if TYPE_CHECKING:
+    from ._records import Start
+
+H = TypeVar("H")
+W = TypeVar("W")
+T = TypeVar("T")
+
+
+class Claimed:
+    """Decodes the answer to a poll."""
+
+    def __init__(self, handle: Handle, where: Args) -> None:
+        self._handle, self._where = handle, where
+
+    def __call__(self, rows: Any) -> list[GroupRecord]:
+        return [GroupRecord(row) for row in rows]
+
+    def abandon(self, rows: Any) -> None:
+        """Gives back what a cancelled poll claimed."""
+        if rows:
+            self._handle.tell("group.release", {**self._where, "claims": [row[1:3] for row in rows]})
+
+
+class _Group(Generic[H, W]):
+    _worker: type[Any]
+
+    def __init__(self, handle: Handle, stream: str, name: str) -> None:
+        self._handle, self._where = handle, {"stream": stream, "group": name}
+
+    def _call(self, name: str, decode: Callable[[Any], T], **args: Any) -> T:
+        return self._handle.call(f"group.{name}", {**self._where, **args}, decode)
+
+    def _settle(self, name: str, record: GroupRecord, **args: Any) -> None:
+        if not isinstance(record, GroupRecord):
+            raise TypeError("record must come from poll")
+        return self._call(name, nothing, shard=record.shard, claims=[(record.offset, record.attempts)], **args)
+
+    def worker(
+        self, handler: H, *, concurrency: int = 1, name: str | None = None, visibility: float = 30, grace: float = 25
+    ) -> W:
+        """A worker that calls `handler` for each job once it is `run`. An exception fails the attempt.
+
+        `visibility` is how many seconds the jobs of a dead worker stay hidden, and `grace` how long jobs may run
+        after a stop. A worker that restarts under the same `name` takes its jobs back at once.
+        """
+        args = {**self._where, "concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
+        worker: W = self._worker(self._handle, args, handler)
+        return worker
+
+    @operation
+    def poll(self, shard: int, *, max_records: int = 32, wait: float = 5, visibility: float = 30) -> list[GroupRecord]:
+        """Claims records. Unlike a worker, it renews no claims and keeps no order for keys."""
+        claimed = Claimed(self._handle, {**self._where, "shard": shard})
+        return self._call("poll", claimed, shard=shard, max_records=max_records, wait=wait, visibility=visibility)
+
+    @operation
+    def ack(self, record: GroupRecord) -> None:
+        return self._settle("ack", record)
+
+    @operation
+    def nack(self, record: GroupRecord, delay: float = 0) -> None:
+        return self._settle("nack", record, delay=delay)
+
+    @operation
+    def extend(self, record: GroupRecord, visibility: float) -> None:
+        return self._settle("extend", record, visibility=visibility)
+
+    @operation
+    def set_aside(self, record: GroupRecord, reason: str) -> None:
+        """Makes the record a dead letter."""
+        return self._settle("set_aside", record, reason=reason)
+
+    @operation
+    def dead_letters(self, limit: int = 1000) -> list[DeadLetter]:
+        return self._call("dead_letters", lambda found: [DeadLetter(**it) for it in found], limit=limit)
+
+    @operation
+    def redrive(self, letter: DeadLetter | None = None) -> int:
+        """Runs a dead letter again, or all of them. Returns how many."""
+        return self._call("redrive", sum, **_chosen(letter))
+
+    @operation
+    def discard(self, letter: DeadLetter | None = None) -> int:
+        """Drops a dead letter, or all of them. Returns how many."""
+        return self._call("discard", sum, **_chosen(letter))
+
+    @operation
+    def describe(self) -> list[ShardProgress]:
+        return self._call("describe", lambda found: [ShardProgress(**it) for it in found])
+
+    @operation
+    def seek(self, start: Start, *, shard: int | None = None) -> None:
+        """Moves the group on one shard or on all, and cancels its claims."""
+        return self._call("seek", nothing, start=start_of(start), shard=shard)
+
+    @operation
+    def delete(self) -> None:
+        return self._call("delete", nothing)
+
+    @operation
+    def configure(
+        self, *, shared: bool | None = None, max_running: int | None = None, rate: tuple[int, float] | None = None
+    ) -> None:
+        """Changes the given settings. `rate` is jobs and seconds. A limit of 0 jobs removes that limit."""
+        return self._call("configure", nothing, shared=shared, max_running=max_running, rate=rate)
+
+    @operation
+    def set_retry_policy(
+        self,
+        *,
+        attempts: int | None = None,
+        backoff: float | None = None,
+        backoff_max: float | None = None,
+        multiplier: int | None = None,
+        jitter_percent: int | None = None,
+    ) -> None:
+        """Replaces the policy. What is not given gets its default."""
+        delays = {"backoff": backoff, "backoff_max": backoff_max, "multiplier": multiplier}
+        return self._call("set_retry_policy", nothing, attempts=attempts, jitter_percent=jitter_percent, **delays)
+
+
+def _chosen(letter: DeadLetter | None) -> Args:
+    if letter is not None and not isinstance(letter, DeadLetter):
+        raise TypeError("letter must come from dead_letters")
+    return {"shard": letter.shard, "offsets": [letter.offset]} if letter else {}
+
+
+class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
+    """A consumer group, which gives each record of a stream to one worker."""
+
+    _worker = Worker
+
+
+class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker], Async):
+    """A consumer group, which gives each record of a stream to one worker."""
+
+    _worker = AsyncWorker

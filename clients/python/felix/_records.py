@@ -1,0 +1,188 @@
+"""The values that calls take and return."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    Data = bytes | bytearray | memoryview | str
+    Headers = Mapping[str, Data | None]
+    Start = Literal["latest", "earliest"] | int | datetime
+
+
+def pairs(mapping: Mapping[Any, Any] | None) -> list[tuple[Any, Any]] | None:
+    if mapping is not None and not isinstance(mapping, Mapping):
+        raise TypeError(f"expected a mapping, not {type(mapping).__name__}")
+    return list(mapping.items()) if mapping else None
+
+
+def start_of(start: Start | None) -> object:
+    return {"time": start.timestamp()} if isinstance(start, datetime) else start
+
+
+class _Record:
+    __slots__ = ("_headers", "key", "payload", "skipped_before", "time_ms")
+
+    payload: bytes
+    key: bytes | None
+    skipped_before: int
+    """How many offsets directly below this one hold no record."""
+    time_ms: int | None
+    """When it was appended, in Unix milliseconds."""
+    _headers: Any
+
+    @property
+    def headers(self) -> dict[str, bytes | None]:
+        """If a name repeats, its last value."""
+        return dict(self._headers or ())
+
+    def text(self) -> str:
+        return self.payload.decode()
+
+    def json(self) -> Any:
+        return json.loads(self.payload)
+
+
+class Source(NamedTuple):
+    tenant_id: str
+    namespace: str
+    stream: str
+
+
+class Event(_Record):
+    """A record from a subscription."""
+
+    __slots__ = ("_source", "is_tombstone", "offset", "shard")
+
+    offset: int | None
+    shard: int
+    is_tombstone: bool
+
+    def __init__(self, source: Source, shard: int, row: Any) -> None:
+        self._source, self.shard = source, shard
+        self.offset, self.payload, self.key, self._headers, self.time_ms, self.skipped_before, self.is_tombstone = row
+
+    @property
+    def stream(self) -> str:
+        return self._source.stream
+
+    @property
+    def tenant_id(self) -> str:
+        """Empty unless the subscription is from a `Client` or an `AsyncClient`."""
+        return self._source.tenant_id
+
+    @property
+    def namespace(self) -> str:
+        """Empty unless the subscription is from a `Client` or an `AsyncClient`."""
+        return self._source.namespace
+
+    def __repr__(self) -> str:
+        return f"Event(stream={self.stream!r}, shard={self.shard}, offset={self.offset}, {len(self.payload)} bytes)"
+
+
+class GroupRecord(_Record):
+    """A job: a record that a group has handed out."""
+
+    __slots__ = ("attempts", "offset", "shard")
+
+    shard: int
+    offset: int
+    attempts: int
+    """1 for the first attempt."""
+
+    def __init__(self, row: Any) -> None:
+        self.shard, self.offset, self.attempts, self.payload, self.key = row[:5]
+        self._headers, self.time_ms, self.skipped_before = row[5:]
+
+    def __repr__(self) -> str:
+        return f"GroupRecord(shard={self.shard}, offset={self.offset}, attempts={self.attempts})"
+
+
+@dataclass(frozen=True)
+class Notice:
+    """Something that happened to a subscription or a watch, which goes on by itself."""
+
+    kind: Literal["resumed", "moved", "lagged", "reset", "deleted", "caught_up", "resnapshot", "other"]
+    shard: int | None
+    at: int | None = None
+    """The offset at which reading continues."""
+    missed: int = 0
+    """How many records were deleted before they were read."""
+    cause: str | None = None
+    """Why the log was reset: `truncated` or `recreated`."""
+    broker: str | None = None
+
+
+@dataclass(frozen=True)
+class CacheChange:
+    key: str
+    value: bytes | None
+    """None if the key was deleted or has expired."""
+    offset: int
+    """The version of the value."""
+    expires_at_millis: int
+    """0 for never."""
+    retained: bool
+    """Whether the value was there before the watch began."""
+
+
+@dataclass(frozen=True)
+class Entry:
+    key: str
+    value: bytes
+    version: int
+    expires_at_ms: int | None
+
+
+@dataclass(frozen=True)
+class StateValue:
+    value: bytes | None
+    version: int | None
+    """The offset of the commit that wrote the value."""
+    as_of: int | None
+    """The offset of the shard's last commit."""
+
+
+@dataclass(frozen=True)
+class Scheduled:
+    id: str
+    shard: int
+    due_ms: int
+
+
+@dataclass(frozen=True)
+class Waiting(Scheduled):
+    """A scheduled record. If it recurs, `due_ms` is its next run."""
+
+    key: bytes | None
+    payload: bytes
+    cron: str | None
+    time_zone: str | None
+
+
+@dataclass(frozen=True)
+class DeadLetter:
+    shard: int
+    offset: int
+    attempts: int
+    reason: str
+    key: bytes | None
+    payload: bytes
+
+
+@dataclass(frozen=True)
+class ShardProgress:
+    """How far a group has come on one shard."""
+
+    shard: int
+    committed: int | None
+    """All offsets below are finished."""
+    tail: int
+    lag: int
+    in_flight: int
+    owed: int
+    dead_letters: int
