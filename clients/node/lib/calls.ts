@@ -1,0 +1,133 @@
+/** Makes calls into the native library, and settles their promises. */
+
+import { type Args, Decoder, Writer } from "./codec.js";
+import { errorOf, type Failure } from "./errors.js";
+
+interface Native {
+  send(calls: Uint8Array): void;
+  take(): Buffer;
+}
+
+interface Pending {
+  resolve(value: unknown): void;
+  reject(error: unknown): void;
+  readonly keepsAlive: boolean;
+}
+
+/** Calls are sent at the end of the tick, or earlier once they fill this many bytes. */
+const FLUSH_BYTES = 32 * 1024;
+
+class Bridge {
+  readonly #native: Native;
+  readonly #writer = new Writer();
+  readonly #pending = new Map<number, Pending>();
+  /** Keeps the process alive, but only while it waits for an answer. */
+  readonly #timer = setInterval(() => {}, 2 ** 30).unref();
+  #waiting = 0;
+  #lastId = 0;
+
+  constructor() {
+    const addon = require(`./felix.${process.platform}-${process.arch}.node`);
+    this.#native = new addon.Bridge(() => this.#deliver());
+  }
+
+  newId(): number {
+    return ++this.#lastId;
+  }
+
+  start(handle: number, name: string, args: Args, pending?: Pending): void {
+    const id = pending ? this.newId() : 0;
+    const first = this.#writer.length === 0;
+    this.#writer.call(id, handle, name, args);
+    if (pending) this.#pending.set(id, pending);
+    if (pending?.keepsAlive && this.#waiting++ === 0) this.#timer.ref();
+    if (this.#writer.length >= FLUSH_BYTES) this.#flush();
+    else if (first) process.nextTick(this.#flush);
+  }
+
+  readonly #flush = (): void => {
+    if (this.#writer.length > 0) this.#native.send(this.#writer.take());
+  };
+
+  #deliver(): void {
+    const answers = new Decoder(this.#native.take());
+    while (!answers.done) {
+      const [id, ok, value] = [answers.value() as number, answers.value(), answers.value()];
+      const pending = this.#pending.get(id) as Pending;
+      this.#pending.delete(id);
+      if (pending.keepsAlive && --this.#waiting === 0) this.#timer.unref();
+      if (ok) pending.resolve(value);
+      else pending.reject(errorOf(value as Failure));
+    }
+  }
+}
+
+let started: Bridge | undefined;
+
+function bridge(): Bridge {
+  started ??= new Bridge();
+  return started;
+}
+
+const forgotten = new FinalizationRegistry<number>((id) => bridge().start(id, "release", {}));
+
+/** An object in the native library. It is released when it is collected, at the latest. */
+export class Handle {
+  readonly id = bridge().newId();
+
+  constructor() {
+    forgotten.register(this, this.id);
+  }
+
+  /** An abort rejects the promise, but the call may still take effect. */
+  call<T>(name: string, args: Args, signal?: AbortSignal): Promise<T> {
+    if (signal === undefined) return this.#start(name, args, true);
+    return abortable(signal, () => this.#start<T>(name, args, true));
+  }
+
+  /** A call that does not keep the process alive. */
+  callInBackground<T>(name: string, args: Args): Promise<T> {
+    return this.#start(name, args, false);
+  }
+
+  /** Makes the object. If that fails or is aborted, the handle is released. */
+  async open<T>(kind: string, args: Args, signal?: AbortSignal): Promise<T> {
+    try {
+      return await this.call<T>(`open.${kind}`, args, signal);
+    } catch (error) {
+      this.release();
+      throw error;
+    }
+  }
+
+  /** Starts a call and ignores its answer. */
+  tell(name: string, args: Args = {}): void {
+    bridge().start(this.id, name, args);
+  }
+
+  release(): void {
+    this.tell("release");
+  }
+
+  #start<T>(name: string, args: Args, keepsAlive: boolean): Promise<T> {
+    return new Promise((resolve, reject) => bridge().start(this.id, name, args, { resolve, reject, keepsAlive }));
+  }
+}
+
+/** Starts `work` unless the signal has aborted, and stops waiting for it when the signal aborts. */
+export function abortable<T>(signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
+  if (!signal) return work();
+  return new Promise((resolve, reject) => {
+    signal.throwIfAborted();
+    const abort = (): void => reject(signal.reason);
+    signal.addEventListener("abort", abort, { once: true });
+    work()
+      .then(resolve, reject)
+      .finally(() => signal.removeEventListener("abort", abort));
+  });
+}
+
+/** The native library counts in seconds. It rejects whatever is not a number. */
+export function seconds(time: number | Date | undefined): unknown {
+  return typeof time === "number" || time instanceof Date ? Number(time) / 1000 : time;
+}

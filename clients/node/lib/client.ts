@@ -1,0 +1,207 @@
+/** Connects to Felix, and publishes and subscribes. */
+
+import { Handle, seconds } from "./calls.js";
+import { Group } from "./group.js";
+import { Cache, Counter, Schedule } from "./keyed.js";
+import { type SubscribeOptions, Subscription } from "./readers.js";
+import { type CallOptions, type Integer, type Payload, pairs, type RecordOptions } from "./records.js";
+
+/** A token, or a function that is called for the first token and again before each expires. */
+export type TokenSource = string | (() => string | Promise<string>);
+
+/** What is not given comes from the `FELIX_…` variables, and then from the `felixctl` context. */
+export interface ClientOptions {
+  readonly context?: string | undefined;
+  readonly brokers?: string | readonly string[] | undefined;
+  readonly tenant?: string | undefined;
+  readonly namespace?: string | undefined;
+  readonly token?: TokenSource | undefined;
+  readonly caFile?: string | undefined;
+  readonly serverName?: string | undefined;
+  readonly clientCertFile?: string | undefined;
+  readonly clientKeyFile?: string | undefined;
+  readonly connectTimeoutMs?: number | undefined;
+  readonly requestTimeoutMs?: number | undefined;
+  /** Gives up connecting, and later closes the client. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface PublishOptions extends RecordOptions {
+  /** Whether to wait for the broker; true by default. */
+  readonly ack?: boolean | undefined;
+  /** The shard, in place of the one that the key picks. */
+  readonly shard?: number | undefined;
+}
+
+export interface BatchOptions extends RecordOptions {
+  /** Throws `ConflictError` unless the first record gets this offset. */
+  readonly atOffset?: Integer | undefined;
+}
+
+export interface CommitOptions extends CallOptions {
+  /** The keys to set. Null deletes a key. */
+  readonly state?: Readonly<Record<string, Payload | null>> | undefined;
+  /** Throws `ConflictError` unless these keys have these versions. */
+  readonly ifVersions?: Readonly<Record<string, Integer | null>> | undefined;
+  /** Commits with the same `once` count only once. */
+  readonly once?: Payload | undefined;
+}
+
+export interface StateValue {
+  readonly bytes: Uint8Array | null;
+  /** The offset of the commit that wrote the value. */
+  readonly version: bigint | null;
+  /** The offset of the shard's last commit. */
+  readonly asOf: bigint | null;
+}
+
+export async function connect(options: ClientOptions = {}): Promise<FelixClient> {
+  if (typeof options !== "object") throw new TypeError("connect takes an object, such as { brokers }");
+  const { context, brokers, tenant, namespace, token, signal } = options;
+  const [handle, tokens] = [new Handle(), new Handle()];
+  const args = {
+    context,
+    brokers: typeof brokers === "string" ? brokers.split(",").map((address) => address.trim()) : brokers,
+    tenant,
+    namespace,
+    ...(typeof token === "function" ? { tokens: tokens.id } : { token }),
+    ca_file: options.caFile,
+    server_name: options.serverName,
+    client_cert_file: options.clientCertFile,
+    client_key_file: options.clientKeyFile,
+    connect_timeout: seconds(options.connectTimeoutMs),
+    request_timeout: seconds(options.requestTimeoutMs),
+  };
+  const opened = handle.open("connection", args, signal);
+  // If the client never opens, `opened` says why.
+  if (typeof token === "function") serveTokens(tokens, token).catch(() => {});
+  await opened;
+  return new FelixClient(handle, signal);
+}
+
+async function serveTokens(tokens: Handle, provider: () => string | Promise<string>): Promise<void> {
+  let answer = {};
+  while (await tokens.callInBackground<boolean>("next", answer)) {
+    try {
+      const token = await provider();
+      answer = typeof token === "string" ? { token } : {};
+    } catch (error) {
+      answer = { error: String(error) };
+    }
+  }
+}
+
+/** A connection to a cluster. It reconnects and follows leaders by itself. */
+export class FelixClient implements AsyncDisposable {
+  readonly #handle: Handle;
+  readonly #signal: AbortSignal | undefined;
+  readonly #abort = (): void => void this.close();
+  #closed: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(handle: Handle, signal: AbortSignal | undefined) {
+    this.#handle = handle;
+    this.#signal = signal;
+    signal?.addEventListener("abort", this.#abort);
+  }
+
+  /**
+   * Resolves with the offset once the record is stored, or with null on an in-memory stream or without `ack`.
+   * Calls keep their order, so publishes are pipelined by awaiting them later.
+   */
+  publish(stream: string, payload: Payload, options: PublishOptions = {}): Promise<bigint | null> {
+    const { key, headers, ack, shard, signal } = options;
+    return this.#handle.call("publish", { stream, payload, key, headers: pairs(headers), ack, shard }, signal);
+  }
+
+  /** Publishes all records or none, and resolves with the first offset. */
+  publishBatch(stream: string, payloads: readonly Payload[], options: BatchOptions = {}): Promise<bigint | null> {
+    const { key, headers, atOffset, signal } = options;
+    const args = { stream, payloads, key, headers: pairs(headers), offset: atOffset };
+    return this.#handle.call(atOffset === undefined ? "publish" : "publish_if", args, signal);
+  }
+
+  /** Deletes a key from a compacted stream. */
+  publishTombstone(stream: string, key: Payload, options?: CallOptions): Promise<bigint | null> {
+    return this.#handle.call("publish", { stream, key, tombstone: true }, options?.signal);
+  }
+
+  /** An idempotent producer: its records are stored once and in order, even when a broker fails. */
+  async producer(stream: string, options?: CallOptions): Promise<Producer> {
+    const handle = new Handle();
+    await handle.open("producer", { connection: this.#handle.id, stream }, options?.signal);
+    return new Producer(handle);
+  }
+
+  subscribe(stream: string, options: SubscribeOptions = {}): Subscription {
+    return new Subscription(this.#handle, stream, options);
+  }
+
+  shards(stream: string, options?: CallOptions): Promise<number> {
+    return this.#handle.call("shards", { stream }, options?.signal);
+  }
+
+  /** The first offset written at that time or later. */
+  offsetForTime(stream: string, at: Date, options?: CallOptions & { readonly shard?: number }): Promise<bigint | null> {
+    return this.#handle.call("offset_for_time", { stream, time: seconds(at), shard: options?.shard }, options?.signal);
+  }
+
+  /** Publishes an event and changes the entity's state in one write. Resolves with the offset. */
+  commit(stream: string, entity: Payload, payload: Payload, options: CommitOptions = {}): Promise<bigint> {
+    const { state, ifVersions, once, signal } = options;
+    const args = { stream, entity, payload, state: pairs(state), if_versions: pairs(ifVersions), once };
+    return this.#handle.call("entity.commit", args, signal);
+  }
+
+  async stateOf(stream: string, key: string, options: CallOptions & { readonly entity: Payload }): Promise<StateValue> {
+    type Native = Omit<StateValue, "bytes"> & { readonly value: Uint8Array | null };
+    const args = { stream, key, entity: options.entity };
+    const { value, ...rest } = await this.#handle.call<Native>("entity.state", args, options.signal);
+    return { bytes: value, ...rest };
+  }
+
+  cache(name: string): Cache {
+    return new Cache(this.#handle, name);
+  }
+
+  counter(cache: string): Counter {
+    return new Counter(this.#handle, cache);
+  }
+
+  group(stream: string, name: string): Group {
+    return new Group(this.#handle, stream, name);
+  }
+
+  schedule(stream: string): Schedule {
+    return new Schedule(this.#handle, stream);
+  }
+
+  /** Waits up to 30 s for publishes in flight. Subscriptions and watches end. */
+  close(): Promise<void> {
+    this.#signal?.removeEventListener("abort", this.#abort);
+    this.#closed ??= this.#handle.call("close", {}).then(() => this.#handle.release());
+    return this.#closed;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}
+
+/** Publishes to one stream exactly once. Its records cannot have headers, so those are refused. */
+export class Producer {
+  readonly #handle: Handle;
+
+  /** @internal */
+  constructor(handle: Handle) {
+    this.#handle = handle;
+  }
+
+  publish(payload: Payload, { key, headers, signal }: RecordOptions = {}): Promise<bigint | null> {
+    return this.#handle.call("publish", { payload, key, headers: pairs(headers) }, signal);
+  }
+
+  publishBatch(payloads: readonly Payload[], { key, headers, signal }: RecordOptions = {}): Promise<bigint | null> {
+    return this.#handle.call("publish", { payloads, key, headers: pairs(headers) }, signal);
+  }
+}

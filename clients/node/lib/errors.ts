@@ -1,0 +1,80 @@
+/** The error classes. They have the names and the `retry` words of the browser client. */
+
+/** Whether the same call can succeed later, never, or only after finding out what became of this one. */
+export type Retry = "no" | "later" | "ask_first";
+
+/** @internal How the native library describes an error. */
+export interface Failure {
+  readonly kind: string;
+  readonly code: string;
+  readonly message: string;
+  readonly retry: string;
+  readonly detail: object;
+}
+
+/** The base of all errors from Felix. */
+export class FelixError extends Error {
+  /** A finer word under the code, such as `tenant_quota`. */
+  declare readonly reason?: string;
+
+  constructor(
+    /** A stable word, such as `not_found`. */
+    readonly code: string,
+    message: string,
+    readonly retry: Retry = "no",
+  ) {
+    super(message);
+    this.name = new.target.name;
+  }
+}
+
+/** No broker was reached. Nothing was changed. */
+export class ConnectionError extends FelixError {}
+
+/** The answer was lost, so the change may or may not have been made. */
+export class OutcomeUnknownError extends FelixError {}
+
+/** The client is closed. */
+export class ClosedError extends FelixError {}
+
+/** The token is missing or refused, or lacks the permission. */
+export class UnauthorizedError extends FelixError {}
+
+/** The request was refused. Nothing was changed. */
+export class RefusedError extends FelixError {}
+
+/** A quota or a queue is full. */
+export class RateLimitedError extends RefusedError {
+  readonly retryAfterMs: number = 0;
+}
+
+/** The offset is below the oldest record that is kept. */
+export class TrimmedError extends RefusedError {
+  declare readonly oldest: bigint;
+}
+
+/** The condition of a commit or a publish did not hold. */
+export class ConflictError extends RefusedError {
+  /** The version that the key has, or null if it holds nothing. */
+  readonly currentVersion: bigint | null = null;
+  /** Where the shard ends, if the condition was an offset. */
+  readonly nextOffset: bigint | null = null;
+}
+
+const CLASSES: Readonly<Record<string, typeof FelixError>> = {
+  connection: ConnectionError,
+  outcome_unknown: OutcomeUnknownError,
+  closed: ClosedError,
+  auth: UnauthorizedError,
+  overloaded: RateLimitedError,
+  conflict: ConflictError,
+};
+
+/** @internal */
+export function errorOf({ kind, code, message, retry, detail }: Failure): Error {
+  if (kind === "type") return new TypeError(message);
+  if (kind === "value") return new RangeError(message);
+  const type = code === "too_old" ? TrimmedError : (CLASSES[kind] ?? RefusedError);
+  const advice = retry === "fatal" ? "no" : retry === "outcome_unknown" ? "ask_first" : "later";
+  return Object.assign(new type(code, message, advice), detail);
+}

@@ -1,0 +1,184 @@
+/** Caches, counters and schedules. */
+
+import { type Handle, seconds } from "./calls.js";
+import type { Args } from "./codec.js";
+import { ConflictError } from "./errors.js";
+import { Watch, type WatchOptions } from "./readers.js";
+import { type CallOptions, type Integer, type Payload, pairs, type RecordOptions } from "./records.js";
+
+export interface Versioned {
+  readonly bytes: Uint8Array | null;
+  readonly version: bigint | null;
+}
+
+/** The outcome of a conditional write: the version that was written, or else the one that is there. */
+export interface Applied {
+  readonly applied: boolean;
+  readonly version: bigint | null;
+}
+
+export type Condition = "absent" | { readonly version: Integer };
+
+export interface PutOptions extends CallOptions {
+  readonly ttlMs?: number | undefined;
+}
+
+export interface Entry {
+  readonly key: string;
+  readonly bytes: Uint8Array;
+  readonly version: bigint;
+  readonly expiresAtMs: number | null;
+}
+
+type NativeEntry = Omit<Entry, "bytes"> & { readonly value: Uint8Array };
+
+/** Keys and values. */
+export class Cache {
+  readonly #handle: Handle;
+  readonly name: string;
+
+  /** @internal */
+  constructor(handle: Handle, name: string) {
+    this.#handle = handle;
+    this.name = name;
+  }
+
+  get(key: string, options?: CallOptions): Promise<Uint8Array | null> {
+    return this.#call("get", { key }, options);
+  }
+
+  async getVersioned(key: string, options?: CallOptions): Promise<Versioned> {
+    const entry = await this.#call<NativeEntry | null>("entry", { key }, options);
+    return { bytes: entry?.value ?? null, version: entry?.version ?? null };
+  }
+
+  /** Resolves with the new version. */
+  put(key: string, value: Payload, options?: PutOptions): Promise<bigint> {
+    return this.#call("put", { key, value, ttl: seconds(options?.ttlMs) }, options);
+  }
+
+  /** Resolves with the value that was removed. */
+  delete(key: string, options?: CallOptions): Promise<Uint8Array | null> {
+    return this.#call("delete", { key }, options);
+  }
+
+  async putIf(key: string, value: Payload, condition: Condition, options?: PutOptions): Promise<Applied> {
+    const version = condition === "absent" ? null : condition?.version;
+    if (version === undefined) throw new TypeError('condition must be "absent" or { version }');
+    return applied(this.#call("put_if", { key, value, version, ttl: seconds(options?.ttlMs) }, options));
+  }
+
+  deleteIf(key: string, version: Integer, options?: CallOptions): Promise<Applied> {
+    return applied(this.#call("delete_if", { key, version }, options));
+  }
+
+  /** The entries whose keys have the prefix, in key order. */
+  async *list(prefix = "", options?: CallOptions): AsyncGenerator<Entry, void, undefined> {
+    let after: string | null = null;
+    do {
+      const page: [NativeEntry[], string | null] = await this.#call("list", { prefix, after }, options);
+      for (const { value, ...entry } of page[0]) yield { ...entry, bytes: value };
+      after = page[1];
+    } while (after !== null);
+  }
+
+  /** The current entries, and then each change. */
+  watch(options: WatchOptions = {}): Watch {
+    return new Watch(this.#handle, this.name, options);
+  }
+
+  #call<T>(name: string, args: Args, options: CallOptions | undefined): Promise<T> {
+    return this.#handle.call(`cache.${name}`, { cache: this.name, ...args }, options?.signal);
+  }
+}
+
+async function applied(write: Promise<bigint | null>): Promise<Applied> {
+  try {
+    return { applied: true, version: await write };
+  } catch (error) {
+    if (error instanceof ConflictError) return { applied: false, version: error.currentVersion };
+    throw error;
+  }
+}
+
+export interface AddOptions extends CallOptions {
+  /** Within ten minutes, adds with the same `once` count only once. */
+  readonly once?: Payload | undefined;
+}
+
+/** The counters of a cache. */
+export class Counter {
+  readonly #handle: Handle;
+  readonly #cache: string;
+
+  /** @internal */
+  constructor(handle: Handle, cache: string) {
+    this.#handle = handle;
+    this.#cache = cache;
+  }
+
+  /** Resolves with the new sum. */
+  add(key: string, delta: Integer = 1, options?: AddOptions): Promise<bigint> {
+    return this.#handle.call("counter.add", { cache: this.#cache, key, delta, once: options?.once }, options?.signal);
+  }
+
+  get(key: string, options?: CallOptions): Promise<bigint | null> {
+    return this.#handle.call("counter.get", { cache: this.#cache, key }, options?.signal);
+  }
+}
+
+export interface Scheduled {
+  readonly id: string;
+  readonly shard: number;
+  /** For a recurring schedule, its next run. */
+  readonly dueMs: number;
+}
+
+export interface Waiting extends Scheduled {
+  readonly key: Uint8Array | null;
+  readonly payload: Uint8Array;
+  readonly cron: string | null;
+  readonly timeZone: string | null;
+}
+
+export interface RecurringOptions extends RecordOptions {
+  /** An IANA zone; UTC by default. */
+  readonly timeZone?: string | undefined;
+  /** Which runs are made up after an outage; `once` by default. */
+  readonly missed?: "once" | "skip" | "all" | undefined;
+}
+
+/** The records that wait for their time on a stream. */
+export class Schedule {
+  readonly #handle: Handle;
+  readonly #stream: string;
+
+  /** @internal */
+  constructor(handle: Handle, stream: string) {
+    this.#handle = handle;
+    this.#stream = stream;
+  }
+
+  /** Publishes a record at a time. If `id` already waits, nothing changes. */
+  add(at: Date, payload: Payload, options: RecordOptions & { readonly id?: string } = {}): Promise<Scheduled> {
+    return this.#call("add", { at: seconds(at), id: options.id, payload }, options);
+  }
+
+  /** Publishes a record at each run of `cron`. It replaces the schedule `id`, so call it at every start. */
+  addRecurring(id: string, cron: string, payload: Payload, options: RecurringOptions = {}): Promise<Scheduled> {
+    return this.#call("add_recurring", { id, cron, payload, time_zone: options.timeZone, missed: options.missed }, options);
+  }
+
+  /** Resolves with whether it was waiting. */
+  cancel(id: string, options: CallOptions = {}): Promise<boolean> {
+    return this.#call("cancel", { id }, options);
+  }
+
+  waiting(limit = 1000, options: CallOptions = {}): Promise<Waiting[]> {
+    return this.#call("list", { limit }, options);
+  }
+
+  #call<T>(name: string, args: Args, { key, headers, signal }: RecordOptions): Promise<T> {
+    return this.#handle.call(`schedule.${name}`, { stream: this.#stream, key, headers: pairs(headers), ...args }, signal);
+  }
+}
