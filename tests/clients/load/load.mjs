@@ -1,0 +1,80 @@
+// Runs one load of `tests/clients/bench` and prints its operations per second. The plan comes on standard input.
+import { json } from "node:stream/consumers";
+import * as felix from "@felix/node";
+
+const plan = await json(process.stdin);
+const { stream, count } = plan;
+const payload = new Uint8Array(128);
+const IN_FLIGHT = 1000;
+const CONCURRENCY = 100;
+const jobs = Math.ceil(count / 4);
+
+async function timed(operations, work) {
+  const began = performance.now();
+  await work();
+  console.log((1000 * operations) / (performance.now() - began));
+}
+
+async function pipeline(start, total = count) {
+  const answers = new Array(IN_FLIGHT);
+  for (let index = 0; index < total; index++) {
+    await answers[index % IN_FLIGHT];
+    answers[index % IN_FLIGHT] = start();
+  }
+  await Promise.all(answers);
+}
+
+async function drain(items) {
+  let left = count;
+  for await (const _ of items) if (--left === 0) return;
+}
+
+async function jetstream() {
+  const [{ connect }, streams] = await Promise.all([import("@nats-io/transport-node"), import("@nats-io/jetstream")]);
+  const connection = await connect({ servers: plan.nats, tls: { caFile: plan.nats_ca } });
+  await (await streams.jetstreamManager(connection)).streams.add({ name: stream, subjects: [stream] });
+  return streams.jetstream(connection);
+}
+
+const loads = {
+  async publish() {
+    const client = await felix.connect();
+    await timed(count, () => pipeline(() => client.publish(stream, payload)));
+  },
+  async receive() {
+    const client = await felix.connect();
+    await pipeline(() => client.publish(stream, payload));
+    await timed(count, () => drain(client.subscribe(stream, { from: "earliest" })));
+  },
+  async natsPublish() {
+    const client = await jetstream();
+    await timed(count, () => pipeline(() => client.publish(stream, payload)));
+  },
+  async natsReceive() {
+    const client = await jetstream();
+    await pipeline(() => client.publish(stream, payload));
+    await timed(count, async () => drain(await (await client.consumers.get(stream)).consume({ max_messages: 10_000 })));
+  },
+  // Both job loads end when the last job is acknowledged.
+  async jobs() {
+    const client = await felix.connect();
+    await pipeline(() => client.publish(stream, ""), jobs);
+    let left = jobs;
+    const worker = client.group(stream, "g").worker(() => --left === 0 && worker.stop(), { concurrency: CONCURRENCY });
+    await timed(jobs, () => worker.run());
+  },
+  async bullmq() {
+    const { Queue, Worker } = await import("bullmq");
+    const connection = { host: "127.0.0.1", port: plan.redis };
+    const queue = new Queue(stream, { connection });
+    await pipeline(() => queue.add("job", {}, { removeOnComplete: true }), jobs);
+    let left = jobs;
+    await timed(jobs, () => {
+      const worker = new Worker(stream, async () => {}, { connection, concurrency: CONCURRENCY });
+      return new Promise((resolve) => worker.on("completed", () => --left === 0 && resolve()));
+    });
+  },
+};
+
+await loads[process.argv[2]]();
+process.exit();

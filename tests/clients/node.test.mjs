@@ -1,0 +1,143 @@
+// Checks what only the Node.js package promises. `run.py` runs it in a project that has installed the package.
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { after, test } from "node:test";
+import { Worker } from "node:worker_threads";
+import * as felix from "@felix/node";
+
+const client = await felix.connect();
+after(() => client.close());
+
+let count = 0;
+function create(kind) {
+  const name = `node-${kind}-${++count}`;
+  execFileSync(process.env.FELIXCTL, [kind, "create", name], { stdio: "ignore" });
+  return name;
+}
+
+test("import and require give the same classes", () => {
+  assert.equal(createRequire(import.meta.url)("@felix/node").FelixError, felix.FelixError);
+});
+
+test("bad arguments reject with the usual errors and write nothing", async () => {
+  const [stream, counter] = [create("stream"), client.counter(create("cache"))];
+  const endless = [];
+  endless.push(endless);
+  for (const payload of [undefined, 7, {}, Symbol(), endless, () => {}]) {
+    await assert.rejects(client.publish(stream, payload), TypeError);
+  }
+  await assert.rejects(client.publish(stream, "x", { headers: "a" }), TypeError);
+  await assert.rejects(counter.add("k", 1.5), TypeError);
+  for (const delta of [2 ** 53, 2n ** 63n, 2n ** 64n]) await assert.rejects(counter.add("k", delta), RangeError);
+  await assert.rejects(client.subscribe(stream, { from: -1 }).next(), RangeError);
+  await assert.rejects(client.group(stream, "g").worker(() => {}, { concurrency: 0 }).run(), RangeError);
+  await assert.rejects(felix.connect({ context: "missing" }), RangeError);
+  await assert.rejects(client.subscribe("missing").started(), { name: "RefusedError", code: "not_found" });
+  assert.equal(await client.publish(stream, new Uint8Array(300_000).buffer), 0n);
+});
+
+test("closing finishes publishes and ends readers, and later calls fail", async () => {
+  const [stream, own] = [create("stream"), await felix.connect()];
+  const events = own.subscribe(create("stream"));
+  await events.started();
+  const [ended, offsets] = [events.next(), Array.from({ length: 3000 }, () => own.publish(stream, "x"))];
+  await own[Symbol.asyncDispose]();
+  assert.equal((await Promise.all(offsets)).at(-1), 2999n);
+  assert.equal((await ended).done, true);
+  await assert.rejects(own.publish(stream, "x"), felix.ClosedError);
+});
+
+test("an aborted read or poll loses no record", async () => {
+  const [stream, stop] = [create("stream"), new AbortController()];
+  const [events, group] = [client.subscribe(stream, { signal: stop.signal }), client.group(stream, "g")];
+  await events.started();
+  const timedOut = { name: "TimeoutError" };
+  await assert.rejects(events.next({ signal: AbortSignal.timeout(50) }), timedOut);
+  await assert.rejects(group.poll(0, { waitMs: 60_000, visibilityMs: 3.6e6, signal: AbortSignal.timeout(50) }), timedOut);
+  await assert.rejects(client.publish(stream, "never", { signal: AbortSignal.abort() }), { name: "AbortError" });
+  await client.publish(stream, "ünïcödé");
+  assert.equal((await events.next()).value.text(), "ünïcödé");
+  const [job] = await group.poll(0, { waitMs: 120_000 });
+  assert.deepEqual([job.offset, job.attempts], [0n, 1]);
+  const waiting = events.next();
+  stop.abort();
+  await assert.rejects(waiting, { name: "AbortError" });
+});
+
+test("a slow consumer uses bounded memory", async () => {
+  const [stream, payload] = [create("stream"), new Uint8Array(256 * 1024)];
+  const events = client.subscribe(stream);
+  await events.started();
+  const before = process.memoryUsage.rss();
+  for (let index = 0; index < 400; index++) {
+    await client.publish(stream, payload);
+    if (index % 20 === 0) globalThis.gc();
+  }
+  assert.equal((await events.next()).value.offset, 0n);
+  assert.ok(process.memoryUsage.rss() - before < 60 * 2 ** 20, "100 MiB of events are not buffered");
+  events.close();
+});
+
+test("conditions, pages and times", async () => {
+  const [stream, cache] = [create("stream"), client.cache(create("cache"))];
+  assert.equal(await client.publishBatch(stream, ["a", "b"], { atOffset: 0 }), 0n);
+  await assert.rejects(client.publishBatch(stream, ["c"], { atOffset: 0n }), { name: "ConflictError", nextOffset: 2n });
+  const commit = () => client.commit(stream, "e", "x", { state: { k: "v" }, ifVersions: { k: null } });
+  await commit();
+  await assert.rejects(commit(), { currentVersion: 2n });
+  assert.equal(await client.offsetForTime(stream, new Date(0)), 0n);
+  const { version } = await cache.putIf("a", "1", "absent");
+  await cache.put("b", "2", { ttlMs: 3.6e6 });
+  assert.equal((await cache.getVersioned("a")).version, version);
+  assert.equal((await cache.deleteIf("a", version)).applied, true);
+  const keys = [];
+  for await (const entry of cache.list()) keys.push(entry.key);
+  assert.deepEqual(keys, ["b"]);
+});
+
+test("a worker records failures, and gives back what outlasts the grace", async () => {
+  const [stream, stop] = [create("stream"), new AbortController()];
+  const group = client.group(stream, "g");
+  await group.setRetryPolicy({ attempts: 1 });
+  await group.configure({ shared: true, maxRunning: 5, rate: { jobs: 100, perMs: 1000 } });
+  await client.publishBatch(stream, ["bad", "stuck"], { key: "k" });
+  let abandoned;
+  const handle = (job, { signal }) => {
+    if (job.text() === "bad") throw new RangeError("too much");
+    stop.abort();
+    abandoned = once(signal, "abort");
+    return abandoned;
+  };
+  await group.worker(handle, { graceMs: 100, signal: stop.signal }).run();
+  await abandoned;
+  const [letter] = await group.deadLetters();
+  assert.equal(letter.reason, "RangeError: too much");
+  const [job] = await group.poll(0, { waitMs: 120_000 });
+  assert.deepEqual([job.text(), job.attempts], ["stuck", 1]);
+  await group.ack(job);
+  assert.equal(await group.discard(letter), 1);
+  assert.equal((await group.describe())[0].committed, 2n);
+});
+
+test("a token function is asked again, and its error is reported", async () => {
+  const tokens = ["nonsense", JSON.parse(readFileSync(process.env.READY, "utf8")).token];
+  const token = async () => tokens.shift() ?? Promise.reject(new Error("none left"));
+  await (await felix.connect({ token })).close();
+  await assert.rejects(felix.connect({ token }), { name: "UnauthorizedError", message: /none left/ });
+});
+
+test("a thread can be terminated while it reads", async () => {
+  const program = `require("node:module").createRequire("${import.meta.url}")("@felix/node").connect().then(async (client) => {
+    const events = client.subscribe("orders");
+    await events.started();
+    require("node:worker_threads").parentPort.postMessage("reading");
+    await events.next();
+  })`;
+  const thread = new Worker(program, { eval: true });
+  await once(thread, "message");
+  await thread.terminate();
+  assert.equal(typeof (await client.publish("orders", "x")), "bigint");
+});

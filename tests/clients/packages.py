@@ -1,0 +1,56 @@
+"""Builds the Python and Node.js packages, and installs each in an empty folder outside the checkout."""
+
+import os
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+from harness import ROOT
+
+PIP = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+
+
+def wheel_of_library(library: Path, folder: Path) -> Path:
+    """A wheel around a library that is already built. Maturin would compile every dependency again."""
+    wheel, source = folder / "felix_sdk-0-py3-none-any.whl", ROOT / "clients/python"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        for file in source.glob("felix/*.*"):
+            archive.write(file, file.relative_to(source))
+        archive.write(library, "felix/_native.abi3.so")
+        archive.writestr("felix_sdk-0.dist-info/METADATA", "Metadata-Version: 2.1\nName: felix-sdk\nVersion: 0\n")
+        archive.writestr("felix_sdk-0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: false\n")
+        archive.writestr("felix_sdk-0.dist-info/RECORD", "")
+    return wheel
+
+
+def profile_options() -> list[str]:
+    profile = os.environ.get("FELIX_PROFILE")
+    return [f"--config-settings=build-args=--profile={profile}"] if profile else []
+
+
+def wheel_from_source(folder: Path) -> Path:
+    subprocess.run([*PIP, "wheel", *profile_options(), "--wheel-dir", folder, ROOT / "clients/python"], check=True)
+    (wheel,) = folder.glob("felix_sdk-*-abi3-*.whl")
+    return wheel
+
+
+def install_python(requirement: object, folder: Path) -> Path:
+    """Returns the interpreter of a new virtual environment."""
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], check=True)
+    python = folder / "bin/python"
+    command = [*PIP, "--python", python, "install", *profile_options(), str(requirement)]
+    subprocess.run(command, cwd=folder, check=True)
+    return python
+
+
+def install_node(library: Path | None, folder: Path) -> Path:
+    """Returns the project that has the package. Without a library, packing compiles one."""
+    folder.mkdir()
+    environment = os.environ | ({"FELIX_NODE_LIBRARY": str(library)} if library else {})
+    pack = ["npm", "pack", "--loglevel=error", "--pack-destination", folder]
+    subprocess.run(pack, cwd=ROOT / "clients/node", env=environment, check=True, stdout=sys.stderr)
+    (folder / "package.json").write_text("{}")
+    install = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--loglevel=error", *folder.glob("*.tgz")]
+    subprocess.run(install, cwd=folder, check=True, stdout=sys.stderr)
+    return folder

@@ -1,0 +1,11 @@
+// Never runs. tsc checks it against the installed package, as an ES module and as CommonJS.
+import { ConflictError, connect, type Job } from "@felix/node";
+
+export async function use(): Promise<bigint | null> {
+  await using client = await connect({ token: async () => "token" });
+  for await (const event of client.subscribe("orders", { from: 0n })) event.bytes.slice();
+  await client.group("orders", "g").worker(async (job: Job, { signal }) => signal.aborted || job.text()).run();
+  // @ts-expect-error A payload is bytes or text.
+  await client.publish("orders", 7);
+  return client.commit("orders", "e", "x").catch((error) => (error instanceof ConflictError ? error.currentVersion : null));
+}

@@ -1,0 +1,23 @@
+"""Never runs. mypy checks that blocking methods return values, and that asynchronous ones return awaitables."""
+
+import asyncio
+from typing import assert_type
+
+import felix
+
+
+def blocking(client: felix.Connection, old: felix.Client) -> None:
+    assert_type(client.publish("orders", "x", key=b"k"), int | None)
+    assert_type(next(client.subscribe("orders")), felix.Event)
+    assert_type(client.cache("c").watch(), felix.Watch)
+    assert_type(old.subscribe("t", "n", "orders"), felix.SubscriptionHandle)
+    client.publish("orders", 7)  # type: ignore[arg-type]
+    felix.connect(tennant="dev")  # type: ignore[call-arg]
+
+
+async def asynchronous(client: felix.AsyncConnection, old: felix.AsyncClient) -> None:
+    assert_type(await asyncio.create_task(client.cache("c").get("k")), bytes | None)
+    async for event in await client.subscribe("orders"):
+        assert_type(event, felix.Event)
+    assert_type(await old.group_poll("t", "n", "orders", 0, "g"), list[felix.GroupRecord])
+    client.group("orders", "g").worker(print)  # type: ignore[arg-type]

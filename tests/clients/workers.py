@@ -1,0 +1,150 @@
+"""Checks the broker's shared workers, group limits and cron schedules through the Python package."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import felix
+
+from harness import PATIENCE, Checks, eventually, nodes, start_dev
+
+BERLIN = ZoneInfo("Europe/Berlin")
+
+
+@contextlib.contextmanager
+def working(stream, handler, workers, concurrency=1):
+    """Runs workers of the group `g`, each on its own connection."""
+    with contextlib.ExitStack() as stack:
+        for _ in range(workers):
+            worker = stack.enter_context(felix.connect()).group(stream, "g").worker(handler, concurrency=concurrency)
+            thread = threading.Thread(target=worker.run)
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(worker.stop)
+        yield
+
+
+def finish(group, count):
+    eventually(lambda: group.describe()[0].committed == count)
+
+
+def test_eight_workers_share_one_shard_and_keep_the_order_of_each_key(dev):
+    stream, together, log = dev.stream(), threading.Barrier(8, timeout=PATIENCE), []
+
+    def handle(job):
+        log.append((job.key, job.text(), "start"))
+        # Passes only while all eight workers run a job.
+        together.wait()
+        log.append((job.key, job.text(), "end"))
+
+    with felix.connect() as client:
+        for key in range(8):
+            client.publish_batch(stream, [str(number) for number in range(10)], key=str(key))
+        with working(stream, handle, workers=8):
+            finish(client.group(stream, "g"), 80)
+    expected = [(str(number), step) for number in range(10) for step in ("start", "end")]
+    for key in range(8):
+        assert [entry[1:] for entry in log if entry[0] == b"%d" % key] == expected
+
+
+def test_a_retry_holds_back_its_own_key_only(dev):
+    stream, log = dev.stream(), []
+
+    def handle(job):
+        if job.text() == "a1" and "b1" not in log:
+            raise ValueError("not yet")
+        log.append(job.text())
+
+    with felix.connect() as client:
+        group = client.group(stream, "g")
+        group.set_retry_policy(attempts=1000, backoff=0.2, multiplier=1)
+        for payload in ("a1", "a2", "b1"):
+            client.publish(stream, payload, key=payload[0])
+        with working(stream, handle, workers=1):
+            finish(group, 3)
+    assert log == ["b1", "a1", "a2"]
+
+
+def test_a_group_that_was_polled_first_is_not_shared(dev):
+    stream = dev.stream()
+    with felix.connect() as client:
+        client.publish_batch(stream, ["a", "b"], key="k")
+        assert len(client.group(stream, "g").poll(0)) == 2
+    assert json.loads(dev.felixctl("group", "settings", stream, "g"))["shared"] is False
+
+
+def test_no_more_jobs_run_at_once_than_the_limit(dev):
+    stream, running, peaks, together = dev.stream(), set(), [], threading.Barrier(3, timeout=PATIENCE)
+
+    def handle(job):
+        running.add(job.offset)
+        together.wait()
+        peaks.append(len(running))
+        running.remove(job.offset)
+
+    with felix.connect() as client:
+        group = client.group(stream, "g")
+        group.configure(max_running=3)
+        client.publish_batch(stream, ["x"] * 30)
+        with working(stream, handle, workers=2, concurrency=8):
+            finish(group, 30)
+    assert max(peaks) == 3, peaks
+
+
+def test_the_rate_limit_holds_back_jobs_until_it_is_lifted(dev):
+    stream = dev.stream()
+    with felix.connect() as client:
+        group = client.group(stream, "g")
+        group.configure(rate=(4, 3600))
+        client.publish_batch(stream, ["x"] * 10)
+        with working(stream, id, workers=2, concurrency=8):
+            finish(group, 4)
+            assert (group.poll(0, wait=0.5), group.describe()[0].committed) == ([], 4)
+            group.configure(rate=(0, 0))
+            finish(group, 10)
+
+
+def runs_around(*times):
+    """Starts a node at each time, killing it in between. Returns when a daily 02:30 schedule ran, in Berlin."""
+    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+    with nodes.scratch() as home:
+        for now in (datetime.fromisoformat(text).timestamp() for text in times):
+            clock = {"LD_PRELOAD": library, "FAKETIME": f"{now - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+            with start_dev(home=home, **clock) as dev:
+                known = {name: dev.ready[name] for name in ("tenant", "token", "ca_file")}
+                with felix.connect(dev.ready["brokers"], **known) as client:
+                    schedule = client.schedule("orders")
+                    if not schedule.waiting():
+                        schedule.add_recurring("nightly", "30 2 * * *", "x", time_zone=BERLIN.key, missed="all")
+                    eventually(lambda schedule=schedule, now=now: schedule.waiting()[0].due_ms > now * 1000)
+                    count = client.publish("orders", "marker") + 1
+                    events = client.subscribe("orders", start="earliest")
+                    headers = [next(events).headers for _ in range(count)]
+                os.kill(dev.pid, signal.SIGKILL)
+    runs = [int(found["felix-scheduled-at"]) / 1000 for found in headers if found]
+    return [datetime.fromtimestamp(run, BERLIN).isoformat(timespec="minutes") for run in runs]
+
+
+def test_a_daily_schedule_runs_once_on_the_day_that_skips_its_hour(_):
+    runs = runs_around("2027-03-27T00:00+01:00", "2027-03-28T03:01+02:00", "2027-03-28T03:40+02:00", "2027-03-29T12:00Z")
+    assert runs == ["2027-03-27T02:30+01:00", "2027-03-28T03:00+02:00", "2027-03-29T02:30+02:00"], runs
+
+
+def test_a_daily_schedule_runs_once_on_the_day_that_repeats_its_hour(_):
+    runs = runs_around("2027-10-30T00:00+02:00", "2027-10-31T02:31+02:00", "2027-10-31T02:31+01:00", "2027-11-01T12:00Z")
+    assert runs == ["2027-10-30T02:30+02:00", "2027-10-31T02:30+02:00", "2027-11-01T02:30+01:00"], runs
+
+
+if __name__ == "__main__":
+    checks = Checks()
+    with start_dev() as node:
+        node.make_current()
+        checks.run_module(sys.modules[__name__], node)
+    checks.finish()
