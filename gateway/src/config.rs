@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use felix_process::units::seconds;
 use felix_process::{LoadRefused, flag, list};
 use serde::{Deserialize, Serialize};
 
@@ -58,8 +59,10 @@ pub struct Config {
     /// How many connections to brokers are shared at first. There are more when more than 200 people are on each.
     pub shared_connections: usize,
     /// A browser is pinged after this many seconds without a ping; 0: never, and silence is never the end.
+    #[serde(deserialize_with = "seconds")]
     pub ping_interval_s: u64,
     /// A browser from which nothing is heard for this many seconds is gone; 0: never. More than `ping_interval_s`.
+    #[serde(deserialize_with = "seconds")]
     pub ping_timeout_s: u64,
 }
 
