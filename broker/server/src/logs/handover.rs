@@ -91,7 +91,7 @@ impl Cluster {
         key: &ShardKey,
         candidates: fn(&Assignment) -> Vec<BrokerId>,
     ) -> Option<()> {
-        let mut earlier = None;
+        let mut earlier: Option<Vec<Status>> = None;
         let (to, generation) = loop {
             let (now, catalogue) = (self.statuses(key).await?, self.catalogue.current());
             let Ok(Role::Leader(generation)) = self.role(key) else {
