@@ -71,6 +71,7 @@ pub(crate) struct Ctx {
     pub(crate) peer: SocketAddr,
     /// Held while the batches of one request are put on their way, so that those of the next stay behind them.
     pub(crate) turn: tokio::sync::Mutex<()>,
+    gaps: produce::Gaps,
     /// Whether the client named librdkafka in its ApiVersions request.
     pub(crate) is_librdkafka: AtomicBool,
 }
@@ -104,6 +105,7 @@ impl Ctx {
             who,
             peer,
             turn: tokio::sync::Mutex::new(()),
+            gaps: produce::Gaps::default(),
             is_librdkafka: AtomicBool::new(false),
         })
     }

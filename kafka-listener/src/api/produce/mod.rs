@@ -2,6 +2,7 @@
 //! slowed to one at a time: the batches are put on their way in the order of the requests, then their answers are
 //! awaited, while the next request is on its way already.
 
+mod gaps;
 mod request;
 
 use std::pin::pin;
@@ -12,6 +13,8 @@ use felix_client::CallFailed;
 use felix_client::raw::{Appending, RawAppend, RawAppended, RawError};
 use tokio::time::{Instant, timeout_at};
 
+pub(super) use self::gaps::Gaps;
+use self::gaps::PartitionId;
 use self::request::{Asked, Partition, Request, TopicKey};
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length};
 use crate::api::settings::batch_bytes_max;
@@ -75,7 +78,10 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
     Ok(Box::pin(async move {
         let longest = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
         let deadline = Instant::now() + longest.clamp(TIMEOUTS.0, TIMEOUTS.1);
-        let sent = send(&ctx, &head, &request, deadline).await;
+        let turn = ctx.turn.lock().await;
+        let in_flight = ctx.gaps.begin().await;
+        let (partitions, sent) = send(&ctx, &head, &request, deadline).await;
+        drop(turn);
         let mut done = Vec::with_capacity(sent.len());
         for sent in sent {
             done.push(match sent {
@@ -85,9 +91,17 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
                 }
             });
         }
+        let errors = partitions.into_iter().zip(&mut done).filter_map(refused);
+        let errors = errors.collect();
+        ctx.gaps.end(in_flight, errors).await;
         count(&ctx, &request, &done);
         answer(&head, &request, &done)
     }))
+}
+
+/// The error of a refused batch for a partition that exists.
+fn refused((partition, done): (Option<PartitionId>, &mut Done)) -> Option<(PartitionId, &mut i16)> {
+    (done.error != NONE).then_some((partition?, &mut done.error))
 }
 
 /// Whether the bytes are such a request.
@@ -105,9 +119,13 @@ pub(super) fn readable(call: Call) -> Result<(), Unreadable> {
 }
 
 /// Puts every batch on its way, in order. Requests of one connection come here one after the other.
-async fn send(ctx: &Ctx, head: &Head, request: &Request, deadline: Instant) -> Vec<Sent> {
+async fn send(
+    ctx: &Ctx,
+    head: &Head,
+    request: &Request,
+    deadline: Instant,
+) -> (Vec<Option<PartitionId>>, Vec<Sent>) {
     let early = request.acks == 0;
-    let _turn = ctx.turn.lock().await;
     let topics = topics(ctx, request).await;
     let mut all = Vec::new();
     for asked in &request.topics {
@@ -120,10 +138,11 @@ async fn send(ctx: &Ctx, head: &Head, request: &Request, deadline: Instant) -> V
                 Ok(topic) => put_underway(ctx, &topic, partition, early, deadline).await,
                 Err(error) => Sent::Done(Done::refused(error)),
             };
-            all.push(sent);
+            let topic = topic.as_ref().ok();
+            all.push((topic.map(|topic| (topic.number, partition.index)), sent));
         }
     }
-    all
+    all.into_iter().unzip()
 }
 
 async fn topics(ctx: &Ctx, request: &Request) -> Arc<Topics> {

@@ -1,0 +1,108 @@
+//! Hides the sequence gaps that a failover causes from idempotent producers.
+//!
+//! During a failover a batch can fail with an unknown outcome and still be appended, while the batch behind it reaches the
+//! new leader first and is out of order. librdkafka takes that as proof that the earlier batch was not appended. It sends it
+//! again under a new epoch, which stores it twice. A retriable error makes it send both again under their old sequences.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use crate::wire::codes::{
+    KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER,
+    OUT_OF_ORDER_SEQUENCE_NUMBER, REQUEST_TIMED_OUT,
+};
+
+/// An idempotent producer has at most five batches of a partition in flight. A gap that outlasts them is real.
+const BATCHES_BEHIND: u8 = 4;
+
+/// A topic's number and a partition.
+pub(super) type PartitionId = (u64, i32);
+
+/// The produce requests of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps {
+    /// Each request holds a read lock until its failures are recorded.
+    in_flight: RwLock<()>,
+    /// How many more out-of-order refusals an earlier failure explains.
+    explained: Mutex<HashMap<PartitionId, u8>>,
+}
+
+impl Gaps {
+    /// Registers a request. Call it in the order of the requests.
+    pub(super) async fn begin(&self) -> RwLockReadGuard<'_, ()> {
+        self.in_flight.read().await
+    }
+
+    /// Records the errors of a request, and makes those gaps retriable that an earlier failure explains.
+    pub(super) async fn end(
+        &self,
+        request: RwLockReadGuard<'_, ()>,
+        errors: Vec<(PartitionId, &mut i16)>,
+    ) {
+        let explained = || {
+            self.explained
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let mut gaps = Vec::new();
+        for (partition, error) in errors {
+            match *error {
+                LEADER_NOT_AVAILABLE
+                | NOT_LEADER_OR_FOLLOWER
+                | REQUEST_TIMED_OUT
+                | KAFKA_STORAGE_ERROR => {
+                    explained().insert(partition, BATCHES_BEHIND);
+                }
+                OUT_OF_ORDER_SEQUENCE_NUMBER => gaps.push((partition, error)),
+                _ => {}
+            }
+        }
+        drop(request);
+        if gaps.is_empty() {
+            return;
+        }
+        // An earlier request may not have failed yet.
+        drop(self.in_flight.write().await);
+        for (partition, error) in gaps {
+            if let Some(left @ 1..) = explained().get_mut(&partition) {
+                *left -= 1;
+                *error = NOT_LEADER_OR_FOLLOWER;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn answer(gaps: &Gaps, partition: i32, mut error: i16) -> i16 {
+        let request = gaps.begin().await;
+        gaps.end(request, vec![((1, partition), &mut error)]).await;
+        error
+    }
+
+    #[tokio::test]
+    async fn a_gap_is_retriable_when_the_batch_before_it_fails_even_later() {
+        let gaps = Gaps::default();
+        let (earlier, mut timed_out) = (gaps.begin().await, REQUEST_TIMED_OUT);
+        let (error, ()) = tokio::join!(
+            answer(&gaps, 0, OUT_OF_ORDER_SEQUENCE_NUMBER),
+            gaps.end(earlier, vec![((1, 0), &mut timed_out)]),
+        );
+        assert_eq!(error, NOT_LEADER_OR_FOLLOWER);
+    }
+
+    #[tokio::test]
+    async fn a_gap_that_lasts_or_is_on_another_partition_is_reported() {
+        let gaps = Gaps::default();
+        answer(&gaps, 0, REQUEST_TIMED_OUT).await;
+        let mut errors = Vec::new();
+        for partition in [1, 0, 0, 0, 0, 0] {
+            errors.push(answer(&gaps, partition, OUT_OF_ORDER_SEQUENCE_NUMBER).await);
+        }
+        assert_eq!(errors, [45, 6, 6, 6, 6, 45]);
+    }
+}
