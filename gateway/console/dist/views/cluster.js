@@ -27,7 +27,7 @@ async function show({ root, signal }) {
             shardCard.classList.add("hidden");
             throw error;
         });
-        const brokers = now.brokers.filter(({ node }) => node.status.lifecycle !== "left");
+        const brokers = now.brokers.filter(({ placement }) => !placement.reasons.includes("removed"));
         shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)));
         shardCard.classList.toggle("hidden", brokers.length === 0);
         if (brokers.length === 0)

@@ -75,7 +75,7 @@ async function show({ root, signal }: Context): Promise<void> {
       shardCard.classList.add("hidden");
       throw error;
     });
-    const brokers = now.brokers.filter(({ node }) => node.status.lifecycle !== "left");
+    const brokers = now.brokers.filter(({ placement }) => !placement.reasons.includes("removed"));
     shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)));
     shardCard.classList.toggle("hidden", brokers.length === 0);
     if (brokers.length === 0) return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
