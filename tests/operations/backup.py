@@ -97,6 +97,11 @@ def check(host, acknowledged):
     host.run("felixctl pub orders new")
 
 
+def await_copies(host):
+    """Only the stream in memory is left with one copy."""
+    until("the copies", lambda: [found["detail"] for found in host.findings()] == ["1 shard with one copy, of ticks"])
+
+
 def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
     one, two, three = network.cluster("one", "two", "three")
     fill(one)
@@ -135,6 +140,10 @@ def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
     four.run(f"felixctl cluster restore {place}")
     network.cluster("four")
     check(four, before)
+    # Streams that had three copies get them again.
+    for name in ("five", "six"):
+        network.add(name).start().run(four.run("felixctl cluster invite"))
+    await_copies(four)
 
 
 def test_one_host_restores_from_s3_into_three(network):
@@ -159,7 +168,7 @@ def test_one_host_restores_from_s3_into_three(network):
     _, five, _ = network.cluster("four", "five", "six")
     for name in ("stream set orders", "stream set jobs", "stream set large", "cache set config"):
         five.run(f"felixctl {name} --replication 3 --consistency quorum")
-    until("the copies", lambda: all("of ticks" in found["detail"] for found in five.findings()))
+    await_copies(five)
     four.lose()
     until("new leaders", lambda: five.attempt("felixctl cache get config theme").returncode == 0)
     check(five, before)
