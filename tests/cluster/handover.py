@@ -63,7 +63,7 @@ class Clients:
 
         def repeat() -> None:
             try:
-                while not self.stopping.wait(0.02):
+                while not self.stopping.wait(0.05):
                     write(value := f"{writer}/{len(values)}")
                     values.append(value)
             except Exception as error:

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Instant;
 
-use felix_engine::replica::{Assignment, Event, Fault, Input, Lag, MemberId, Message, Status};
+use felix_engine::replica::{
+    Assignment, Event, Fault, Forgotten, Input, Lag, MemberId, Message, Status,
+};
 use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
 use felix_model::Offset;
 use tokio::net::TcpListener;
@@ -243,6 +245,20 @@ impl Replicas {
         if let Some(Running { mailbox, .. }) = running {
             mailbox.post(Command::Stop);
             mailbox.closed().await;
+        }
+    }
+
+    /// Notes that the files of a closed replica are about to be deleted, so that a later replica does not miss them.
+    pub async fn note_dropped(&self, log: &LogId) {
+        if self.context.promises.contains(log) {
+            let mut promise = self.context.promises.get(log);
+            promise.forgotten = Forgotten::Anything;
+            // Otherwise the next replica finds out when it opens the log.
+            let _ = self
+                .context
+                .promises
+                .save(log, Change::Promised(promise))
+                .await;
         }
     }
 

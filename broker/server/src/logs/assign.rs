@@ -8,7 +8,7 @@ use felix_meta::Assignment;
 use felix_model::ShardIndex;
 use felix_replication::MemberId;
 
-use super::cluster::{Cluster, NotServed, Role, ShardKey, is_replicated, sets_of};
+use super::cluster::{Cluster, LOG_KINDS, NotServed, Role, ShardKey, is_replicated, sets_of};
 use super::handle::Handle;
 use super::log::LogSpec;
 use super::registry::Registry;
@@ -110,6 +110,15 @@ impl<S: Spec> Registry<S> {
         if is_member && newer.is_none() {
             remember(cluster, &key, &assignment).await;
         }
+        let replicate = || {
+            let logs = S::logs(self, &spec, shard).unwrap_or_default();
+            let logs = logs.iter().map(LogSpec::storage).collect();
+            cluster.replicate(&key, logs, &assignment);
+        };
+        // After a seating the former members leave, so the writes in flight must stop waiting for them.
+        if is_member && newer.is_none() && cluster.generation(&key) == Some(assignment.generation) {
+            replicate();
+        }
         // The shard finishes its writes before the replicas hear of the next generation, which would fail them.
         if let Some(actor) = handle.open_actor(shard) {
             let opened_as = actor.log().map_or(Role::Alone, |log| log.role());
@@ -121,12 +130,7 @@ impl<S: Spec> Registry<S> {
             return cluster.recall(&key, &sets);
         }
         if is_member && is_replicated(&assignment) {
-            let logs = S::logs(self, &spec, shard).unwrap_or_default();
-            cluster.replicate(
-                &key,
-                logs.iter().map(LogSpec::storage).collect(),
-                &assignment,
-            );
+            replicate();
             return cluster.hand_to_successor(key);
         }
         if cluster.generation(&key).is_some() {
@@ -155,8 +159,13 @@ impl<S: Spec> Registry<S> {
         directory.pop();
         if assignment.loss_generation > Some(known.generation) {
             tracing::warn!(directory = %directory.display(), "this copy may hold records whose loss was accepted; it is kept until you delete it");
-        } else if !self.remove_tree(directory).await {
-            return;
+        } else {
+            for kind in LOG_KINDS {
+                cluster.replicas.note_dropped(&key.log(kind)).await;
+            }
+            if !self.remove_tree(directory).await {
+                return;
+            }
         }
         remember(cluster, key, assignment).await;
     }

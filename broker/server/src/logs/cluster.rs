@@ -1,7 +1,7 @@
 //! Tracks which shards this broker leads or follows, and connects its replicas to the control plane.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,9 @@ use super::lock;
 
 /// How often a held request looks at the links to other brokers, which announce no change.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
+
+/// The logs that a shard can have.
+pub(super) const LOG_KINDS: [&str; 2] = ["data", "groups"];
 
 /// Names a shard in the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -103,6 +106,8 @@ pub(crate) struct Cluster {
     pub(super) lease: Lease,
     /// Requests that were forwarded and are not answered yet.
     pub(crate) forwarded: TaskTracker,
+    /// Set whenever a request is forwarded.
+    pub(crate) has_forwarded: AtomicBool,
     pub(super) takeovers: AtomicU64,
     pub(super) handovers: AtomicU64,
     /// Each replica asks at most a few times per generation, which bounds this queue.
@@ -162,6 +167,7 @@ impl Cluster {
             hold,
             lease: Lease::new(),
             forwarded: super::tracker(),
+            has_forwarded: AtomicBool::default(),
             takeovers: AtomicU64::default(),
             handovers: AtomicU64::default(),
             requests,
@@ -407,7 +413,7 @@ impl Cluster {
 
     /// Drops the promises of a shard that was deleted.
     pub(super) async fn forget(&self, key: &ShardKey) {
-        for kind in ["data", "groups"] {
+        for kind in LOG_KINDS {
             self.replicas.delete(&key.log(kind)).await;
         }
     }

@@ -4,6 +4,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use felix_meta::{Assignment, BrokerId, ShardChange};
@@ -17,8 +18,9 @@ use super::lock;
 /// A replica that is less than this far behind has caught up. It is also the pause between two checks.
 const NEAR: Duration = Duration::from_millis(100);
 
-/// How long a broker that has handed over goes on forwarding, while its clients learn of the new leaders.
-const LINGER: Duration = Duration::from_secs(1);
+/// A broker that has handed over stays until it has forwarded nothing for a second, but no longer than this. The
+/// published clients look for new leaders every 5 s.
+const LINGER_SECONDS_MAX: u32 = 8;
 
 impl Cluster {
     /// Hands a shard to the successor that its assignment names, in the background.
@@ -64,7 +66,13 @@ impl Cluster {
                 left = shards.len(),
                 "handed shards over to other brokers"
             );
-            sleep(LINGER).await;
+            self.has_forwarded.store(false, Ordering::Relaxed);
+            for _ in 0..LINGER_SECONDS_MAX {
+                sleep(Duration::from_secs(1)).await;
+                if !self.has_forwarded.swap(false, Ordering::Relaxed) {
+                    break;
+                }
+            }
         }
     }
 

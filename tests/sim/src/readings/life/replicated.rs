@@ -31,6 +31,8 @@ struct Lane {
     cluster: Cluster,
     /// The leader that the engine writes to.
     leader: Option<(Generation, MemberId)>,
+    /// The engine never goes back to an older leader, whose reads a broker would have to confirm.
+    newest: Generation,
     /// The engine's own copy, and how much of it was sent to the leader.
     local: Option<(LogReader, Offset)>,
     /// For each uncommitted batch, the length of the replicated log with it and its end in the engine's log.
@@ -47,6 +49,7 @@ pub(in crate::readings) fn run<R: Reading>(plan: Plan, clusters: cluster::Plan) 
             ..clusters
         }),
         leader: None,
+        newest: Generation::ZERO,
         local: None,
         in_flight: VecDeque::new(),
     };
@@ -121,7 +124,11 @@ impl<R: Reading> Life<R> {
     /// Stops the engine when a leader changes, and starts it when every log has a leader with nothing in flight.
     fn follow_leaders(&mut self, lanes: &mut [Lane]) -> Result<(), Box<dyn Error>> {
         for lane in lanes.iter_mut() {
-            let leader = lane.cluster.serving();
+            let leader = lane
+                .cluster
+                .serving()
+                .filter(|(generation, _)| *generation >= lane.newest);
+            lane.newest = leader.map_or(lane.newest, |(generation, _)| generation);
             if std::mem::replace(&mut lane.leader, leader) == leader {
                 continue;
             }
