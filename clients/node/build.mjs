@@ -19,3 +19,4 @@ function build() {
 
 const addon = new URL(`dist/felix.${process.platform}-${process.arch}.node`, import.meta.url);
 copyFileSync(process.env.FELIX_NODE_LIBRARY ?? build(), addon);
+copyFileSync(new URL("../../LICENSE", import.meta.url), new URL("dist/LICENSE", import.meta.url));

@@ -1,6 +1,6 @@
 """Subscriptions and watches.
 
-At most one batch is buffered. A read that times out or is cancelled stays under way, and the next one picks it up.
+At most two batches are buffered. A read that times out or is cancelled stays under way, and the next one picks it up.
 """
 
 from __future__ import annotations
@@ -88,6 +88,8 @@ class BlockingReader(Reader[T]):
                 if self._read is read and not self._ended:
                     self._read = None
                     self._signals.extend(read.result())
+                    # The native thread prepares the next batch while this one is consumed.
+                    self._read = Receipt(self._handle, "read", {})
         return item
 
     @property
