@@ -20,7 +20,7 @@ sys.path.append(str(ROOT / "tests/compose"))
 
 from engine import NoEngine, apart  # noqa: E402
 
-DEADLINE = int(os.environ.get("FELIX_TEST_DEADLINE", 240))
+DEADLINE = 240
 # The address of the test itself.
 GATEWAY = "10.0.0.254"
 NAMES = ["one", "two", "three", "four", "five", "six"]
