@@ -1,1 +1,51 @@
 //! Moves records between Kafka topics and Felix streams with a named delivery guarantee.
+//!
+//! A pipeline is only a client. Its durable state is a consumer group's offsets and what it wrote to its sinks.
+//!
+//! Begin with [`tracker`], the commit rule, and then [`engine`], which runs it between a [`source`] and some [`sink`]s.
+
+#![expect(
+    missing_debug_implementations,
+    reason = "most types hold records or credentials, which must not reach a log"
+)]
+
+pub mod commands;
+pub mod config;
+mod connect;
+mod dead_letter;
+pub mod engine;
+mod expression;
+pub mod failure;
+mod felix;
+mod file;
+mod kafka;
+mod limits;
+pub mod migrate;
+pub mod once;
+pub mod record;
+mod sample;
+pub mod sink;
+pub mod source;
+pub mod tracker;
+mod transform;
+pub mod webhook;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn now_ms() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Sixteen hexadecimal digits that no other process picks.
+fn random_id() -> String {
+    let random = getrandom::u64().unwrap_or_else(|_| now_ms().unsigned_abs());
+    format!("{random:016x}")
+}

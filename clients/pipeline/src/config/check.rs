@@ -1,0 +1,411 @@
+//! Checks a pipeline file as a whole and builds its plan.
+
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::file::{self, At, Delivery, Format, PipelineFile, Place};
+use super::{
+    Cluster, DeadLetters, Input, Plan, Problem, Retry, SOURCE_TOPIC, Target, nearest, parse_yaml,
+};
+
+/// Collects every problem of a file, so that one run shows them all.
+pub(super) struct Checker<'a> {
+    pub(super) file: &'a PipelineFile,
+    pub(super) directory: &'a Path,
+    pub(super) delivery: Delivery,
+    pub(super) errors: Vec<Problem>,
+    pub(super) warnings: Vec<Problem>,
+}
+
+impl Plan {
+    /// Checks the text of a pipeline file. Its relative paths start at `directory`.
+    pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<Problem>> {
+        let mut file: PipelineFile = parse_yaml(text).map_err(|problem| vec![problem])?;
+        let tests = std::mem::take(&mut file.tests);
+        let delivery = file
+            .delivery
+            .as_ref()
+            .map(|at| at.value)
+            .unwrap_or_default();
+        let mut checker = Checker {
+            file: &file,
+            directory,
+            delivery,
+            errors: Vec::new(),
+            warnings: Vec::new(),
+        };
+        match checker.plan(text) {
+            Some(plan) if checker.errors.is_empty() => Ok(Self {
+                tests,
+                warnings: checker.warnings,
+                ..plan
+            }),
+            Some(_) | None => {
+                checker.errors.sort_by_key(|problem| problem.line);
+                Err(checker.errors)
+            }
+        }
+    }
+}
+
+impl Checker<'_> {
+    fn plan(&mut self, text: &str) -> Option<Plan> {
+        let file = self.file;
+        self.general();
+        let input = self.input();
+        let destinations = self.destinations(input.as_ref());
+        let dead_letters = file
+            .dead_letters
+            .as_ref()
+            .and_then(|letters| self.dead_letters(letters, input.as_ref()));
+        if let (Some(letters), Some(at)) = (&dead_letters, &file.dead_letters)
+            && destinations
+                .iter()
+                .any(|destination| is_same(&destination.target, &letters.target))
+        {
+            self.refuse(
+                at.place,
+                "dead letters would mix with a destination's records; give them their own place",
+            );
+        }
+        let source = &file.source.value;
+        let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+        Some(Plan {
+            name: file.name.value.clone(),
+            version: crate::hex(digest.as_ref()).chars().take(12).collect(),
+            delivery: self.delivery,
+            group: source.group.as_ref().unwrap_or(&file.name.value).clone(),
+            start: source.start.unwrap_or_default(),
+            session_timeout: self
+                .duration(source.session_timeout.as_ref())
+                .unwrap_or(Duration::from_secs(30)),
+            destinations,
+            dead_letters,
+            retry: self.retry(),
+            max_in_flight: self
+                .within(file.max_in_flight.as_ref(), &(1..=1_000_000))
+                .unwrap_or(10_000),
+            commit_interval: self
+                .duration(file.commit_interval.as_ref())
+                .unwrap_or(Duration::from_secs(1)),
+            drain_timeout: self
+                .duration(file.drain_timeout.as_ref())
+                .unwrap_or(Duration::from_secs(10)),
+            felix: file.felix.clone(),
+            admin: file.admin.as_ref().map(|admin| admin.value.clone()),
+            directory: self.directory.to_owned(),
+            secrets: file
+                .secrets
+                .iter()
+                .map(|(name, path)| (name.clone(), self.path(path)))
+                .collect(),
+            tests: Vec::new(),
+            warnings: Vec::new(),
+            input: input?,
+        })
+    }
+
+    fn general(&mut self) {
+        let file = self.file;
+        if !is_name(&file.name.value) {
+            self.refuse(
+                file.name.place,
+                "a name is 1 to 249 letters, digits, `.`, `_` or `-`",
+            );
+        }
+        if let Some(At {
+            value: Delivery::ExactlyOnce,
+            place,
+        }) = file.delivery
+        {
+            self.refuse(
+                place,
+                "exactly_once needs Kafka transactions, which pipelines do not use; use effectively_once for \
+                 streams and caches, or ordered_at_least_once for topics",
+            );
+        }
+        if let Some(admin) = &file.admin
+            && !admin.value.listen.ip().is_loopback()
+            && admin.value.token_file.is_none()
+        {
+            self.refuse(
+                admin.place,
+                "other machines could reach this address; add `token_file`, or use 127.0.0.1",
+            );
+        }
+        for (name, cluster) in &file.kafka.0 {
+            for (key, value) in &cluster.value.properties {
+                if let Err(why) = crate::kafka::check_property(key, value) {
+                    self.refuse(cluster.place, format!("kafka.{name}.properties: {why}"));
+                }
+            }
+            if cluster.value.sasl.is_some() && cluster.value.tls.is_none() {
+                self.warn(
+                    cluster.place,
+                    "without `tls`, the login and the records cross the network unencrypted",
+                );
+            }
+        }
+    }
+
+    fn input(&mut self) -> Option<Input> {
+        let At {
+            value: source,
+            place,
+        } = &self.file.source;
+        let kind = self.one_of(
+            *place,
+            &[
+                ("topic", source.topic.is_some()),
+                ("topics", source.topics.is_some()),
+                ("stream", source.stream.is_some()),
+                ("streams", source.streams.is_some()),
+                ("file", source.file.is_some()),
+            ],
+        )?;
+        let shared = ["topic", "topics", "stream", "streams"].as_slice();
+        self.only_with(
+            *place,
+            kind,
+            &[
+                ("cluster", source.cluster.is_some(), &["topic", "topics"]),
+                ("format", source.format.is_some(), &["file"]),
+                ("group", source.group.is_some(), shared),
+                ("start", source.start.is_some(), shared),
+                ("session_timeout", source.session_timeout.is_some(), shared),
+            ],
+        );
+        if let Some(path) = &source.file {
+            if matches!(
+                self.delivery,
+                Delivery::AtMostOnce | Delivery::EffectivelyOnce
+            ) {
+                let word = self.delivery.word();
+                self.refuse(
+                    *place,
+                    format!("a file keeps no position, so {word} cannot hold; use at_least_once"),
+                );
+            }
+            return Some(Input::File(
+                self.path(path),
+                source.format.unwrap_or_default(),
+            ));
+        }
+        let lists = source.topics.iter().chain(&source.streams).flatten();
+        let mut names: Vec<String> = lists
+            .chain(&source.topic)
+            .chain(&source.stream)
+            .cloned()
+            .collect();
+        names.sort();
+        names.dedup();
+        if names.is_empty() {
+            self.refuse(*place, format!("`{kind}` is empty"));
+        }
+        if kind.starts_with("stream") {
+            return Some(Input::Streams(names));
+        }
+        for name in &names {
+            if name.starts_with('^') && regex::Regex::new(name).is_err() {
+                self.refuse(*place, format!("`{name}` is not a regular expression"));
+            } else if !name.starts_with('^') && !is_name(name) {
+                self.refuse(*place, format!("`{name}` is not a topic name; a pattern begins with `^`, and a list goes in `topics`"));
+            }
+        }
+        Some(Input::Topics(
+            self.cluster(source.cluster.as_ref(), *place)?,
+            names,
+        ))
+    }
+
+    fn dead_letters(
+        &mut self,
+        at: &At<file::DeadLetters>,
+        input: Option<&Input>,
+    ) -> Option<DeadLetters> {
+        let At {
+            value: letters,
+            place,
+        } = at;
+        let given = [
+            ("topic", letters.topic.is_some()),
+            ("stream", letters.stream.is_some()),
+            ("file", letters.file.is_some()),
+        ];
+        self.one_of(*place, &given)?;
+        if letters
+            .topic
+            .as_ref()
+            .is_some_and(|topic| topic.contains(SOURCE_TOPIC))
+        {
+            self.refuse(*place, "dead letters go to one topic; remove `{topic}`");
+        }
+        let destination = file::Destination {
+            topic: letters.topic.clone(),
+            cluster: letters.cluster.clone(),
+            create: letters.create,
+            stream: letters.stream.clone(),
+            file: letters.file.clone(),
+            format: letters.file.as_ref().map(|_| Format::Records),
+            ..file::Destination::default()
+        };
+        Some(DeadLetters {
+            target: self.target(&destination, *place, input)?.1,
+            header_prefix: letters
+                .header_prefix
+                .as_deref()
+                .unwrap_or("x-felix-")
+                .to_owned(),
+            max_per_minute: self.within(letters.max_per_minute.as_ref(), &(1..=1_000_000_000)),
+        })
+    }
+
+    fn retry(&mut self) -> Retry {
+        let default = file::Retry::default();
+        let retry = self.file.retry.as_ref().map_or(&default, |at| &at.value);
+        let attempts = self.within(retry.attempts.as_ref(), &(1..=10_000));
+        Retry {
+            attempts: attempts
+                .and_then(|attempts| attempts.try_into().ok())
+                .unwrap_or(3),
+            backoff: self
+                .duration(retry.backoff.as_ref())
+                .unwrap_or(Duration::from_millis(100)),
+            backoff_max: self
+                .duration(retry.backoff_max.as_ref())
+                .unwrap_or(Duration::from_secs(30)),
+            multiplier: self
+                .within(retry.multiplier.as_ref(), &(1.0..=100.0))
+                .unwrap_or(2.0),
+            jitter: self
+                .within(retry.jitter.as_ref(), &(0.0..=1.0))
+                .unwrap_or(0.1),
+        }
+    }
+
+    pub(super) fn cluster(&mut self, name: Option<&At<String>>, place: Place) -> Option<Cluster> {
+        let clusters = &self.file.kafka.0;
+        let names: Vec<&str> = clusters.iter().map(|(name, _)| name.as_str()).collect();
+        let found = match name {
+            Some(name) => clusters.iter().find(|(own, _)| *own == name.value),
+            None => clusters.first().filter(|_| clusters.len() == 1),
+        };
+        match (found, name) {
+            (Some((name, settings)), _) => {
+                return Some(Cluster {
+                    name: name.clone(),
+                    settings: settings.value.clone(),
+                });
+            }
+            (None, Some(At { value, place })) => self.refuse(
+                *place,
+                format!("unknown cluster `{value}`; {}", nearest(value, names)),
+            ),
+            (None, None) if names.is_empty() => {
+                self.refuse(
+                    place,
+                    "a topic needs a cluster; add `kafka: {main: {brokers: \"HOST:PORT\"}}`",
+                );
+            }
+            (None, None) => {
+                self.refuse(place, format!("add `cluster`: one of {}", names.join(", ")))
+            }
+        }
+        None
+    }
+
+    /// The one key among these that is given.
+    pub(super) fn one_of(
+        &mut self,
+        place: Place,
+        keys: &[(&'static str, bool)],
+    ) -> Option<&'static str> {
+        let given: Vec<&'static str> = keys
+            .iter()
+            .filter(|(_, given)| *given)
+            .map(|(key, _)| *key)
+            .collect();
+        if let [key] = given.as_slice() {
+            return Some(*key);
+        }
+        let all: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
+        self.refuse(place, format!("give exactly one of {}", all.join(", ")));
+        None
+    }
+
+    /// Refuses the given keys that have no meaning for this kind of source or destination.
+    pub(super) fn only_with(&mut self, place: Place, kind: &str, keys: &[(&str, bool, &[&str])]) {
+        for (key, _, kinds) in keys
+            .iter()
+            .filter(|(_, given, kinds)| *given && !kinds.contains(&kind))
+        {
+            self.refuse(
+                place,
+                format!("`{key}` goes with {}, not with {kind}", kinds.join(" or ")),
+            );
+        }
+    }
+
+    pub(super) fn duration(&mut self, at: Option<&At<String>>) -> Option<Duration> {
+        let at = at?;
+        match felix_process::duration(&at.value) {
+            Ok(time) if !time.is_zero() && time.as_secs() <= 366 * 86_400 => return Some(time),
+            Ok(_) => self.refuse(at.place, "give a time between 1ms and a year"),
+            Err(why) => self.refuse(at.place, why.to_string()),
+        }
+        None
+    }
+
+    pub(super) fn within<T: Copy + PartialOrd + Display>(
+        &mut self,
+        at: Option<&At<T>>,
+        range: &RangeInclusive<T>,
+    ) -> Option<T> {
+        let at = at?;
+        if !range.contains(&at.value) {
+            self.refuse(
+                at.place,
+                format!("give a number from {} to {}", range.start(), range.end()),
+            );
+            return None;
+        }
+        Some(at.value)
+    }
+
+    pub(super) fn path(&self, path: &Path) -> PathBuf {
+        if crate::file::is_standard(path) {
+            path.to_owned()
+        } else {
+            self.directory.join(path)
+        }
+    }
+
+    pub(super) fn refuse(&mut self, place: Place, message: impl Into<String>) {
+        self.errors.push(Problem::new(place, message));
+    }
+
+    pub(super) fn warn(&mut self, place: Place, message: impl Into<String>) {
+        self.warnings.push(Problem::new(place, message));
+    }
+}
+
+/// Kafka's rule for topic names.
+pub(super) fn is_name(name: &str) -> bool {
+    (1..=249).contains(&name.len())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+}
+
+fn is_same(a: &Target, b: &Target) -> bool {
+    match (a, b) {
+        (Target::Topic(a), Target::Topic(b)) => {
+            a.name == b.name && a.cluster.settings.brokers == b.cluster.settings.brokers
+        }
+        (Target::Stream(a, _), Target::Stream(b, _)) => a == b,
+        (Target::File(a, _), Target::File(b, _)) => a == b,
+        _ => false,
+    }
+}

@@ -1,0 +1,283 @@
+//! Checks the destinations of a pipeline file and compiles their expressions.
+
+use super::check::{Checker, is_name};
+use super::file::{self, At, Delivery, Entries, OnError, Place};
+use super::{Destination, Input, SOURCE_TOPIC, Target, Topic, Webhook};
+use crate::expression::Expression;
+use crate::expression::json::field_path;
+use crate::transform::{NewValue, Transform};
+use crate::webhook::Targets;
+
+impl Checker<'_> {
+    pub(super) fn destinations(&mut self, input: Option<&Input>) -> Vec<Destination> {
+        let At {
+            value: written,
+            place,
+        } = &self.file.destinations;
+        if written.is_empty() {
+            self.refuse(*place, "give at least one destination");
+        }
+        let mut destinations: Vec<Destination> = Vec::new();
+        for at in written {
+            let Some(destination) = self.destination(at, input) else {
+                continue;
+            };
+            if destinations
+                .iter()
+                .any(|other| other.name == destination.name)
+            {
+                self.refuse(
+                    at.place,
+                    format!(
+                        "another destination is called `{}`; add `name`",
+                        destination.name
+                    ),
+                );
+            }
+            destinations.push(destination);
+        }
+        destinations
+    }
+
+    fn destination(
+        &mut self,
+        at: &At<file::Destination>,
+        input: Option<&Input>,
+    ) -> Option<Destination> {
+        let At {
+            value: written,
+            place,
+        } = at;
+        let transform = self.transform(written, *place);
+        let on_error = match (&written.on_error, &self.file.dead_letters) {
+            (
+                Some(At {
+                    value: OnError::DeadLetter,
+                    place,
+                }),
+                None,
+            ) => {
+                self.refuse(
+                    *place,
+                    "the file has no `dead_letters`; add them, or use halt or skip",
+                );
+                OnError::Halt
+            }
+            (Some(at), _) => at.value,
+            (None, Some(_)) => OnError::DeadLetter,
+            (None, None) => OnError::Halt,
+        };
+        let (name, target) = self.target(written, *place, input)?;
+        if self.delivery == Delivery::EffectivelyOnce {
+            if !matches!(target, Target::Stream(..) | Target::Cache(..)) {
+                self.refuse(*place, "effectively_once needs a stream or a cache, because other destinations cannot store \
+                    the source position with the record; use ordered_at_least_once");
+            }
+            if transform
+                .key
+                .as_ref()
+                .is_some_and(|key| key.looks_up() || key.calls("now"))
+            {
+                self.refuse(*place, "effectively_once needs a `key` that is the same on every attempt; remove now(), cache() and counter()");
+            }
+        }
+        let concurrency = self.within(written.concurrency.as_ref(), &(1..=1024));
+        if self.delivery == Delivery::OrderedAtLeastOnce
+            && concurrency.is_some_and(|requests| requests > 1)
+        {
+            self.refuse(*place, "ordered_at_least_once sends one request at a time; remove `concurrency`, or use at_least_once");
+        }
+        let is_ordered = matches!(
+            self.delivery,
+            Delivery::OrderedAtLeastOnce | Delivery::EffectivelyOnce
+        );
+        let concurrency = concurrency.unwrap_or(if is_ordered { 1 } else { 32 });
+        Some(Destination {
+            name: written.name.clone().unwrap_or(name),
+            target,
+            transform,
+            on_error,
+            concurrency: concurrency.try_into().unwrap_or(1),
+        })
+    }
+
+    /// Where a destination writes, and its default name.
+    pub(super) fn target(
+        &mut self,
+        to: &file::Destination,
+        place: Place,
+        input: Option<&Input>,
+    ) -> Option<(String, Target)> {
+        let kind = self.one_of(
+            place,
+            &[
+                ("topic", to.topic.is_some()),
+                ("stream", to.stream.is_some()),
+                ("cache", to.cache.is_some()),
+                ("counter", to.counter.is_some()),
+                ("url", to.url.is_some()),
+                ("file", to.file.is_some()),
+            ],
+        )?;
+        self.only_with(
+            place,
+            kind,
+            &[
+                ("cluster", to.cluster.is_some(), &["topic"]),
+                ("create", to.create.is_some(), &["topic"]),
+                ("partition", to.partition.is_some(), &["topic", "stream"]),
+                ("ttl", to.ttl.is_some(), &["cache"]),
+                ("secret_file", to.secret_file.is_some(), &["url"]),
+                ("allow_private", to.allow_private.is_some(), &["url"]),
+                (
+                    "concurrency",
+                    to.concurrency.is_some(),
+                    &["url", "cache", "counter"],
+                ),
+                ("format", to.format.is_some(), &["file"]),
+            ],
+        );
+        let partitioning = to.partition.unwrap_or_default();
+        let (name, target) = if let Some(name) = &to.topic {
+            if !is_name(&name.replace(SOURCE_TOPIC, "x")) {
+                self.refuse(
+                    place,
+                    format!("`{name}` is not a topic name; only `{SOURCE_TOPIC}` is replaced"),
+                );
+            }
+            let cluster = self.cluster(to.cluster.as_ref(), place)?;
+            let topic = Topic {
+                cluster,
+                name: name.clone(),
+                partitioning,
+                create: to.create == Some(true),
+            };
+            (name.clone(), Target::Topic(Box::new(topic)))
+        } else if let Some(name) = &to.stream {
+            (name.clone(), Target::Stream(name.clone(), partitioning))
+        } else if let Some(name) = &to.cache {
+            (
+                name.clone(),
+                Target::Cache(name.clone(), self.duration(to.ttl.as_ref())),
+            )
+        } else if let Some(name) = &to.counter {
+            (name.clone(), Target::Counter(name.clone()))
+        } else if let Some(url) = &to.url {
+            self.webhook(to, url)?
+        } else {
+            let path = to.file.as_ref()?;
+            (
+                path.display().to_string(),
+                Target::File(self.path(path), to.format.unwrap_or_default()),
+            )
+        };
+        if input.is_some_and(|input| reads(input, &target)) {
+            self.refuse(
+                place,
+                format!("the source reads `{name}` too, so records would loop for ever"),
+            );
+        }
+        Some((name, target))
+    }
+
+    fn webhook(&mut self, to: &file::Destination, url: &At<String>) -> Option<(String, Target)> {
+        let targets = if to.allow_private == Some(true) {
+            Targets::Any
+        } else {
+            Targets::Public
+        };
+        let parsed = targets
+            .check(&url.value)
+            .map_err(|why| self.refuse(url.place, why.message))
+            .ok()?;
+        let secret_file = to.secret_file.as_ref().map(|path| self.path(path));
+        let webhook = Webhook {
+            url: url.value.clone(),
+            secret_file,
+            targets,
+        };
+        Some((
+            parsed.host_str().unwrap_or_default().to_owned(),
+            Target::Webhook(webhook),
+        ))
+    }
+
+    fn transform(&mut self, written: &file::Destination, place: Place) -> Transform {
+        if written.value.is_some() && written.select.is_some() {
+            self.refuse(
+                place,
+                "`value` and `select` both replace the value; keep one",
+            );
+        }
+        let whole = self.expression(written.value.as_ref()).map(NewValue::Whole);
+        let fields = written
+            .select
+            .as_ref()
+            .map(|fields| NewValue::Fields(self.entries(fields)));
+        let set = self.entries(&written.set).into_iter();
+        Transform {
+            filter: self.expression(written.filter.as_ref()),
+            value: whole.or(fields),
+            set: set
+                .map(|(name, expression)| (field_path(&name), expression))
+                .collect(),
+            remove: written.remove.iter().map(|name| field_path(name)).collect(),
+            key: self.expression(written.key.as_ref()),
+            headers: self.entries(&written.headers),
+            timestamp: self.expression(written.timestamp.as_ref()),
+            tombstones: written.tombstones.unwrap_or_default(),
+        }
+    }
+
+    fn entries(&mut self, entries: &Entries<At<String>>) -> Vec<(String, Expression)> {
+        entries
+            .0
+            .iter()
+            .filter_map(|(name, at)| Some((name.clone(), self.expression(Some(at))?)))
+            .collect()
+    }
+
+    fn expression(&mut self, at: Option<&At<String>>) -> Option<Expression> {
+        let at = at?;
+        let secrets: Vec<&str> = self.file.secrets.keys().map(String::as_str).collect();
+        let expression = Expression::compile(&at.value, &secrets)
+            .map_err(|why| self.refuse(at.place, why))
+            .ok()?;
+        if expression.calls("sha256") || expression.calls("sha512") {
+            self.warn(at.place, "anyone can reverse the plain hash of a guessable value; use hmac_sha256 for personal data");
+        }
+        Some(expression)
+    }
+}
+
+/// Whether the source would read what is written to this target.
+fn reads(input: &Input, target: &Target) -> bool {
+    match (input, target) {
+        (Input::Topics(cluster, names), Target::Topic(topic)) => {
+            let written = |source: &String| {
+                // A pattern's literal beginning stands for the topics that it matches.
+                let example: String = source
+                    .trim_start_matches('^')
+                    .chars()
+                    .take_while(|c| c.is_alphanumeric() || "_-".contains(*c))
+                    .collect();
+                topic.name.replace(
+                    SOURCE_TOPIC,
+                    if source.starts_with('^') {
+                        &example
+                    } else {
+                        source
+                    },
+                )
+            };
+            let loops = names
+                .iter()
+                .any(|source| crate::kafka::matches(names, &written(source)));
+            cluster.settings.brokers == topic.cluster.settings.brokers
+                && (loops || topic.name == SOURCE_TOPIC)
+        }
+        (Input::Streams(names), Target::Stream(name, _)) => names.contains(name),
+        (Input::File(from, _), Target::File(to, _)) => from == to && !crate::file::is_standard(to),
+        _ => false,
+    }
+}

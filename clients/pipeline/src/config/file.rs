@@ -1,0 +1,333 @@
+//! The keys of a pipeline file. Their comments become the descriptions in the JSON Schema.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::values::present;
+pub(crate) use super::values::{At, Entries, Place};
+use crate::sample::Sample;
+
+/// A Felix pipeline.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PipelineFile {
+    /// Letters, digits, `.`, `_` and `-`. Instances with the same name share the work.
+    pub(crate) name: At<String>,
+    /// The guarantee; `at_least_once` by default.
+    pub(crate) delivery: Option<At<Delivery>>,
+    /// Kafka clusters by name.
+    #[serde(default)]
+    pub(crate) kafka: Entries<At<KafkaCluster>>,
+    /// The connection to Felix; that of `felixctl` by default.
+    pub(crate) felix: Option<Felix>,
+    /// What to read.
+    pub(crate) source: At<Source>,
+    /// Each record is offered to every destination.
+    pub(crate) destinations: At<Vec<At<Destination>>>,
+    /// Where failed records go.
+    pub(crate) dead_letters: Option<At<DeadLetters>>,
+    /// How a record that a destination refused is tried again. An outage is always waited out.
+    pub(crate) retry: Option<At<Retry>>,
+    /// Records of one partition that may be read and not committed; 10000 by default.
+    pub(crate) max_in_flight: Option<At<u64>>,
+    /// How often offsets are committed; `1s` by default.
+    pub(crate) commit_interval: Option<At<String>>,
+    /// How long records in flight may take at a rebalance or a shutdown; `10s` by default.
+    pub(crate) drain_timeout: Option<At<String>>,
+    /// Files with the keys of `hmac_sha256()`, by name.
+    #[serde(default)]
+    pub(crate) secrets: BTreeMap<String, PathBuf>,
+    /// Serves `/metrics`, `/health` and `/status`.
+    pub(crate) admin: Option<At<Admin>>,
+    /// Examples for `pipeline test`.
+    #[serde(default)]
+    pub(crate) tests: Vec<Test>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[expect(clippy::enum_variant_names, reason = "these are the field's terms")]
+pub(crate) enum Delivery {
+    /// Never repeats a record; a crash or an outage may lose some.
+    AtMostOnce,
+    /// Never loses a record, and keeps the order of each key.
+    #[default]
+    AtLeastOnce,
+    /// Never loses a record, and keeps the order of each partition.
+    OrderedAtLeastOnce,
+    /// As `ordered_at_least_once`, without duplicates. For streams and caches.
+    EffectivelyOnce,
+    /// Refused, because it needs Kafka transactions.
+    ExactlyOnce,
+}
+
+impl Delivery {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::AtMostOnce => "at_most_once",
+            Self::AtLeastOnce => "at_least_once",
+            Self::OrderedAtLeastOnce => "ordered_at_least_once",
+            Self::EffectivelyOnce => "effectively_once",
+            Self::ExactlyOnce => "exactly_once",
+        }
+    }
+}
+
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KafkaCluster {
+    /// `host:port`, separated by commas.
+    pub(crate) brokers: String,
+    /// Turns on TLS. `{}` trusts the machine's certificates.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) tls: Option<Tls>,
+    /// How to log in.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) sasl: Option<Sasl>,
+    /// Further librdkafka settings, such as `compression.type`.
+    #[serde(default)]
+    pub(crate) properties: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Tls {
+    /// The authorities to trust, as PEM.
+    pub(crate) ca_file: Option<PathBuf>,
+    /// The client's certificate, as PEM.
+    pub(crate) cert_file: Option<PathBuf>,
+    /// The client's private key, as PEM.
+    pub(crate) key_file: Option<PathBuf>,
+    /// Holds the password of the private key.
+    pub(crate) key_password_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Sasl {
+    pub(crate) mechanism: Mechanism,
+    pub(crate) username: String,
+    pub(crate) password_file: PathBuf,
+}
+
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+pub(crate) enum Mechanism {
+    #[serde(rename = "PLAIN")]
+    Plain,
+    #[serde(rename = "SCRAM-SHA-256")]
+    ScramSha256,
+    #[serde(rename = "SCRAM-SHA-512")]
+    ScramSha512,
+}
+
+#[derive(Clone, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Felix {
+    /// A context of `felixctl`.
+    pub(crate) context: Option<String>,
+    /// The namespace of every stream and cache in the file; by default `FELIX_NAMESPACE` unless there is a `context`, or else `default`.
+    pub(crate) namespace: Option<String>,
+    /// The cache in which instances publish their status; `pipelines` by default.
+    pub(crate) status_cache: Option<String>,
+}
+
+/// Give one of `topic`, `topics`, `stream`, `streams` and `file`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Source {
+    /// A Kafka topic, or a pattern that begins with `^`.
+    pub(crate) topic: Option<String>,
+    /// Several topics or patterns.
+    pub(crate) topics: Option<Vec<String>>,
+    /// The topic's entry under `kafka`, if there are several.
+    pub(crate) cluster: Option<At<String>>,
+    /// A Felix stream.
+    pub(crate) stream: Option<String>,
+    /// Several streams.
+    pub(crate) streams: Option<Vec<String>>,
+    /// A file, or `-` for standard input. The pipeline stops at its end.
+    pub(crate) file: Option<PathBuf>,
+    /// The file's format.
+    pub(crate) format: Option<Format>,
+    /// The consumer group; the pipeline's name by default.
+    pub(crate) group: Option<String>,
+    /// Where a new group begins; `earliest` by default.
+    pub(crate) start: Option<Start>,
+    /// How long a dead instance keeps its partitions; `30s` by default.
+    pub(crate) session_timeout: Option<At<String>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Start {
+    #[default]
+    Earliest,
+    Latest,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Format {
+    /// One value on each line.
+    #[default]
+    Lines,
+    /// One JSON object on each line, with key, value, headers and timestamp.
+    Records,
+}
+
+/// Give one of `topic`, `stream`, `cache`, `counter`, `url` and `file`. Every expression is CEL and sees the source
+/// record.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Destination {
+    /// Names it in metrics and dead letters; the topic, stream, cache, host or file by default.
+    pub(crate) name: Option<String>,
+    /// A Kafka topic. `{topic}` stands for the source topic.
+    pub(crate) topic: Option<String>,
+    /// The topic's entry under `kafka`, if there are several.
+    pub(crate) cluster: Option<At<String>>,
+    /// Creates the topic if it is missing.
+    pub(crate) create: Option<bool>,
+    /// A Felix stream.
+    pub(crate) stream: Option<String>,
+    /// How a record picks its partition or shard; `key` by default.
+    pub(crate) partition: Option<Partitioning>,
+    /// A Felix cache. The record's key is set to its value; a tombstone deletes it.
+    pub(crate) cache: Option<String>,
+    /// How long a cache entry lives.
+    pub(crate) ttl: Option<At<String>>,
+    /// A Felix cache of counters. The record's value is added to the counter of its key.
+    pub(crate) counter: Option<String>,
+    /// A webhook, which gets each value in a POST request.
+    pub(crate) url: Option<At<String>>,
+    /// Holds the key that signs webhook requests.
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Lets the webhook be on a private or loopback address.
+    pub(crate) allow_private: Option<bool>,
+    /// Requests at once from each partition to a webhook, cache or counter; 32 by default.
+    pub(crate) concurrency: Option<At<u64>>,
+    /// A file to append to, or `-` for standard output.
+    pub(crate) file: Option<PathBuf>,
+    /// The file's format.
+    pub(crate) format: Option<Format>,
+    /// Only records for which this is true are delivered.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) filter: Option<At<String>>,
+    /// Replaces the value.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) value: Option<At<String>>,
+    /// Replaces the value with an object of these fields.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) select: Option<Entries<At<String>>>,
+    /// Sets fields, such as `user.email`.
+    #[serde(default)]
+    pub(crate) set: Entries<At<String>>,
+    /// Removes fields.
+    #[serde(default)]
+    pub(crate) remove: Vec<String>,
+    /// Replaces the key.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) key: Option<At<String>>,
+    /// Sets headers. An expression that gives null removes the header.
+    #[serde(default)]
+    pub(crate) headers: Entries<At<String>>,
+    /// Replaces the timestamp, with a time or with Unix milliseconds.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) timestamp: Option<At<String>>,
+    /// What happens to records without a value; `pass` by default.
+    pub(crate) tombstones: Option<Tombstones>,
+    /// What happens to a record that fails; `dead_letter` if there are dead letters, or else `halt`.
+    pub(crate) on_error: Option<At<OnError>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Partitioning {
+    /// As a Java producer does for a topic, and by its routing for a stream.
+    #[default]
+    Key,
+    /// The number of the source partition.
+    Preserve,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Tombstones {
+    /// A tombstone passes the filter and the changes that need a value.
+    #[default]
+    Pass,
+    /// Tombstones are filtered out.
+    Drop,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OnError {
+    /// Write the source record to the dead letters.
+    DeadLetter,
+    /// Block the record's partition.
+    Halt,
+    /// Drop the record, and count it.
+    Skip,
+}
+
+/// Give one of `topic`, `stream` and `file`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeadLetters {
+    pub(crate) topic: Option<String>,
+    /// The topic's entry under `kafka`, if there are several.
+    pub(crate) cluster: Option<At<String>>,
+    /// Creates the topic if it is missing.
+    pub(crate) create: Option<bool>,
+    pub(crate) stream: Option<String>,
+    pub(crate) file: Option<PathBuf>,
+    /// Begins the names of the added headers; `x-felix-` by default.
+    pub(crate) header_prefix: Option<String>,
+    /// Beyond this many in a minute, an instance waits and raises the alarm.
+    pub(crate) max_per_minute: Option<At<u64>>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Retry {
+    /// Including the first; 3 by default.
+    pub(crate) attempts: Option<At<u64>>,
+    /// The first wait; `100ms` by default.
+    pub(crate) backoff: Option<At<String>>,
+    /// The longest wait; `30s` by default.
+    pub(crate) backoff_max: Option<At<String>>,
+    /// How each wait grows; 2 by default.
+    pub(crate) multiplier: Option<At<f64>>,
+    /// The largest share by which a wait is shortened; 0.1 by default.
+    pub(crate) jitter: Option<At<f64>>,
+}
+
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Admin {
+    /// Such as `127.0.0.1:9464`.
+    pub(crate) listen: SocketAddr,
+    /// Holds the bearer token that requests need. Required beyond loopback.
+    pub(crate) token_file: Option<PathBuf>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Test {
+    pub(crate) name: String,
+    pub(crate) input: Sample,
+    /// What `cache()` and `counter()` find, by cache and key.
+    #[serde(default)]
+    pub(crate) caches: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
+    /// The record that each destination gets. Only the parts given are compared. Other destinations must filter it out.
+    #[serde(default)]
+    pub(crate) expect: BTreeMap<String, Sample>,
+    /// The error code of each destination that must fail.
+    #[serde(default)]
+    pub(crate) fails: BTreeMap<String, String>,
+}

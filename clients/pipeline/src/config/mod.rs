@@ -1,0 +1,141 @@
+//! Reads a pipeline file and turns it into a checked [`Plan`].
+
+mod check;
+mod destination;
+pub(crate) mod file;
+mod problem;
+mod values;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use self::file::{
+    Admin, Delivery, Felix, Format, KafkaCluster, OnError, Partitioning, Start, Test,
+};
+pub use self::problem::Problem;
+pub(crate) use self::problem::{nearest, parse_yaml};
+use crate::transform::Transform;
+
+/// A pipeline whose file has passed every check that needs no broker.
+pub struct Plan {
+    pub(crate) name: String,
+    /// A hash of the file.
+    pub(crate) version: String,
+    pub(crate) delivery: Delivery,
+    pub(crate) input: Input,
+    pub(crate) group: String,
+    pub(crate) start: Start,
+    pub(crate) session_timeout: Duration,
+    pub(crate) destinations: Vec<Destination>,
+    pub(crate) dead_letters: Option<DeadLetters>,
+    pub(crate) retry: Retry,
+    pub(crate) max_in_flight: u64,
+    pub(crate) commit_interval: Duration,
+    pub(crate) drain_timeout: Duration,
+    pub(crate) felix: Option<Felix>,
+    pub(crate) admin: Option<Admin>,
+    /// Relative paths in the file start here.
+    pub(crate) directory: PathBuf,
+    pub(crate) secrets: BTreeMap<String, PathBuf>,
+    pub(crate) tests: Vec<Test>,
+    pub(crate) warnings: Vec<Problem>,
+}
+
+pub(crate) enum Input {
+    /// Names that begin with `^` are patterns.
+    Topics(Cluster, Vec<String>),
+    Streams(Vec<String>),
+    File(PathBuf, Format),
+}
+
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    pub(crate) name: String,
+    pub(crate) settings: KafkaCluster,
+}
+
+pub(crate) enum Target {
+    Topic(Box<Topic>),
+    Stream(String, Partitioning),
+    Cache(String, Option<Duration>),
+    Counter(String),
+    Webhook(Webhook),
+    File(PathBuf, Format),
+}
+
+#[derive(Clone)]
+pub(crate) struct Topic {
+    pub(crate) cluster: Cluster,
+    /// May contain [`SOURCE_TOPIC`].
+    pub(crate) name: String,
+    pub(crate) partitioning: Partitioning,
+    pub(crate) create: bool,
+}
+
+/// Stands for the source topic's name in a destination topic.
+pub(crate) const SOURCE_TOPIC: &str = "{topic}";
+
+pub(crate) struct Webhook {
+    pub(crate) url: String,
+    pub(crate) secret_file: Option<PathBuf>,
+    pub(crate) targets: crate::webhook::Targets,
+}
+
+pub(crate) struct Destination {
+    pub(crate) name: String,
+    pub(crate) target: Target,
+    pub(crate) transform: Transform,
+    pub(crate) on_error: OnError,
+    pub(crate) concurrency: usize,
+}
+
+pub(crate) struct DeadLetters {
+    pub(crate) target: Target,
+    pub(crate) header_prefix: String,
+    pub(crate) max_per_minute: Option<u64>,
+}
+
+pub(crate) struct Retry {
+    pub(crate) attempts: u32,
+    pub(crate) backoff: Duration,
+    pub(crate) backoff_max: Duration,
+    pub(crate) multiplier: f64,
+    pub(crate) jitter: f64,
+}
+
+impl Retry {
+    /// The wait after this many failed attempts. `seed` spreads the waits of different records.
+    pub(crate) fn delay(&self, attempts: u32, seed: u64) -> Duration {
+        let growth = self
+            .multiplier
+            .powf(f64::from(attempts.saturating_sub(1).min(64)));
+        let full = (self.backoff.as_secs_f64() * growth).min(self.backoff_max.as_secs_f64());
+        let spread =
+            felix_model::key_hash(&seed.wrapping_add(attempts.into()).to_le_bytes()) % 1000;
+        Duration::from_secs_f64(full * (1.0 - self.jitter * spread as f64 / 1000.0))
+    }
+}
+
+impl Plan {
+    /// Whether the pipeline needs a connection to Felix.
+    pub(crate) fn uses_felix(&self) -> bool {
+        let targets = self
+            .destinations
+            .iter()
+            .map(|destination| &destination.target);
+        let mut targets = targets.chain(self.dead_letters.iter().map(|letters| &letters.target));
+        self.felix.is_some()
+            || matches!(self.input, Input::Streams(_))
+            || self
+                .destinations
+                .iter()
+                .any(|destination| destination.transform.looks_up())
+            || targets.any(|target| {
+                matches!(
+                    target,
+                    Target::Stream(..) | Target::Cache(..) | Target::Counter(_)
+                )
+            })
+    }
+}

@@ -1,0 +1,97 @@
+//! Says what is wrong in a file, and where.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::file::Place;
+
+/// A mistake in a pipeline file, or a warning about it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Problem {
+    /// Counted from 1.
+    pub line: u64,
+    /// Counted from 1.
+    pub column: u64,
+    /// What is wrong and what to do.
+    pub message: String,
+}
+
+impl Problem {
+    pub(crate) fn new((line, column): Place, message: impl Into<String>) -> Self {
+        Self {
+            line: line.max(1),
+            column: column.max(1),
+            message: message.into(),
+        }
+    }
+}
+
+/// Parses YAML or JSON.
+pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> {
+    // YAML would read `! value.paid` as `value.paid` with a tag, and so reverse a filter.
+    let mut events = serde_saphyr::granit_parser::Parser::new_from_str(text).map_while(Result::ok);
+    if let Some((_, span)) = events.find(|(event, _)| event.tag().is_some()) {
+        let place = (span.start.line() as u64, span.start.col() as u64);
+        return Err(Problem::new(
+            place,
+            "YAML takes a leading `!` for a tag; put the value in quotes",
+        ));
+    }
+    let mut options = serde_saphyr::Options::default();
+    // Otherwise a field named `y` or `on` in a sample becomes a boolean.
+    options.strict_booleans = true;
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+        let error = error.without_snippet();
+        let place = error
+            .location()
+            .map_or((1, 1), |at| (at.line(), at.column()));
+        let message = if let serde_saphyr::Error::SerdeUnknownField {
+            field, expected, ..
+        } = error
+        {
+            format!(
+                "unknown key `{field}`; {}",
+                nearest(field, expected.iter().copied())
+            )
+        } else if let serde_saphyr::Error::SerdeUnknownVariant {
+            variant, expected, ..
+        } = error
+        {
+            format!(
+                "unknown choice `{variant}`; {}",
+                nearest(variant, expected.iter().copied())
+            )
+        } else {
+            let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+            message
+                .split(" at line ")
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let line = text
+            .lines()
+            .nth(usize::try_from(place.0).unwrap_or(0).saturating_sub(1));
+        let hint = if line.is_some_and(|line| line.contains('\u{a0}')) {
+            "; the line has a no-break space"
+        } else {
+            ""
+        };
+        Problem::new(place, message + hint)
+    })
+}
+
+/// Suggests the choice that is most like a misspelt word, or lists the choices.
+pub(crate) fn nearest<'a>(word: &str, choices: impl IntoIterator<Item = &'a str>) -> String {
+    let choices: Vec<&str> = choices.into_iter().collect();
+    let likeness =
+        |choice: &str| strsim::jaro_winkler(&word.to_lowercase(), &choice.to_lowercase());
+    match choices
+        .iter()
+        .max_by(|a, b| likeness(a).total_cmp(&likeness(b)))
+    {
+        Some(choice) if likeness(choice) >= 0.8 => format!("did you mean `{choice}`?"),
+        Some(_) => format!("the choices are {}", choices.join(", ")),
+        None => "the file defines none".to_owned(),
+    }
+}

@@ -1,0 +1,215 @@
+//! Opens the sources and sinks that a plan names.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ring::hmac;
+
+use crate::config::file::Start;
+use crate::config::{Input, Plan, Target};
+use crate::engine::Endpoints;
+use crate::expression::Secrets;
+use crate::failure::{Failure, Outcome};
+use crate::felix::{self, CacheSink, Connection, CounterSink, StreamSink, StreamSource, Tables};
+use crate::file::{self, FileSink, FileSource};
+use crate::kafka::{self, TopicSink, TopicSource};
+use crate::limits::FILE_BYTES_MAX;
+use crate::record::Position;
+use crate::sink::{Lookup, Sink};
+use crate::source::{Feed, Source};
+use crate::webhook::Webhook;
+
+pub(crate) struct Connector<'a> {
+    plan: &'a Plan,
+    felix: Option<Connection>,
+}
+
+impl<'a> Connector<'a> {
+    pub(crate) async fn new(plan: &'a Plan) -> Outcome<Self> {
+        let felix = if plan.uses_felix() {
+            Some(Connection::open(plan).await?)
+        } else {
+            None
+        };
+        Ok(Self { plan, felix })
+    }
+
+    /// Fails if a topic, stream, cache or file is missing.
+    pub(crate) async fn endpoints(&self) -> Outcome<Endpoints> {
+        let source = self.source()?;
+        source
+            .partitions()
+            .await
+            .map_err(|failure| failure.during("source"))?;
+        let mut sinks = Vec::new();
+        for destination in &self.plan.destinations {
+            sinks.push(self.sink(&destination.target, &destination.name).await?);
+        }
+        let dead_letters = match &self.plan.dead_letters {
+            Some(letters) => Some(self.sink(&letters.target, "dead_letters").await?),
+            None => None,
+        };
+        Ok(Endpoints {
+            source,
+            sinks,
+            dead_letters,
+            lookup: self.lookup(),
+        })
+    }
+
+    pub(crate) fn source(&self) -> Outcome<Arc<dyn Source>> {
+        Ok(match &self.plan.input {
+            Input::Topics(cluster, topics) => {
+                Arc::new(TopicSource::new(self.plan, cluster, topics)?)
+            }
+            Input::Streams(streams) => {
+                Arc::new(StreamSource::new(self.plan, self.felix()?, streams))
+            }
+            Input::File(path, format) => Arc::new(FileSource::new(path, *format)),
+        })
+    }
+
+    pub(crate) async fn sink(&self, target: &Target, name: &str) -> Outcome<Arc<dyn Sink>> {
+        self.open_sink(target, name)
+            .await
+            .map_err(|failure| failure.during(name))
+    }
+
+    async fn open_sink(&self, target: &Target, name: &str) -> Outcome<Arc<dyn Sink>> {
+        Ok(match target {
+            Target::Topic(topic) => Arc::new(TopicSink::connect(self.plan, topic).await?),
+            Target::Stream(stream, partitioning) => {
+                Arc::new(StreamSink::connect(self.felix()?, stream, *partitioning, name).await?)
+            }
+            Target::Cache(cache, ttl) => Arc::new(CacheSink {
+                cache: self.existing_cache(cache).await?,
+                ttl: *ttl,
+            }),
+            Target::Counter(cache) => {
+                self.existing_cache(cache).await?;
+                let counter = self
+                    .felix()?
+                    .client
+                    .counter(cache)
+                    .map_err(felix::failure)?;
+                Arc::new(CounterSink {
+                    counter,
+                    writer: format!("{} {name}", self.plan.name),
+                })
+            }
+            Target::Webhook(webhook) => {
+                let secret = webhook
+                    .secret_file
+                    .as_deref()
+                    .map(read_secret)
+                    .transpose()?;
+                Arc::new(Webhook::new(
+                    &webhook.url,
+                    secret.as_deref(),
+                    webhook.targets,
+                )?)
+            }
+            Target::File(path, format) => Arc::new(FileSink::open(path, *format)?),
+        })
+    }
+
+    /// A token that may only write cannot tell, so only "not found" counts.
+    async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
+        let cache = self.felix()?.client.cache(name).map_err(felix::failure)?;
+        match cache.get(name).await {
+            Err(error) if error.code() == "not_found" => Err(felix::failure(error)),
+            Ok(_) | Err(_) => Ok(cache),
+        }
+    }
+
+    pub(crate) fn lookup(&self) -> Option<Arc<dyn Lookup>> {
+        Some(Arc::new(Tables(self.felix.as_ref()?.client.clone())))
+    }
+
+    pub(crate) fn status_cache(&self) -> Option<felix_client::Cache> {
+        let name = self
+            .plan
+            .felix
+            .as_ref()
+            .and_then(|felix| felix.status_cache.as_deref());
+        self.felix
+            .as_ref()?
+            .client
+            .cache(name.unwrap_or("pipelines"))
+            .ok()
+    }
+
+    /// Reads everything that a topic, stream or file holds now.
+    pub(crate) async fn scan(&self, target: &Target) -> Outcome<Box<dyn Feed>> {
+        match target {
+            Target::Topic(topic) => kafka::scan(topic, &self.plan.directory).await,
+            Target::Stream(stream, _) => felix::scan(self.felix()?, stream).await,
+            Target::File(path, format) if !file::is_standard(path) => Ok(file::scan(path, *format)),
+            Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => Err(
+                Failure::rejected("invalid_config", "these dead letters cannot be read back"),
+            ),
+        }
+    }
+
+    fn felix(&self) -> Outcome<&Connection> {
+        self.felix
+            .as_ref()
+            .ok_or_else(|| Failure::rejected("internal", "the plan does not use Felix"))
+    }
+}
+
+/// For `start: latest`, commits the present ends of a new group. So a restart skips nothing that arrived since, and a
+/// partition that is added later is read from its beginning.
+pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome {
+    if plan.start == Start::Earliest {
+        return Ok(());
+    }
+    let partitions = source.partitions().await?;
+    let is_new = async || {
+        source
+            .committed(&partitions)
+            .await
+            .map(|all| !all.is_empty() && all.iter().all(Option::is_none))
+    };
+    if !is_new().await? {
+        return Ok(());
+    }
+    let ends = source
+        .ends(&partitions)
+        .await?
+        .into_iter()
+        .map(|offset| Position {
+            offset,
+            lineage: String::new(),
+        });
+    let positions: Vec<_> = partitions.iter().cloned().zip(ends).collect();
+    match source.commit(&positions).await {
+        Err(failure) if is_new().await? => Err(failure),
+        // Another instance may have been first.
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+pub(crate) fn secrets(plan: &Plan) -> Outcome<Arc<Secrets>> {
+    let mut secrets = Secrets::new();
+    for (name, path) in &plan.secrets {
+        secrets.insert(
+            name.clone(),
+            hmac::Key::new(hmac::HMAC_SHA256, read_secret(path)?.as_bytes()),
+        );
+    }
+    Ok(Arc::new(secrets))
+}
+
+/// The text of a file, without its last line end.
+pub(crate) fn read_secret(path: &Path) -> Outcome<String> {
+    let text = felix_process::text::read(path, FILE_BYTES_MAX)
+        .map_err(|error| file::unreadable(path, &error))?;
+    match text.trim_end_matches('\n') {
+        "" => Err(Failure::rejected(
+            "io",
+            format!("{} is empty", path.display()),
+        )),
+        secret => Ok(secret.to_owned()),
+    }
+}

@@ -1,0 +1,157 @@
+//! Wraps a failed record in headers that say why it failed, and unwraps it again.
+//!
+//! The dead letters are a log, so nothing is removed from them. Replaying or dropping a letter appends an audit entry.
+
+use serde::Serialize;
+
+use crate::config::{Input, Plan};
+use crate::limits::MESSAGE_BYTES_MAX;
+use crate::record::{Partition, Record};
+use crate::transform::Fault;
+
+/// The first of the added headers. Those before it are the record's own.
+const FIRST: &str = "record-id";
+/// The header of an audit entry; its value is [`Letter::identity`].
+const RESOLVES: &str = "resolves";
+
+/// One record's failure at one destination.
+pub(crate) struct Failed<'a> {
+    pub(crate) source: &'a Record,
+    /// The record's number in the tracker.
+    pub(crate) number: u64,
+    pub(crate) fault: Fault,
+    pub(crate) attempts: u32,
+    pub(crate) first_failed_ms: i64,
+}
+
+/// A dead letter as it is read back.
+#[derive(Serialize)]
+pub(crate) struct Letter {
+    pub(crate) id: String,
+    pub(crate) pipeline: String,
+    pub(crate) destination: String,
+    pub(crate) stage: String,
+    pub(crate) code: String,
+    pub(crate) reason: String,
+    pub(crate) failed_at: String,
+    #[serde(skip)]
+    pub(crate) partition: Partition,
+    /// The source record.
+    #[serde(skip)]
+    pub(crate) record: Record,
+}
+
+impl Failed<'_> {
+    pub(crate) fn letter(
+        &self,
+        plan: &Plan,
+        prefix: &str,
+        partition: &Partition,
+        destination: &str,
+    ) -> Record {
+        let (mut record, failure) = (self.source.clone(), &self.fault.failure);
+        let message = failure
+            .message
+            .get(..failure.message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        let cluster = match &plan.input {
+            Input::Topics(cluster, _) => cluster.name.as_str(),
+            Input::Streams(_) => "felix",
+            Input::File(..) => "file",
+        };
+        let headers = [
+            (FIRST, partition.record_id(record.offset)),
+            ("error-kind", failure.code.clone()),
+            ("error-message", message.unwrap_or_default().to_owned()),
+            ("stage", self.fault.stage.to_owned()),
+            ("pipeline", plan.name.clone()),
+            ("pipeline-version", plan.version.clone()),
+            ("source-cluster", cluster.to_owned()),
+            ("source-topic", partition.topic.to_string()),
+            ("source-partition", partition.index.to_string()),
+            ("source-offset", record.offset.to_string()),
+            (
+                "source-timestamp",
+                record.timestamp_ms.unwrap_or(-1).to_string(),
+            ),
+            ("destination", destination.to_owned()),
+            ("attempts", self.attempts.to_string()),
+            ("first-failed-at", show_time(self.first_failed_ms)),
+            ("failed-at", show_time(crate::now_ms())),
+        ];
+        for (name, value) in headers {
+            record.push_header(&format!("{prefix}{name}"), value);
+        }
+        record
+    }
+}
+
+impl Letter {
+    /// `None` for a record that no pipeline wrote as a dead letter.
+    pub(crate) fn read(mut record: Record, prefix: &str) -> Option<Self> {
+        let first = format!("{prefix}{FIRST}");
+        let own = record
+            .headers
+            .iter()
+            .rposition(|(name, _)| *name == first)?;
+        let added = Record {
+            headers: record.headers.split_off(own),
+            ..Record::default()
+        };
+        let header = |name: &str| added.header(&format!("{prefix}{name}")).map(str::to_owned);
+        record.offset = header("source-offset")?.parse().ok()?;
+        record.timestamp_ms = header("source-timestamp")?
+            .parse::<i64>()
+            .ok()
+            .filter(|ms| *ms >= 0);
+        Some(Self {
+            id: header(FIRST)?,
+            pipeline: header("pipeline")?,
+            destination: header("destination")?,
+            stage: header("stage")?,
+            code: header("error-kind")?,
+            reason: header("error-message")?,
+            failed_at: header("failed-at")?,
+            partition: Partition::new(
+                &header("source-topic")?,
+                header("source-partition")?.parse().ok()?,
+            ),
+            record,
+        })
+    }
+
+    /// The same for every copy of a letter. The contents tell apart records whose offset was used twice.
+    pub(crate) fn identity(&self) -> String {
+        let value = felix_model::key_hash(self.record.value.as_deref().unwrap_or_default());
+        let time = self.record.timestamp_ms.unwrap_or(-1);
+        format!(
+            "{} {} {} {time} {value:x}",
+            self.pipeline, self.destination, self.id
+        )
+    }
+
+    /// The entry which says that the letter was `replayed` or `dropped`.
+    pub(crate) fn audit_entry(&self, prefix: &str, action: &str) -> Record {
+        let value = serde_json::json!({
+            "action": action, "id": self.id, "pipeline": self.pipeline, "destination": self.destination,
+            "at": show_time(crate::now_ms()),
+        });
+        let mut entry = Record {
+            key: Some(self.identity().into()),
+            value: Some(value.to_string().into()),
+            ..Record::default()
+        };
+        entry.push_header(&format!("{prefix}{RESOLVES}"), self.identity());
+        entry
+    }
+}
+
+/// The identity of the letter that an audit entry resolves.
+pub(crate) fn resolved_by<'a>(record: &'a Record, prefix: &str) -> Option<&'a str> {
+    record.header(&format!("{prefix}{RESOLVES}"))
+}
+
+fn show_time(ms: i64) -> String {
+    jiff::Timestamp::from_millisecond(ms)
+        .unwrap_or_default()
+        .to_string()
+}

@@ -1,0 +1,404 @@
+//! Takes one batch to one destination: sends, retries, and applies `on_error` to what fails.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use metrics::{counter, histogram};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::Engine;
+use super::status::{Alarm, DEAD_LETTERS};
+use crate::config::file::{Delivery, OnError};
+use crate::config::{Destination, Input};
+use crate::dead_letter::Failed;
+use crate::failure::{Class, Failure, Outcome};
+use crate::limits::OUTAGE_DELAY_MAX;
+use crate::record::Record;
+use crate::sink::{Origin, Sink};
+use crate::tracker::Ticket;
+use crate::transform::{Fault, Transformed};
+use crate::{lock, now_ms};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// The way from one lane to one destination.
+pub(super) struct Route<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) ticket: &'a Ticket,
+    pub(super) origin: &'a Origin,
+    pub(super) destination: &'a Destination,
+    pub(super) sink: &'a dyn Sink,
+}
+
+/// What is known about a record that is being sent.
+struct Sending<'a> {
+    number: u64,
+    source: &'a Record,
+    /// Failures that count against `retry.attempts`.
+    attempts: u32,
+    first_failed_ms: Option<i64>,
+}
+
+type Queue<'a> = VecDeque<(Sending<'a>, Record)>;
+
+impl Route<'_> {
+    /// `first` is the tracker's number for the first record.
+    pub(super) async fn deliver(
+        self,
+        first: u64,
+        batch: &[Record],
+        outputs: Vec<Transformed>,
+    ) -> Outcome {
+        let (mut queue, mut filtered, mut failed) = (Queue::new(), Vec::new(), Vec::new());
+        for ((number, source), output) in (first..).zip(batch).zip(outputs) {
+            match output {
+                Ok(Some(record)) => queue.push_back((
+                    Sending {
+                        number,
+                        source,
+                        attempts: 0,
+                        first_failed_ms: None,
+                    },
+                    record,
+                )),
+                Ok(None) => filtered.push(number),
+                Err(fault) => {
+                    count_error(&fault);
+                    failed.push(Failed {
+                        source,
+                        number,
+                        fault,
+                        attempts: 1,
+                        first_failed_ms: now_ms(),
+                    });
+                    if self.destination.on_error == OnError::Halt {
+                        self.finish(
+                            "felix_pipeline_filtered_total",
+                            &std::mem::take(&mut filtered),
+                        );
+                        self.send_all(std::mem::take(&mut queue)).await?;
+                        self.give_up(std::mem::take(&mut failed)).await?;
+                    }
+                }
+            }
+        }
+        self.finish("felix_pipeline_filtered_total", &filtered);
+        self.send_all(queue).await?;
+        self.give_up(failed).await
+    }
+
+    async fn send_all(&self, mut queue: Queue<'_>) -> Outcome {
+        let name = &self.destination.name;
+        let alarm = Alarm::new(self.engine, &self.origin.partition, name);
+        counter!("felix_pipeline_records_out_total", "destination" => name.clone())
+            .increment(queue.len() as u64);
+        let mut failed_waves = 0;
+        while !queue.is_empty() {
+            let size = if self.sink.keeps_order() {
+                queue.len()
+            } else {
+                independent(&queue, self.destination.concurrency)
+            };
+            let (wave, records): (Vec<Sending<'_>>, Vec<Record>) = queue.drain(..size).unzip();
+            let (began, offset) = (Instant::now(), records.first().map(|record| record.offset));
+            let outcomes = alarm
+                .if_slow(
+                    offset,
+                    "the destination does not answer",
+                    self.sink.send(self.origin, &records),
+                )
+                .await;
+            histogram!("felix_pipeline_stage_duration_seconds", "stage" => "send")
+                .record(began.elapsed());
+            assert_eq!(
+                outcomes.len(),
+                records.len(),
+                "a sink answers for every record"
+            );
+
+            let (mut delivered, mut again, mut failed, mut blocker) =
+                (Vec::new(), Vec::new(), Vec::new(), None);
+            let mut oldest_ms = None;
+            for ((mut sending, record), outcome) in wave.into_iter().zip(records).zip(outcomes) {
+                let Err(failure) = outcome else {
+                    delivered.push(sending.number);
+                    oldest_ms = oldest_ms.or(sending.source.timestamp_ms);
+                    continue;
+                };
+                if failure.class == Class::NotTried {
+                    again.push((sending, record));
+                    continue;
+                }
+                let fault = Fault {
+                    stage: "send",
+                    failure,
+                };
+                count_error(&fault);
+                let first_failed_ms = *sending.first_failed_ms.get_or_insert_with(now_ms);
+                if self.tries_again(&mut sending, fault.failure.class) {
+                    blocker.get_or_insert((record.offset, fault.failure));
+                    again.push((sending, record));
+                } else {
+                    let Sending {
+                        number,
+                        source,
+                        attempts,
+                        ..
+                    } = sending;
+                    failed.push(Failed {
+                        source,
+                        number,
+                        fault,
+                        attempts,
+                        first_failed_ms,
+                    });
+                }
+            }
+            self.finish("felix_pipeline_records_delivered_total", &delivered);
+            if let Some(ms) = oldest_ms {
+                histogram!("felix_pipeline_e2e_latency_seconds")
+                    .record(now_ms().saturating_sub(ms).max(0) as f64 / 1000.0);
+            }
+            self.give_up(failed).await?;
+            if let Some((offset, failure)) = blocker {
+                failed_waves += 1;
+                counter!("felix_pipeline_retries_total", "destination" => name.clone())
+                    .increment(again.len() as u64);
+                if self.wait(&alarm, offset, &failure, failed_waves).await {
+                    let skipped = again.extract_if(.., |(_, record)| record.offset == offset);
+                    self.drop_records(
+                        "operator",
+                        &skipped
+                            .map(|(sending, _)| sending.number)
+                            .collect::<Vec<_>>(),
+                    );
+                }
+            } else {
+                failed_waves = 0;
+                alarm.clear();
+            }
+            for item in again.into_iter().rev() {
+                queue.push_front(item);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a failed attempt and decides whether another follows.
+    fn tries_again(&self, sending: &mut Sending<'_>, class: Class) -> bool {
+        let plan = &self.engine.plan;
+        let at_most_once = plan.delivery == Delivery::AtMostOnce;
+        if !at_most_once && matches!(class, Class::Unavailable | Class::Unknown) {
+            return true;
+        }
+        sending.attempts = sending.attempts.saturating_add(1);
+        let has_attempts = sending.attempts < plan.retry.attempts;
+        if at_most_once {
+            return class == Class::Unavailable && has_attempts;
+        }
+        // A halted record goes on by itself when the destination is repaired.
+        let halts = self.destination.on_error == OnError::Halt && !self.has_end();
+        halts || (class == Class::Transient && has_attempts)
+    }
+
+    async fn give_up(&self, failed: Vec<Failed<'_>>) -> Outcome {
+        if self.destination.on_error == OnError::DeadLetter {
+            self.dead_letter(failed).await;
+            return Ok(());
+        }
+        for Failed {
+            source,
+            number,
+            fault,
+            ..
+        } in failed
+        {
+            let id = self.origin.partition.record_id(source.offset);
+            let is_lost =
+                self.engine.plan.delivery == Delivery::AtMostOnce && fault.stage == "send";
+            if self.destination.on_error == OnError::Skip || is_lost {
+                tracing::warn!(id, destination = self.destination.name, failure = %fault.failure, "dropped a record");
+                self.drop_records(if is_lost { "at_most_once" } else { "on_error" }, &[number]);
+            } else if self.has_end() {
+                return Err(fault
+                    .failure
+                    .during(format_args!("halted at line {}", source.offset)));
+            } else {
+                let alarm = Alarm::new(self.engine, &self.origin.partition, &self.destination.name);
+                while !self
+                    .wait(&alarm, source.offset, &fault.failure, u32::MAX)
+                    .await
+                {}
+                self.drop_records("operator", &[number]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries until every letter is stored. No failure drops one.
+    async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) {
+        let (plan, partition) = (&self.engine.plan, &self.origin.partition);
+        let (Some(settings), Some(sink)) =
+            (&plan.dead_letters, &self.engine.endpoints.dead_letters)
+        else {
+            unreachable!("`on_error: dead_letter` is refused without dead letters");
+        };
+        let alarm = Alarm::new(self.engine, partition, DEAD_LETTERS);
+        let origin = Origin {
+            partition: partition.clone(),
+            lineage: String::new(),
+        };
+        let mut failed_waves = 0;
+        while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
+            let allowed = self
+                .allowance(&alarm, offset, failed.len(), settings.max_per_minute)
+                .await;
+            let wave: Vec<Failed<'_>> = failed.drain(..allowed).collect();
+            let letter = |failed: &Failed<'_>| {
+                failed.letter(
+                    plan,
+                    &settings.header_prefix,
+                    partition,
+                    &self.destination.name,
+                )
+            };
+            let letters: Vec<Record> = wave.iter().map(letter).collect();
+            let outcomes = alarm
+                .if_slow(
+                    Some(offset),
+                    "the dead letters cannot be written",
+                    sink.send(&origin, &letters),
+                )
+                .await;
+            assert_eq!(
+                outcomes.len(),
+                letters.len(),
+                "a sink answers for every record"
+            );
+            let (mut again, mut blocker) = (Vec::new(), None);
+            for (failed, outcome) in wave.into_iter().zip(outcomes) {
+                if let Err(failure) = outcome {
+                    if failure.class != Class::NotTried {
+                        blocker.get_or_insert((failed.source.offset, failure));
+                    }
+                    again.push(failed);
+                } else {
+                    counter!("felix_pipeline_dlq_total", "reason" => failed.fault.failure.code)
+                        .increment(1);
+                    self.settle(&[failed.number]);
+                }
+            }
+            if let Some((offset, failure)) = blocker {
+                failed_waves += 1;
+                counter!("felix_pipeline_dlq_failures_total").increment(1);
+                if self.wait(&alarm, offset, &failure, failed_waves).await {
+                    let skipped = again.extract_if(.., |failed| failed.source.offset == offset);
+                    self.drop_records(
+                        "operator",
+                        &skipped.map(|failed| failed.number).collect::<Vec<_>>(),
+                    );
+                }
+            }
+            again.append(&mut failed);
+            failed = again;
+        }
+    }
+
+    /// Waits until at least one dead letter may be written, and says how many.
+    async fn allowance(
+        &self,
+        alarm: &Alarm<'_>,
+        offset: u64,
+        wanted: usize,
+        per_minute: Option<u64>,
+    ) -> usize {
+        let Some(per_minute) = per_minute else {
+            return wanted;
+        };
+        loop {
+            let next_minute = {
+                let mut minute = lock(&self.engine.letters_sent);
+                if minute.0.elapsed() >= MINUTE {
+                    *minute = (Instant::now(), 0);
+                }
+                let allowed = wanted.min(usize::try_from(per_minute - minute.1).unwrap_or(wanted));
+                if allowed > 0 {
+                    minute.1 += allowed as u64;
+                    return allowed;
+                }
+                minute.0 + MINUTE
+            };
+            let message =
+                format!("more than {per_minute} records failed in a minute; see `pipeline dlq ls`");
+            alarm.raise(
+                Some(offset),
+                &Failure::unavailable("too_many_dead_letters", message),
+            );
+            sleep_until(next_minute).await;
+        }
+    }
+
+    /// Raises the alarm and waits before the next attempt. Returns `true` if an operator skips the record.
+    async fn wait(&self, alarm: &Alarm<'_>, offset: u64, failure: &Failure, failures: u32) -> bool {
+        let mut delay = self.engine.plan.retry.delay(failures, offset);
+        if matches!(failure.class, Class::Unavailable | Class::Unknown) {
+            delay = delay.min(OUTAGE_DELAY_MAX);
+        }
+        alarm.raise(Some(offset), failure);
+        let (id, mut skipped) = (
+            self.origin.partition.record_id(offset),
+            self.engine.skipped.subscribe(),
+        );
+        timeout(delay, async {
+            skipped.wait_for(|skipped| *skipped == id).await.is_ok()
+        })
+        .await
+            == Ok(true)
+    }
+
+    /// A pipeline that reads a file stops with an error where another would halt.
+    fn has_end(&self) -> bool {
+        matches!(self.engine.plan.input, Input::File(..))
+    }
+
+    fn drop_records(&self, reason: &'static str, numbers: &[u64]) {
+        counter!("felix_pipeline_dropped_total", "reason" => reason)
+            .increment(numbers.len() as u64);
+        self.settle(numbers);
+    }
+
+    fn finish(&self, metric: &'static str, numbers: &[u64]) {
+        counter!(metric, "destination" => self.destination.name.clone())
+            .increment(numbers.len() as u64);
+        self.settle(numbers);
+    }
+
+    fn settle(&self, numbers: &[u64]) {
+        if !lock(&self.engine.tracker).finish(self.ticket, numbers) {
+            counter!("felix_pipeline_stale_completions_total").increment(numbers.len() as u64);
+        }
+    }
+}
+
+/// How many records at the front may be sent at once, because no two of them share a key.
+fn independent(queue: &Queue<'_>, concurrency: usize) -> usize {
+    let (mut sources, mut outputs) = (BTreeSet::new(), BTreeSet::new());
+    let mut count = 0;
+    for (sending, record) in queue.iter().take(concurrency) {
+        let is_new = sending
+            .source
+            .key
+            .as_deref()
+            .is_none_or(|key| sources.insert(key))
+            && record.key.as_deref().is_none_or(|key| outputs.insert(key));
+        if !is_new {
+            break;
+        }
+        count += 1;
+    }
+    count
+}
+
+fn count_error(fault: &Fault) {
+    counter!("felix_pipeline_errors_total", "stage" => fault.stage, "kind" => fault.failure.code.clone()).increment(1);
+}

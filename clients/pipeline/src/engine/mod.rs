@@ -1,0 +1,262 @@
+//! Runs a pipeline: one lane for each assigned partition, and one loop that follows the group and commits.
+//!
+//! Commits and changes of ownership happen on that one loop, so a commit never overtakes the loss of its partition.
+
+mod delivery;
+mod lane;
+pub(crate) mod status;
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use metrics::counter;
+use tokio::sync::{Notify, watch};
+use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::lane::Lane;
+pub(crate) use self::lane::transform_all;
+use self::status::Board;
+use crate::config::Plan;
+use crate::config::file::Delivery;
+use crate::expression::Secrets;
+use crate::failure::{Failure, Outcome};
+use crate::lock;
+use crate::record::Partition;
+use crate::sink::{Lookup, Sink};
+use crate::source::{Change, Source};
+use crate::tracker::{Rule, Tracker};
+
+/// The wait after a failed commit.
+const COMMIT_RETRY: Duration = Duration::from_millis(250);
+
+/// What a pipeline reads and writes.
+pub struct Endpoints {
+    /// The source.
+    pub source: Arc<dyn Source>,
+    /// One for each destination, in the file's order.
+    pub sinks: Vec<Arc<dyn Sink>>,
+    /// Present if the file has dead letters.
+    pub dead_letters: Option<Arc<dyn Sink>>,
+    /// Present if an expression looks something up.
+    pub lookup: Option<Arc<dyn Lookup>>,
+}
+
+/// One instance of a pipeline.
+pub struct Engine {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) endpoints: Endpoints,
+    secrets: Arc<Secrets>,
+    tracker: Mutex<Tracker>,
+    board: Mutex<Board>,
+    commit_wanted: Notify,
+    /// Changes after each commit.
+    committed: watch::Sender<Instant>,
+    /// The id of the record that an operator last asked to skip.
+    skipped: watch::Sender<String>,
+    /// When the current minute began, and its dead letters so far.
+    letters_sent: Mutex<(Instant, u64)>,
+}
+
+struct Lanes {
+    engine: Arc<Engine>,
+    tasks: JoinSet<Outcome>,
+    /// The token asks the lane to stop after its current batch.
+    running: BTreeMap<Partition, (CancellationToken, AbortHandle)>,
+    /// The tasks that have not been joined.
+    unjoined: HashSet<Id>,
+    failure: Option<Failure>,
+}
+
+impl Engine {
+    /// Reads the plan's secrets. Nothing else happens until [`run`](Self::run).
+    pub fn new(plan: Arc<Plan>, endpoints: Endpoints) -> Outcome<Arc<Self>> {
+        let rule = if plan.delivery == Delivery::AtMostOnce {
+            Rule::OnRead
+        } else {
+            Rule::OnFinish
+        };
+        Ok(Arc::new(Self {
+            secrets: crate::connect::secrets(&plan)?,
+            tracker: Mutex::new(Tracker::new(rule, plan.max_in_flight)),
+            board: Mutex::default(),
+            commit_wanted: Notify::new(),
+            committed: watch::Sender::new(Instant::now()),
+            skipped: watch::Sender::default(),
+            letters_sent: Mutex::new((Instant::now(), 0)),
+            plan,
+            endpoints,
+        }))
+    }
+
+    /// Runs until `stop` or the end of the input. Then it finishes the records in flight, commits and leaves the group.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) -> Outcome {
+        let mut changes = self.endpoints.source.join()?;
+        let mut lanes = Lanes {
+            engine: self.clone(),
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+            unjoined: HashSet::new(),
+            failure: None,
+        };
+        let mut tick = tokio::time::interval(self.plan.commit_interval);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while lanes.failure.is_none() {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                change = changes.recv() => match change {
+                    Some(change) => lanes.follow(change).await,
+                    None => break,
+                },
+                // A lane ends by itself only at the end of a file, or when it cannot go on.
+                Some(ended) = lanes.tasks.join_next_with_id() => {
+                    lanes.note(ended);
+                    break;
+                }
+                () = self.commit_wanted.notified() => self.commit().await,
+                _ = tick.tick() => self.commit().await,
+            }
+        }
+        let all: Vec<Partition> = lanes.running.keys().cloned().collect();
+        lanes.hand_over(&all).await;
+        drop(changes);
+        let _ = timeout(self.plan.drain_timeout, self.endpoints.source.leave()).await;
+        lanes.failure.map_or(Ok(()), Err)
+    }
+
+    /// A failed commit is never a reason to stop or to rejoin: the next one covers it.
+    async fn commit(&self) {
+        let due = lock(&self.tracker).due();
+        if due.is_empty() {
+            return;
+        }
+        let positions: Vec<_> = due
+            .iter()
+            .map(|commit| (commit.ticket.partition.clone(), commit.position.clone()))
+            .collect();
+        match self.endpoints.source.commit(&positions).await {
+            Ok(()) => {
+                counter!("felix_pipeline_commit_total", "result" => "ok").increment(1);
+                let mut tracker = lock(&self.tracker);
+                for commit in due {
+                    tracker.confirm(commit);
+                }
+                self.committed.send_replace(Instant::now());
+            }
+            Err(failure) => {
+                counter!("felix_pipeline_commit_total", "result" => "failed").increment(1);
+                tracing::warn!(%failure, "offsets were not committed");
+                sleep(COMMIT_RETRY).await;
+                self.commit_wanted.notify_one();
+            }
+        }
+    }
+}
+
+impl Lanes {
+    async fn follow(&mut self, change: Change) {
+        let note = |kind: &'static str, partitions: &[Partition]| {
+            counter!("felix_pipeline_rebalances_total", "kind" => kind).increment(1);
+            let partitions: Vec<String> = partitions.iter().map(Partition::to_string).collect();
+            tracing::info!(partitions = partitions.join(" "), "partitions {kind}");
+        };
+        match change {
+            Change::Assigned(partitions) => {
+                note("assigned", &partitions);
+                self.abandon(&partitions).await;
+                for partition in partitions {
+                    let ticket = lock(&self.engine.tracker).assign(partition.clone());
+                    let stop = CancellationToken::new();
+                    let task = self
+                        .tasks
+                        .spawn(Lane::new(self.engine.clone(), ticket, stop.clone()).run());
+                    self.unjoined.insert(task.id());
+                    self.running.insert(partition, (stop, task));
+                }
+            }
+            Change::Revoked(partitions, _release) => {
+                note("revoked", &partitions);
+                self.hand_over(&partitions).await;
+            }
+            Change::Lost(partitions, _release) => {
+                note("lost", &partitions);
+                self.abandon(&partitions).await;
+            }
+            Change::Failed(failure) => self.failure = Some(failure),
+        }
+    }
+
+    /// Lets lanes finish their batches, commits what they finished, and ends them.
+    async fn hand_over(&mut self, partitions: &[Partition]) {
+        let engine = self.engine.clone();
+        let deadline = Instant::now() + engine.plan.drain_timeout;
+        for (stop, _) in partitions
+            .iter()
+            .filter_map(|partition| self.running.get(partition))
+        {
+            stop.cancel();
+        }
+        while self.any_runs(partitions) {
+            tokio::select! {
+                biased;
+                () = sleep_until(deadline) => break,
+                Some(ended) = self.tasks.join_next_with_id() => self.note(ended),
+                () = engine.commit_wanted.notified() => engine.commit().await,
+            }
+        }
+        engine.commit().await;
+        self.abandon(partitions).await;
+    }
+
+    /// Ends lanes at once, without a commit.
+    async fn abandon(&mut self, partitions: &[Partition]) {
+        for (_, task) in partitions
+            .iter()
+            .filter_map(|partition| self.running.get(partition))
+        {
+            task.abort();
+        }
+        while self.any_runs(partitions)
+            && let Some(ended) = self.tasks.join_next_with_id().await
+        {
+            self.note(ended);
+        }
+
+        let mut abandoned = 0;
+        for partition in partitions {
+            self.running.remove(partition);
+            abandoned += lock(&self.engine.tracker).remove(partition);
+        }
+        if abandoned > 0 {
+            counter!("felix_pipeline_abandoned_total").increment(abandoned);
+            let endpoints = &self.engine.endpoints;
+            endpoints
+                .sinks
+                .iter()
+                .chain(&endpoints.dead_letters)
+                .for_each(|sink| sink.cancel());
+        }
+    }
+
+    fn any_runs(&self, partitions: &[Partition]) -> bool {
+        let mut lanes = partitions
+            .iter()
+            .filter_map(|partition| self.running.get(partition));
+        lanes.any(|(_, task)| self.unjoined.contains(&task.id()))
+    }
+
+    fn note(&mut self, ended: Result<(Id, Outcome), JoinError>) {
+        self.unjoined
+            .remove(&ended.as_ref().map_or_else(JoinError::id, |(id, _)| *id));
+        match ended {
+            Ok((_, Err(failure))) => self.failure = Some(failure),
+            Err(error) if error.is_panic() => {
+                self.failure = Some(Failure::rejected("internal", error))
+            }
+            Ok((_, Ok(()))) | Err(_) => {}
+        }
+    }
+}

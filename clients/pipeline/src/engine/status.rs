@@ -1,0 +1,189 @@
+//! Reports how far each partition has come and what blocks it.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::Engine;
+use crate::failure::Failure;
+use crate::limits::ALARM_AFTER;
+use crate::record::Partition;
+use crate::{lock, now_ms};
+
+/// Stand in for a destination's name when something else blocks a lane.
+pub(super) const SOURCE: &str = "source";
+pub(super) const DEAD_LETTERS: &str = "dead_letters";
+
+/// What `/status` and the status cache hold. The console reads it too.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) pipeline: String,
+    pub(crate) instance: String,
+    pub(crate) delivery: String,
+    pub(crate) updated_at_ms: i64,
+    pub(crate) partitions: Vec<PartitionStatus>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PartitionStatus {
+    pub(crate) topic: String,
+    pub(crate) partition: u32,
+    pub(crate) position: Option<u64>,
+    pub(crate) committed: Option<u64>,
+    pub(crate) end: Option<u64>,
+    pub(crate) lag: Option<u64>,
+    pub(crate) in_flight: u64,
+    pub(crate) blocked: Vec<Blocked>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Blocked {
+    pub(crate) offset: Option<u64>,
+    pub(crate) destination: String,
+    pub(crate) code: String,
+    pub(crate) reason: String,
+    pub(crate) since_ms: i64,
+}
+
+#[derive(Default)]
+pub(super) struct Board {
+    ends: BTreeMap<Partition, u64>,
+    /// By the number of the alarm.
+    blocked: BTreeMap<u64, (Partition, Blocked)>,
+    alarms: u64,
+}
+
+/// Shows a lane as blocked from [`raise`](Self::raise) until it is cleared or dropped.
+pub(super) struct Alarm<'a> {
+    engine: &'a Engine,
+    partition: &'a Partition,
+    destination: &'a str,
+    number: u64,
+}
+
+impl Engine {
+    pub(crate) fn status(&self, instance: &str) -> Status {
+        let progress = lock(&self.tracker).progress();
+        let board = lock(&self.board);
+        let partitions = progress.into_iter().map(|lane| {
+            let end = board
+                .ends
+                .get(&lane.partition)
+                .copied()
+                .map(|end| end.max(lane.position.unwrap_or(0)));
+            let blocked = board
+                .blocked
+                .values()
+                .filter(|(partition, _)| *partition == lane.partition);
+            PartitionStatus {
+                topic: lane.partition.topic.to_string(),
+                partition: lane.partition.index,
+                position: lane.position,
+                committed: lane.committed,
+                end,
+                lag: end
+                    .zip(lane.committed)
+                    .map(|(end, committed)| end.saturating_sub(committed)),
+                in_flight: lane.in_flight,
+                blocked: blocked.map(|(_, blocked)| blocked.clone()).collect(),
+            }
+        });
+        Status {
+            pipeline: self.plan.name.clone(),
+            instance: instance.to_owned(),
+            delivery: self.plan.delivery.word().to_owned(),
+            updated_at_ms: now_ms(),
+            partitions: partitions.collect(),
+        }
+    }
+
+    /// Asks the source where the assigned partitions end. A blocked lane reads nothing, so it would not know.
+    pub(crate) async fn measure_lag(&self) {
+        let progress = lock(&self.tracker).progress();
+        let partitions: Vec<Partition> = progress.into_iter().map(|lane| lane.partition).collect();
+        if !partitions.is_empty()
+            && let Ok(ends) = self.endpoints.source.ends(&partitions).await
+        {
+            lock(&self.board).ends = partitions.into_iter().zip(ends).collect();
+        }
+    }
+
+    pub(crate) fn seconds_since_commit(&self) -> f64 {
+        self.committed.borrow().elapsed().as_secs_f64()
+    }
+
+    /// Drops the record with this id if it blocks a lane, and says whether it does.
+    pub(crate) fn skip(&self, id: &str) -> bool {
+        let blocks = lock(&self.board)
+            .blocked
+            .values()
+            .any(|(partition, blocked)| {
+                blocked
+                    .offset
+                    .is_some_and(|offset| partition.record_id(offset) == id)
+            });
+        if blocks {
+            tracing::warn!(id, "an operator skipped a record");
+            self.skipped.send_replace(id.to_owned());
+        }
+        blocks
+    }
+}
+
+impl<'a> Alarm<'a> {
+    pub(super) fn new(engine: &'a Engine, partition: &'a Partition, destination: &'a str) -> Self {
+        let mut board = lock(&engine.board);
+        board.alarms += 1;
+        Self {
+            engine,
+            partition,
+            destination,
+            number: board.alarms,
+        }
+    }
+
+    pub(super) fn raise(&self, offset: Option<u64>, failure: &Failure) {
+        let mut board = lock(&self.engine.board);
+        let before = board.blocked.get(&self.number).map(|(_, blocked)| blocked);
+        if before.is_none_or(|before| before.code != failure.code) {
+            tracing::warn!(partition = %self.partition, offset, destination = self.destination, %failure, "blocked");
+        }
+        let blocked = Blocked {
+            offset,
+            destination: self.destination.to_owned(),
+            code: failure.code.clone(),
+            reason: failure.message.clone(),
+            since_ms: before.map_or_else(now_ms, |before| before.since_ms),
+        };
+        board
+            .blocked
+            .insert(self.number, (self.partition.clone(), blocked));
+    }
+
+    /// Awaits a step, and raises the alarm if that takes long.
+    pub(super) async fn if_slow<T>(
+        &self,
+        offset: Option<u64>,
+        reason: &str,
+        step: impl Future<Output = T>,
+    ) -> T {
+        let mut step = pin!(step);
+        if let Ok(result) = timeout(ALARM_AFTER, &mut step).await {
+            return result;
+        }
+        self.raise(offset, &Failure::unavailable("no_answer", reason));
+        step.await
+    }
+
+    pub(super) fn clear(&self) {
+        lock(&self.engine.board).blocked.remove(&self.number);
+    }
+}
+
+impl Drop for Alarm<'_> {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,207 @@
+//! Finds what an expression reads and calls, and refuses names that do not exist.
+
+use std::collections::BTreeSet;
+
+use cel::IdedExpr;
+use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators};
+
+use super::functions;
+use crate::config::nearest;
+use crate::limits::EXPRESSION_DEPTH_MAX;
+
+const VARIABLES: &str = "value raw key headers topic partition offset time";
+const TYPES: &str =
+    "int uint double bool string bytes list map type null_type optional_type google";
+const NAMESPACES: &str = "math lists strings optional";
+/// The functions of CEL and of its string and list extensions.
+const STANDARD: &str = "size contains startsWith endsWith matches int uint double bool string bytes dyn type timestamp \
+    duration getFullYear getMonth getDayOfYear getDayOfMonth getDate getDayOfWeek getHours getMinutes getSeconds \
+    getMilliseconds hasValue value or orValue charAt indexOf lastIndexOf join lowerAscii upperAscii trim replace split \
+    substring format reverse distinct flatten slice sort first last";
+
+#[derive(Default)]
+pub(super) struct Needs {
+    /// The variables that are used whole.
+    pub(super) variables: BTreeSet<String>,
+    /// The top-level fields of `value` that are used. Only these are converted.
+    pub(super) fields: BTreeSet<String>,
+    pub(super) functions: BTreeSet<String>,
+}
+
+struct Walk<'a> {
+    needs: Needs,
+    secrets: &'a [&'a str],
+    /// The variables of the enclosing macros.
+    bound: Vec<&'a str>,
+    depth: usize,
+}
+
+impl Needs {
+    pub(super) fn of(expression: &IdedExpr, secrets: &[&str]) -> Result<Self, String> {
+        let mut walk = Walk {
+            needs: Self::default(),
+            secrets,
+            bound: Vec::new(),
+            depth: 0,
+        };
+        walk.visit(expression)?;
+        Ok(walk.needs)
+    }
+}
+
+impl<'a> Walk<'a> {
+    fn visit(&mut self, node: &'a IdedExpr) -> Result<(), String> {
+        if self.depth == EXPRESSION_DEPTH_MAX {
+            return Err(format!(
+                "an expression nests at most {EXPRESSION_DEPTH_MAX} operations"
+            ));
+        }
+        self.depth += 1;
+        self.visit_parts(node)?;
+        self.depth -= 1;
+        Ok(())
+    }
+
+    fn visit_parts(&mut self, node: &'a IdedExpr) -> Result<(), String> {
+        if let Some((operand, field)) = selection(node)
+            && is_value(operand)
+            && !self.bound.contains(&"value")
+        {
+            self.needs.fields.insert(field.to_owned());
+            return Ok(());
+        }
+        match &node.expr {
+            Expr::Ident(name) => self.variable(name),
+            Expr::Select(select) => self.visit(&select.operand),
+            Expr::Call(call) => self.call(call),
+            Expr::List(list) => list
+                .elements
+                .iter()
+                .try_for_each(|element| self.visit(element)),
+            Expr::Map(map) => map.entries.iter().try_for_each(|entry| match &entry.expr {
+                EntryExpr::MapEntry(entry) => self
+                    .visit(&entry.key)
+                    .and_then(|()| self.visit(&entry.value)),
+                EntryExpr::StructField(field) => self.visit(&field.value),
+            }),
+            Expr::Comprehension(each) => {
+                self.visit(&each.iter_range)?;
+                self.visit(&each.accu_init)?;
+                let outer = self.bound.len();
+                self.bound
+                    .extend([each.iter_var.as_str(), each.accu_var.as_str()]);
+                self.bound.extend(each.iter_var2.as_deref());
+                for part in [&each.loop_cond, &each.loop_step, &each.result] {
+                    self.visit(part)?;
+                }
+                self.bound.truncate(outer);
+                Ok(())
+            }
+            Expr::Struct(_) | Expr::Unspecified => {
+                Err("message literals are not supported; write a map".to_owned())
+            }
+            Expr::Literal(_) => Ok(()),
+        }
+    }
+
+    fn variable(&mut self, name: &str) -> Result<(), String> {
+        if self.bound.contains(&name) || is_among(name, TYPES) {
+            return Ok(());
+        }
+        if !is_among(name, VARIABLES) {
+            let choice = nearest(name, VARIABLES.split(' '));
+            return Err(format!(
+                "unknown variable `{name}`; {choice} (a field is `value.{name}`, and text is `'{name}'`)"
+            ));
+        }
+        self.needs.variables.insert(name.to_owned());
+        Ok(())
+    }
+
+    fn call(&mut self, call: &'a CallExpr) -> Result<(), String> {
+        let name = call.func_name.as_str();
+        let target = call.target.as_deref();
+        let is_namespaced = target.is_some_and(
+            |target| matches!(&target.expr, Expr::Ident(name) if is_among(name, NAMESPACES)),
+        );
+        let is_operator = !name.starts_with(char::is_alphabetic) || name.contains(['@', '.']);
+        if let Some(arity) = functions::arity(name) {
+            if target.is_some() || !arity.contains(&call.args.len()) {
+                return Err(format!("write it as {}", functions::usage(name)));
+            }
+        } else if !is_operator && !is_namespaced && !is_among(name, STANDARD) {
+            let known = STANDARD.split(' ').chain(functions::names());
+            return Err(format!(
+                "unknown function `{name}`; {}",
+                nearest(name, known)
+            ));
+        }
+        let pattern = match name {
+            "matches" => call.args.last().and_then(literal),
+            "regex_replace" => call.args.get(1).and_then(literal),
+            _ => None,
+        };
+        if let Some(pattern) = pattern.filter(|pattern| regex::Regex::new(pattern).is_err()) {
+            return Err(format!("`{pattern}` is not a regular expression"));
+        }
+        if let ("hmac_sha256", Some(secret)) = (name, call.args.first().and_then(literal))
+            && !self.secrets.contains(&secret)
+        {
+            return Err(format!(
+                "the first argument names an entry of `secrets`; {}",
+                nearest(secret, self.secrets.iter().copied())
+            ));
+        }
+        self.needs.functions.insert(name.to_owned());
+        target
+            .filter(|_| !is_namespaced)
+            .into_iter()
+            .chain(&call.args)
+            .try_for_each(|part| self.visit(part))
+    }
+}
+
+/// The field names of an expression that is only `value.a.b` or `value["a"]`.
+pub(super) fn path(node: &IdedExpr) -> Option<Vec<&str>> {
+    let is_plain = match &node.expr {
+        Expr::Select(select) => !select.test,
+        Expr::Call(call) => call.func_name == operators::INDEX,
+        _ => return is_value(node).then(Vec::new),
+    };
+    let (operand, field) = selection(node).filter(|_| is_plain)?;
+    let mut fields = path(operand)?;
+    fields.push(field);
+    Some(fields)
+}
+
+pub(super) fn literal(node: &IdedExpr) -> Option<&str> {
+    match &node.expr {
+        Expr::Literal(LiteralValue::String(text)) => Some(text.inner()),
+        _ => None,
+    }
+}
+
+fn selection(node: &IdedExpr) -> Option<(&IdedExpr, &str)> {
+    match &node.expr {
+        Expr::Select(select) => Some((&select.operand, &select.field)),
+        Expr::Call(call)
+            if [
+                operators::INDEX,
+                operators::OPT_INDEX,
+                operators::OPT_SELECT,
+            ]
+            .contains(&call.func_name.as_str()) =>
+        {
+            Some((call.args.first()?, literal(call.args.get(1)?)?))
+        }
+        _ => None,
+    }
+}
+
+fn is_value(node: &IdedExpr) -> bool {
+    matches!(&node.expr, Expr::Ident(name) if name == "value")
+}
+
+fn is_among(name: &str, words: &str) -> bool {
+    words.split(' ').any(|word| word == name)
+}

@@ -1,0 +1,62 @@
+//! Why a step failed, and whether to try it again.
+
+use std::fmt::Display;
+
+/// A failed step. The message never holds a record's contents.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message} ({code})")]
+pub struct Failure {
+    /// Decides what happens next.
+    pub class: Class,
+    /// A stable word.
+    pub code: String,
+    /// For people.
+    pub message: String,
+}
+
+/// What a failure says about the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// The other side is down or refuses everything, and nothing was written. The pipeline waits.
+    Unavailable,
+    /// The answer was lost, so the record may have been written.
+    Unknown,
+    /// This record failed and may succeed later. The attempt counts against `retry.attempts`.
+    Transient,
+    /// This record can never succeed.
+    Rejected,
+    /// The record was held back behind an earlier one, to keep their order.
+    NotTried,
+}
+
+impl Failure {
+    /// A failure of any class.
+    pub fn new(class: Class, code: &str, message: impl Display) -> Self {
+        Self {
+            class,
+            code: code.to_owned(),
+            message: message.to_string(),
+        }
+    }
+
+    pub(crate) fn unavailable(code: &str, message: impl Display) -> Self {
+        Self::new(Class::Unavailable, code, message)
+    }
+
+    pub(crate) fn rejected(code: &str, message: impl Display) -> Self {
+        Self::new(Class::Rejected, code, message)
+    }
+
+    pub(crate) fn not_tried() -> Self {
+        Self::new(Class::NotTried, "not_tried", "an earlier record failed")
+    }
+
+    /// Puts what was being done in front of the message.
+    pub(crate) fn during(mut self, what: impl Display) -> Self {
+        self.message = format!("{what}: {}", self.message);
+        self
+    }
+}
+
+/// The result of a step.
+pub type Outcome<T = ()> = Result<T, Failure>;

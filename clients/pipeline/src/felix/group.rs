@@ -1,0 +1,282 @@
+//! Shares the shards of streams among a pipeline's instances, with Kafka's classic group protocol.
+//!
+//! The leader gives each member only its rank and the number of members. Each works out its own shards from those, so
+//! a stream that grows needs no rebalance.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_client::raw::{
+    Asks, KafkaCommit, KafkaHeartbeat, KafkaJoin, KafkaLeave, KafkaSync, Leaving, List, OffsetOf,
+    OffsetsOf, Protocol, Raw, RawError, Share, Text,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Connection, bad_call, check, unavailable};
+use crate::config::Plan;
+use crate::failure::{Failure, Outcome};
+use crate::limits::REFRESH_INTERVAL;
+use crate::lock;
+use crate::record::{Partition, Position};
+use crate::source::Change;
+
+const PROTOCOL: &str = "felix-pipeline";
+/// Trying again cannot cure these.
+const FATAL: [RawError; 4] = [
+    RawError::GroupAuthorizationFailed,
+    RawError::InconsistentGroupProtocol,
+    RawError::InvalidGroupId,
+    RawError::InvalidSessionTimeout,
+];
+
+pub(super) struct Group {
+    pub(super) connection: Connection,
+    pub(super) name: Text,
+    raw: Raw,
+    streams: Vec<String>,
+    session: Duration,
+    /// How long the group waits for a member to finish its records and join again.
+    rebalance: Duration,
+    heartbeat: Duration,
+    /// The member's id and generation; empty and -1 before it joins.
+    member: Mutex<(Text, i64)>,
+}
+
+impl Group {
+    pub(super) fn new(plan: &Plan, connection: &Connection, streams: &[String]) -> Self {
+        Self {
+            connection: connection.clone(),
+            name: plan.group.as_str().into(),
+            raw: connection.client.raw(),
+            streams: streams.to_vec(),
+            session: plan.session_timeout,
+            rebalance: plan.session_timeout + plan.drain_timeout,
+            heartbeat: (plan.session_timeout / 6).min(Duration::from_secs(1)),
+            member: Mutex::new(("".into(), -1)),
+        }
+    }
+
+    pub(super) async fn partitions(&self) -> Outcome<Vec<Partition>> {
+        let mut partitions = Vec::new();
+        for stream in &self.streams {
+            let width = self.connection.client.stream_shards(stream).await;
+            let width = width
+                .map_err(|error| unavailable(error).during(format_args!("stream {stream}")))?;
+            partitions.extend((0..width.shards).map(|index| Partition::new(stream, index)));
+        }
+        Ok(partitions)
+    }
+
+    /// Stays in the group, and reports each change of ownership.
+    pub(super) async fn take_part(self: Arc<Self>, changes: mpsc::UnboundedSender<Change>) {
+        loop {
+            let mut owned = Vec::new();
+            let ended = match self.join().await {
+                Ok(share) => self.hold(share, &mut owned, &changes).await,
+                Err(failure) => failure,
+            };
+            let is_orderly = is(&ended, RawError::RebalanceInProgress);
+            if !owned.is_empty() {
+                let (release, mut released) = oneshot::channel();
+                let _ = changes.send(if is_orderly {
+                    Change::Revoked(owned, release)
+                } else {
+                    Change::Lost(owned, release)
+                });
+                while timeout(self.heartbeat, &mut released).await.is_err() {
+                    let _ = timeout(self.heartbeat, self.beat()).await;
+                }
+            }
+            if FATAL.iter().any(|error| is(&ended, *error)) {
+                let _ = changes.send(Change::Failed(
+                    ended.during(format_args!("group {}", self.name)),
+                ));
+                return;
+            }
+            if is(&ended, RawError::UnknownMemberId) {
+                lock(&self.member).0 = "".into();
+            } else if !is_orderly && !is(&ended, RawError::MemberIdRequired) {
+                tracing::warn!(failure = %ended, "not a member of the group");
+                sleep(self.heartbeat).await;
+            }
+        }
+    }
+
+    /// Returns this member's rank and the number of members.
+    async fn join(&self) -> Outcome<(u64, u64)> {
+        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let join = KafkaJoin {
+            group: self.name.clone(),
+            session_ms: millis(self.session),
+            rebalance_ms: millis(self.rebalance),
+            member: self.member().0,
+            instance: None,
+            protocol_type: PROTOCOL.into(),
+            protocols: List::build([Protocol {
+                name: "rank".into(),
+                metadata: Bytes::new(),
+            }])
+            .map_err(bad_call)?,
+            client: PROTOCOL.into(),
+            host: "".into(),
+            id_first: true,
+            reads_skip: false,
+        };
+        let joined = self
+            .raw
+            .group(join, self.rebalance)
+            .await
+            .map_err(unavailable)?;
+        if joined.error == RawError::MemberIdRequired.number() {
+            lock(&self.member).0 = joined.member.clone();
+        }
+        check(joined.error)?;
+        *lock(&self.member) = (joined.member.clone(), joined.generation);
+        let count = joined.members.len();
+        let shares = joined.members.iter().enumerate();
+        let shares = List::build(shares.map(|(rank, member)| Share {
+            member: member.member,
+            assignment: format!("{rank}/{count}").into(),
+        }));
+        let sync = KafkaSync {
+            group: self.name.clone(),
+            generation: joined.generation,
+            member: joined.member,
+            instance: None,
+            protocol_type: None,
+            protocol: None,
+            shares: shares.map_err(bad_call)?,
+        };
+        let synced = self
+            .raw
+            .group(sync, self.rebalance)
+            .await
+            .map_err(unavailable)?;
+        check(synced.error)?;
+        let share = std::str::from_utf8(&synced.assignment)
+            .ok()
+            .and_then(|share| share.split_once('/'));
+        share
+            .and_then(|(rank, count)| rank.parse().ok().zip(count.parse().ok()))
+            .ok_or_else(|| bad_call("the assignment is not a rank"))
+    }
+
+    /// Owns this member's shards until the generation ends, and returns why it did.
+    async fn hold(
+        &self,
+        (rank, count): (u64, u64),
+        owned: &mut Vec<Partition>,
+        changes: &mpsc::UnboundedSender<Change>,
+    ) -> Failure {
+        let is_ours = |partition: &Partition| {
+            let first = u64::from(felix_model::murmur2(partition.topic.as_bytes()));
+            (first + u64::from(partition.index)).checked_rem(count) == Some(rank)
+        };
+        let (mut heard, mut refresh) = (Instant::now(), Instant::now());
+        loop {
+            if refresh <= Instant::now()
+                && let Ok(Ok(mut added)) = timeout(self.session / 2, self.partitions()).await
+            {
+                refresh = Instant::now() + REFRESH_INTERVAL;
+                added.retain(|partition| is_ours(partition) && !owned.contains(partition));
+                if !added.is_empty() {
+                    owned.extend(added.clone());
+                    let _ = changes.send(Change::Assigned(added));
+                }
+            }
+            sleep(self.heartbeat).await;
+            let ends = [
+                RawError::RebalanceInProgress,
+                RawError::IllegalGeneration,
+                RawError::UnknownMemberId,
+            ];
+            match timeout(self.session / 2, self.beat()).await {
+                Ok(Ok(())) => heard = Instant::now(),
+                Ok(Err(failure)) if ends.iter().any(|error| is(&failure, *error)) => {
+                    return failure;
+                }
+                _ if heard.elapsed() > self.session => {
+                    return Failure::unavailable("no_answer", "the group's broker does not answer");
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn beat(&self) -> Outcome {
+        let (member, generation) = self.member();
+        check(
+            self.ask(KafkaHeartbeat {
+                group: self.name.clone(),
+                generation,
+                member,
+                instance: None,
+            })
+            .await?
+            .error,
+        )
+    }
+
+    pub(super) async fn commit(&self, positions: &[(Partition, Position)]) -> Outcome {
+        let mut streams = Vec::new();
+        for (partition, position) in positions {
+            let metadata = Some(position.lineage.as_str().into());
+            let offset = OffsetOf {
+                shard: partition.index,
+                offset: position.offset,
+                generation: -1,
+                metadata,
+            };
+            streams.push(OffsetsOf {
+                namespace: self.connection.namespace.as_str().into(),
+                stream: partition.topic.as_ref().into(),
+                shards: List::build([offset]).map_err(bad_call)?,
+            });
+        }
+        let ((member, generation), streams) =
+            (self.member(), List::build(streams).map_err(bad_call)?);
+        let answer = self
+            .ask(KafkaCommit {
+                group: self.name.clone(),
+                generation,
+                member,
+                instance: None,
+                streams,
+            })
+            .await?;
+        check(answer.error)?;
+        answer.errors.iter().try_for_each(check)
+    }
+
+    pub(super) async fn leave(&self) {
+        if let Ok(members) = List::build([Leaving {
+            member: self.member().0,
+            instance: None,
+        }]) {
+            // Without it, the session ends by itself.
+            let _ = self
+                .ask(KafkaLeave {
+                    group: self.name.clone(),
+                    members,
+                })
+                .await;
+        }
+    }
+
+    pub(super) async fn ask<A: Asks>(&self, ask: A) -> Outcome<A::Reply> {
+        self.raw
+            .group(ask, Duration::ZERO)
+            .await
+            .map_err(unavailable)
+    }
+
+    fn member(&self) -> (Text, i64) {
+        lock(&self.member).clone()
+    }
+}
+
+fn is(failure: &Failure, error: RawError) -> bool {
+    failure.code == error.word()
+}

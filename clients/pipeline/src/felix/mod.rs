@@ -1,0 +1,92 @@
+//! Reads and writes Felix streams, caches and counters over the native protocol.
+
+mod group;
+mod keyed;
+mod shard;
+mod sink;
+mod source;
+
+use felix_client::raw::RawError;
+use felix_client::{CacheFailed, CallFailed, Client, Error, PublishFailed, Retry};
+
+pub(crate) use self::keyed::{CacheSink, CounterSink, Tables, is_key};
+pub(crate) use self::sink::StreamSink;
+pub(crate) use self::source::{StreamSource, scan};
+use crate::config::Plan;
+use crate::failure::{Class, Failure, Outcome};
+
+/// The limits that one record can break. Any other, such as a full quota, would hit all records alike.
+const RECORD_LIMITS: [&str; 4] = ["record_bytes", "message_too_large", "key_bytes", "overflow"];
+
+#[derive(Clone)]
+pub(crate) struct Connection {
+    pub(crate) client: Client,
+    namespace: String,
+}
+
+impl Connection {
+    pub(crate) async fn open(plan: &Plan) -> Outcome<Self> {
+        let settings = plan.felix.clone().unwrap_or_default();
+        // `felixctl pipeline` puts its context's namespace there.
+        let inherited =
+            std::env::var_os("FELIX_NAMESPACE").and_then(|name| name.into_string().ok());
+        let inherited = inherited.filter(|name| !name.is_empty() && settings.context.is_none());
+        let namespace = settings
+            .namespace
+            .or(inherited)
+            .unwrap_or_else(|| "default".to_owned());
+        let builder = Client::builder().namespace(&namespace);
+        let builder = match &settings.context {
+            Some(context) => builder.with_context(context),
+            None => builder.with_env(),
+        };
+        let builder = builder.map_err(|why| Failure::rejected("invalid_config", why))?;
+        let client = builder.connect().await.map_err(failure)?;
+        Ok(Self { client, namespace })
+    }
+}
+
+pub(crate) fn failure(error: impl Into<Error>) -> Failure {
+    let error = error.into();
+    let reason = if let Error::Publish(PublishFailed::Call(CallFailed::Refused(refused)))
+    | Error::Cache(CacheFailed::Call(CallFailed::Refused(refused))) = &error
+    {
+        refused.reason.as_deref()
+    } else {
+        None
+    };
+    let blames_record = ["too_large", "malformed", "invalid_request"].contains(&error.code())
+        || reason.is_some_and(|reason| RECORD_LIMITS.contains(&reason));
+    let class = if blames_record {
+        Class::Rejected
+    } else if error.retry() == Retry::OutcomeUnknown {
+        Class::Unknown
+    } else {
+        Class::Unavailable
+    };
+    Failure::new(class, error.code(), &error)
+}
+
+/// For calls that carry no record, so that no failure of theirs is blamed on one.
+fn unavailable(error: impl Into<Error>) -> Failure {
+    Failure {
+        class: Class::Unavailable,
+        ..failure(error)
+    }
+}
+
+/// Turns the error number of a raw reply into a failure.
+fn check(error: i16) -> Outcome {
+    if error == 0 {
+        return Ok(());
+    }
+    let word = RawError::from_number(error).map_or("unknown", RawError::word);
+    Err(Failure::unavailable(
+        word,
+        format!("the broker answered {word}"),
+    ))
+}
+
+fn bad_call(why: impl std::fmt::Display) -> Failure {
+    Failure::unavailable("protocol", why)
+}

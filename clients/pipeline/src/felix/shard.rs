@@ -1,0 +1,267 @@
+//! Reads one shard from its leader, and appends to it as an idempotent producer.
+
+use std::sync::Mutex;
+
+use bytes::{Buf, Bytes};
+use felix_client::raw::{
+    FetchShard, FetchStream, FetchedShard, List, OffsetAsk, Raw, RawAppend, RawError, RawFetch,
+    RawOffsets,
+};
+use felix_client::{CallFailed, PublishFailed};
+use felix_model::batch::BuildRefused;
+use felix_model::{BatchBuilder, BatchOptions, ProducerId, ProducerStamp, Records};
+use futures_util::future::BoxFuture;
+
+use super::{Connection, bad_call, check, failure, unavailable};
+use crate::failure::{Failure, Outcome};
+use crate::limits::{READ_BYTES, READ_RECORDS};
+use crate::lock;
+use crate::once::{Log, after};
+use crate::record::{Partition, Record};
+
+/// How long a fetch waits for records.
+const WAIT_MS: u32 = 2000;
+
+pub(super) struct Shard {
+    connection: Connection,
+    pub(super) partition: Partition,
+    /// Forgotten after any failure, so that a moved shard is found again.
+    leader: Mutex<Option<Raw>>,
+}
+
+impl Shard {
+    pub(super) fn new(connection: &Connection, partition: Partition) -> Self {
+        Self {
+            connection: connection.clone(),
+            partition,
+            leader: Mutex::default(),
+        }
+    }
+
+    async fn at_leader<T, F: Future<Output = Outcome<T>>>(
+        &self,
+        call: impl FnOnce(Raw) -> F,
+    ) -> Outcome<T> {
+        let known = lock(&self.leader).take();
+        let leader = if let Some(leader) = known {
+            leader
+        } else {
+            let client = &self.connection.client;
+            let owners = client
+                .shard_owners(&self.partition.topic)
+                .await
+                .map_err(unavailable)?;
+            match owners
+                .into_iter()
+                .find(|owner| owner.shard == self.partition.index)
+                .and_then(|owner| owner.addr)
+            {
+                Some(address) => client.raw().at(&address).map_err(unavailable)?,
+                None => client.raw(),
+            }
+        };
+        let answer = call(leader.clone()).await?;
+        *lock(&self.leader) = Some(leader);
+        Ok(answer)
+    }
+
+    async fn fetch(&self, leader: Raw, from: u64) -> Outcome<(Vec<Record>, u64)> {
+        let max_bytes = u32::try_from(READ_BYTES).unwrap_or(u32::MAX);
+        let shard = FetchShard {
+            shard: self.partition.index,
+            offset: from,
+            max_bytes,
+            generation: None,
+            last_generation: None,
+        };
+        let stream = FetchStream {
+            namespace: self.connection.namespace.as_str().into(),
+            stream: self.partition.topic.as_ref().into(),
+            incarnation: 0,
+            shards: List::build([shard]).map_err(bad_call)?,
+        };
+        let streams = List::build([stream]).map_err(bad_call)?;
+        let fetch = RawFetch {
+            max_bytes,
+            min_bytes: 1,
+            max_wait_ms: WAIT_MS,
+            committed: false,
+            streams,
+        };
+        let fetched = leader.fetch(fetch).await.map_err(unavailable)?;
+        let (FetchedShard { error, .. }, batches) = fetched
+            .iter()
+            .next()
+            .ok_or_else(|| bad_call("the fetch has no shard"))?;
+        check(error)?;
+        let (mut batches, mut records, mut bytes, mut next) =
+            (batches.joined(), Vec::new(), 0, from);
+        // Compressed batches grow when they are unpacked, so the bound applies again.
+        while !batches.is_empty() && bytes < READ_BYTES && records.len() < READ_RECORDS {
+            let batch = Records::new(&batches).map_err(bad_call)?;
+            let (size, is_control) = (batch.header().total_bytes(), batch.header().is_control());
+            next = next.max(batch.header().next_offset().0);
+            for record in batch.filter(|_| !is_control) {
+                let felix_model::Record {
+                    offset,
+                    timestamp_ms,
+                    key,
+                    value,
+                    headers,
+                    ..
+                } = record.map_err(bad_call)?;
+                let timestamp_ms = Some(timestamp_ms).filter(|ms| *ms >= 0);
+                let record = Record {
+                    offset: offset.0,
+                    timestamp_ms,
+                    key,
+                    value,
+                    headers: headers.iter().collect(),
+                    flaw: None,
+                };
+                if record.offset >= from {
+                    bytes += record.bytes();
+                    records.push(record);
+                }
+            }
+            batches.advance(size.min(batches.len()));
+        }
+        Ok((records, next))
+    }
+
+    async fn offsets(&self, leader: Raw) -> Outcome<(u64, u64)> {
+        let stream = leader
+            .stream(&self.connection.namespace, &self.partition.topic)
+            .map_err(unavailable)?;
+        // As in the Kafka protocol, -2 asks for the oldest offset and -1 for the end.
+        let asks = [-2, -1].map(|at| OffsetAsk {
+            shard: self.partition.index,
+            at,
+            generation: None,
+        });
+        let asks = List::build(asks).map_err(bad_call)?;
+        let found = stream
+            .offsets(RawOffsets {
+                asks,
+                committed: false,
+            })
+            .await
+            .map_err(unavailable)?
+            .found;
+        let mut offsets = found
+            .iter()
+            .map(|found| check(found.error).map(|()| found.offset.max(0).unsigned_abs()));
+        let (oldest, end) = offsets
+            .next()
+            .zip(offsets.next())
+            .ok_or_else(|| bad_call("an offset is missing"))?;
+        Ok((oldest?, end?))
+    }
+}
+
+impl Log for Shard {
+    fn bounds(&self) -> BoxFuture<'_, Outcome<(u64, u64)>> {
+        Box::pin(self.at_leader(|leader| self.offsets(leader)))
+    }
+
+    /// Retention may have removed the first records; they are passed over.
+    fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>> {
+        Box::pin(async move {
+            match self.at_leader(|leader| self.fetch(leader, from)).await {
+                Err(failure) if is_out_of_range(&failure) => match self.bounds().await? {
+                    (oldest, _) if from < oldest => Ok((Vec::new(), oldest)),
+                    _ => Err(failure),
+                },
+                read => read,
+            }
+        })
+    }
+
+    /// A conditional publish that cannot succeed is told the tail.
+    fn tail(&self) -> BoxFuture<'_, Outcome<u64>> {
+        Box::pin(async move {
+            let (Partition { topic, index }, probe) =
+                (&self.partition, [felix_client::Record::new("").key("")]);
+            match self
+                .connection
+                .client
+                .publish_if_on_shard(topic, *index, 1 << 62, probe)
+                .await
+            {
+                Err(PublishFailed::OffsetMismatch { next, .. }) => Ok(next),
+                Err(error) => Err(unavailable(error)),
+                Ok(_) => Err(bad_call("the broker ignored a condition")),
+            }
+        })
+    }
+
+    fn append<'a>(
+        &'a self,
+        producer: &'a str,
+        sequence: u32,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Outcome<Option<u32>>> {
+        Box::pin(self.at_leader(move |leader| async move {
+            let stream = leader
+                .stream(&self.connection.namespace, &self.partition.topic)
+                .map_err(unavailable)?;
+            let batch = batch(producer, sequence, records)
+                .map_err(|why| Failure::rejected("too_large", why))?;
+            match stream
+                .append(RawAppend {
+                    shard: self.partition.index,
+                    generation: None,
+                    early: false,
+                    batch,
+                })
+                .await
+            {
+                Ok(appended) => Ok(appended.repeated.then(|| after(sequence, records.len()))),
+                Err(CallFailed::Refused(refused))
+                    if refused.reason.as_deref() == Some(RawError::OutOfOrderSequence.word()) =>
+                {
+                    // The broker gives the next sequence only as the last word of its message.
+                    let next = refused
+                        .message
+                        .rsplit(' ')
+                        .next()
+                        .and_then(|word| word.parse::<u32>().ok());
+                    next.map(Some).ok_or_else(|| bad_call(refused))
+                }
+                Err(error) => Err(failure(PublishFailed::Call(error))),
+            }
+        }))
+    }
+}
+
+/// Producer ids are 63 random bits, and so is the hash of a name that holds a lineage.
+fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, BuildRefused> {
+    let id = ProducerId(felix_model::key_hash(producer.as_bytes()) >> 1);
+    let producer = Some(ProducerStamp {
+        id,
+        epoch: 0,
+        base_sequence: sequence.cast_signed(),
+    });
+    let mut batch = BatchBuilder::new(BatchOptions {
+        producer,
+        ..BatchOptions::default()
+    });
+    for record in records {
+        let headers: Vec<(&[u8], Option<&[u8]>)> = record
+            .headers
+            .iter()
+            .map(|(name, value)| (&**name, value.as_deref()))
+            .collect();
+        batch.push(
+            record.timestamp_ms.unwrap_or_else(crate::now_ms),
+            record.key.as_deref(),
+            record.value.as_deref(),
+            &headers,
+        )?;
+    }
+    Ok(batch.finish()?.freeze())
+}
+
+pub(super) fn is_out_of_range(failure: &Failure) -> bool {
+    failure.code == RawError::OffsetOutOfRange.word()
+}

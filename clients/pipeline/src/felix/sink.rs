@@ -1,0 +1,195 @@
+//! Appends to a stream. A shard gets one batch at a time from each lane, so a failure never reorders records.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use felix_client::{Publisher, Width};
+use futures_util::future::{BoxFuture, join_all};
+use tokio::time::Instant;
+
+use super::shard::Shard;
+use super::{Connection, failure, unavailable};
+use crate::config::file::Partitioning;
+use crate::failure::{Class, Failure, Outcome};
+use crate::limits::{APPEND_BYTES, REFRESH_INTERVAL};
+use crate::lock;
+use crate::once::Writer;
+use crate::record::{Partition, Record};
+use crate::sink::{Origin, Sink};
+
+pub(crate) struct StreamSink {
+    connection: Connection,
+    stream: String,
+    destination: String,
+    partitioning: Partitioning,
+    publisher: Publisher,
+    /// The stream's shards, and when they were last counted.
+    width: Mutex<(Width, Instant)>,
+    /// The lanes of an `effectively_once` pipeline take turns at each shard.
+    writers: Mutex<BTreeMap<u32, Arc<(Shard, tokio::sync::Mutex<Writer>)>>>,
+}
+
+impl StreamSink {
+    pub(crate) async fn connect(
+        connection: &Connection,
+        stream: &str,
+        partitioning: Partitioning,
+        destination: &str,
+    ) -> Outcome<Self> {
+        let width = connection
+            .client
+            .stream_shards(stream)
+            .await
+            .map_err(unavailable)?;
+        Ok(Self {
+            connection: connection.clone(),
+            stream: stream.to_owned(),
+            destination: destination.to_owned(),
+            partitioning,
+            publisher: connection.client.publisher(stream).map_err(unavailable)?,
+            width: Mutex::new((width, Instant::now())),
+            writers: Mutex::default(),
+        })
+    }
+
+    /// With a lineage the count never changes, because a repeated record must find its first copy.
+    async fn width(&self, origin: &Origin) -> Width {
+        let (width, counted) = *lock(&self.width);
+        if counted.elapsed() < REFRESH_INTERVAL || !origin.lineage.is_empty() {
+            return width;
+        }
+        let width = self
+            .connection
+            .client
+            .stream_shards(&self.stream)
+            .await
+            .unwrap_or(width);
+        *lock(&self.width) = (width, Instant::now());
+        width
+    }
+
+    /// Stops at the first failure.
+    async fn send_to(&self, shard: u32, origin: &Origin, records: &[Record]) -> Vec<Outcome> {
+        let mut outcomes = Vec::with_capacity(records.len());
+        let mut most = usize::MAX;
+        while let Some(rest) = records
+            .get(outcomes.len()..)
+            .filter(|rest| !rest.is_empty())
+        {
+            let mut bytes = 0;
+            let fitting = rest.iter().take(most).take_while(|record| {
+                bytes += record.bytes();
+                bytes <= APPEND_BYTES
+            });
+            let (batch, _) = rest.split_at(fitting.count().max(1));
+            match self.append(shard, origin, batch).await {
+                Ok(()) => outcomes.resize(outcomes.len() + batch.len(), Ok(())),
+                // Halving finds the record that is to blame.
+                Err(failure) if failure.class == Class::Rejected && batch.len() > 1 => {
+                    most = batch.len() / 2
+                }
+                Err(failure) => {
+                    outcomes.resize(outcomes.len() + batch.len(), Err(failure));
+                    outcomes.resize(records.len(), Err(Failure::not_tried()));
+                }
+            }
+        }
+        outcomes
+    }
+
+    async fn append(&self, index: u32, origin: &Origin, records: &[Record]) -> Outcome {
+        if origin.lineage.is_empty() {
+            let publisher = self.publisher.clone().shard(index);
+            return publisher
+                .publish_batch(native(records))
+                .await
+                .map(drop)
+                .map_err(failure);
+        }
+        let new = || {
+            Arc::new((
+                Shard::new(&self.connection, Partition::new(&self.stream, index)),
+                tokio::sync::Mutex::default(),
+            ))
+        };
+        let shared = lock(&self.writers).entry(index).or_insert_with(new).clone();
+        let (shard, writer) = shared.as_ref();
+        let name = format!("{}:{}", origin.lineage, self.destination);
+        writer.lock().await.append(shard, &name, records).await
+    }
+}
+
+impl Sink for StreamSink {
+    fn send<'a>(
+        &'a self,
+        origin: &'a Origin,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Vec<Outcome>> {
+        Box::pin(async move {
+            let (
+                Width {
+                    shards, routing, ..
+                },
+                index,
+            ) = (self.width(origin).await, origin.partition.index);
+            if self.partitioning == Partitioning::Preserve && index >= shards {
+                let message = format!(
+                    "stream {} has no shard {index}; add shards, or use `partition: key`",
+                    self.stream
+                );
+                return vec![
+                    Err(Failure::unavailable("no_such_partition", message));
+                    records.len()
+                ];
+            }
+            let shard_of = |record: &Record| match (&record.key, self.partitioning) {
+                (Some(key), Partitioning::Key) => routing.shard(Some(key), shards).0,
+                (None, _) | (_, Partitioning::Preserve) => index % shards.max(1),
+            };
+            let mut by_shard: BTreeMap<u32, (Vec<usize>, Vec<Record>)> = BTreeMap::new();
+            for (place, record) in records.iter().enumerate() {
+                let (places, own) = by_shard.entry(shard_of(record)).or_default();
+                places.push(place);
+                own.push(record.clone());
+            }
+            let sends: Vec<_> = by_shard
+                .iter()
+                .map(|(shard, (_, own))| self.send_to(*shard, origin, own))
+                .collect();
+            let sent = join_all(sends).await;
+            let places = by_shard.into_values().flat_map(|(places, _)| places);
+            let mut outcomes: Vec<(usize, Outcome)> =
+                places.zip(sent.into_iter().flatten()).collect();
+            outcomes.sort_by_key(|(place, _)| *place);
+            outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+        })
+    }
+
+    fn keeps_order(&self) -> bool {
+        true
+    }
+}
+
+fn native(records: &[Record]) -> Vec<felix_client::Record> {
+    let convert = |record: &Record| {
+        let mut native = record
+            .value
+            .clone()
+            .map_or_else(felix_client::Record::tombstone, felix_client::Record::new);
+        if let Some(key) = &record.key {
+            native = native.key(key.clone());
+        }
+        if let Some(ms) = record.timestamp_ms {
+            native = native.timestamp_ms(ms);
+        }
+        record
+            .headers
+            .iter()
+            .cloned()
+            .fold(native, |native, (name, value)| match value {
+                Some(value) => native.header(name, value),
+                None => native.null_header(name),
+            })
+    };
+    records.iter().map(convert).collect()
+}

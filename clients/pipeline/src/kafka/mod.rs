@@ -1,0 +1,172 @@
+//! Reads and writes the topics of any Kafka broker, through librdkafka.
+
+mod sink;
+mod source;
+
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+
+use bytes::Bytes;
+use rdkafka::ClientConfig;
+use rdkafka::message::{BorrowedMessage, Headers, Message};
+
+pub(crate) use self::sink::TopicSink;
+pub(crate) use self::source::{TopicSource, scan};
+use crate::config::Cluster;
+use crate::config::file::Mechanism;
+use crate::connect::read_secret;
+use crate::failure::{Failure, Outcome};
+use crate::record::Record;
+
+/// The guarantees rest on these settings, so `properties` may not change them.
+const RESERVED: [&str; 19] = [
+    "acks",
+    "request.required.acks",
+    "enable.idempotence",
+    "retries",
+    "message.send.max.retries",
+    "message.timeout.ms",
+    "delivery.timeout.ms",
+    "delivery.report.only.error",
+    "transactional.id",
+    "group.id",
+    "enable.auto.commit",
+    "auto.commit.enable",
+    "enable.auto.offset.store",
+    "auto.offset.reset",
+    "enable.partition.eof",
+    "bootstrap.servers",
+    "sasl.password",
+    "ssl.key.password",
+    "ssl.key.pem",
+];
+
+pub(crate) fn check_property(key: &str, value: &str) -> Result<(), String> {
+    if RESERVED.contains(&key.trim_start_matches("topic.")) {
+        return Err(format!(
+            "the pipeline sets `{key}` from the rest of the file; remove it"
+        ));
+    }
+    match ClientConfig::new().set(key, value).create_native_config() {
+        Err(rdkafka::error::KafkaError::ClientConfig(_, why, ..)) => Err(why),
+        Err(_) => Err(format!("`{key}` is not a setting of librdkafka")),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Whether a topic is among these names and patterns.
+pub(crate) fn matches(names: &[String], topic: &str) -> bool {
+    names.iter().any(|name| {
+        name == topic
+            || (name.starts_with('^')
+                && regex::Regex::new(name).is_ok_and(|name| name.is_match(topic)))
+    })
+}
+
+/// How to reach a cluster. The file's `properties` override `defaults`.
+fn client_config(
+    cluster: &Cluster,
+    directory: &Path,
+    defaults: &[(&str, &str)],
+) -> Outcome<ClientConfig> {
+    let settings = &cluster.settings;
+    let mut config = ClientConfig::new();
+    let protocol = match (&settings.sasl, &settings.tls) {
+        (None, None) => "plaintext",
+        (None, Some(_)) => "ssl",
+        (Some(_), None) => "sasl_plaintext",
+        (Some(_), Some(_)) => "sasl_ssl",
+    };
+    config
+        .set("bootstrap.servers", &settings.brokers)
+        .set("security.protocol", protocol)
+        .set("client.id", "felix-pipeline")
+        .set("reconnect.backoff.max.ms", "2000")
+        .set("socket.keepalive.enable", "true")
+        .set(
+            "topic.metadata.refresh.interval.ms",
+            crate::limits::REFRESH_INTERVAL.as_millis().to_string(),
+        )
+        .set("allow.auto.create.topics", "false");
+    if let Some(tls) = &settings.tls {
+        let files = [
+            ("ssl.ca.location", &tls.ca_file),
+            ("ssl.certificate.location", &tls.cert_file),
+            ("ssl.key.location", &tls.key_file),
+        ];
+        for (key, file) in files {
+            if let Some(file) = file {
+                config.set(key, directory.join(file).to_string_lossy());
+            }
+        }
+        if let Some(file) = &tls.key_password_file {
+            config.set("ssl.key.password", read_secret(&directory.join(file))?);
+        }
+    }
+    if let Some(sasl) = &settings.sasl {
+        let mechanism = match sasl.mechanism {
+            Mechanism::Plain => "PLAIN",
+            Mechanism::ScramSha256 => "SCRAM-SHA-256",
+            Mechanism::ScramSha512 => "SCRAM-SHA-512",
+        };
+        config
+            .set("sasl.mechanism", mechanism)
+            .set("sasl.username", &sasl.username);
+        config.set(
+            "sasl.password",
+            read_secret(&directory.join(&sasl.password_file))?,
+        );
+    }
+    config.extend(
+        defaults
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+    );
+    config.extend(settings.properties.clone());
+    Ok(config)
+}
+
+fn record_of(message: &BorrowedMessage<'_>) -> Record {
+    let mut record = Record {
+        offset: message.offset().unsigned_abs(),
+        timestamp_ms: message.timestamp().to_millis(),
+        key: message.key().map(Bytes::copy_from_slice),
+        value: message.payload().map(Bytes::copy_from_slice),
+        ..Record::default()
+    };
+    let Some(headers) = message.headers() else {
+        return record;
+    };
+    for index in 0..headers.count() {
+        // The library panics on a name that is not UTF-8, which the protocol forbids and brokers may let through.
+        match catch_unwind(AssertUnwindSafe(|| headers.get(index))) {
+            Ok(header) => record.headers.push((
+                header.key.to_owned().into(),
+                header.value.map(Bytes::copy_from_slice),
+            )),
+            Err(_) => record.flaw = Some("the name of a header is not UTF-8"),
+        }
+    }
+    record
+}
+
+fn unavailable(error: impl Display) -> Failure {
+    Failure::unavailable("kafka", error)
+}
+
+fn missing_topic(topic: &str, why: impl Display) -> Failure {
+    Failure::unavailable(
+        "no_such_topic",
+        format!("topic {topic} cannot be used: {why}"),
+    )
+}
+
+/// Runs a call of librdkafka that blocks.
+async fn blocking<T: Send + 'static>(
+    call: impl FnOnce() -> Outcome<T> + Send + 'static,
+) -> Outcome<T> {
+    tokio::task::spawn_blocking(call)
+        .await
+        .map_err(unavailable)?
+}

@@ -1,0 +1,36 @@
+//! The bounds and deadlines that no pipeline file changes.
+
+use std::time::Duration;
+
+/// A pipeline file or a secret.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
+/// One line of a file source.
+pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
+/// What a lane reads at once. A larger record comes alone.
+pub(crate) const READ_BYTES: usize = 2 << 20;
+/// The same bound for many small records.
+pub(crate) const READ_RECORDS: usize = 10_000;
+/// One append to a stream. It fits the batch limit of Kafka clients that read the stream.
+pub(crate) const APPEND_BYTES: usize = 900_000;
+/// The error message in a dead letter.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
+/// The parser of expressions is recursive, so their size is bounded.
+pub(crate) const EXPRESSION_BYTES_MAX: usize = 16 << 10;
+/// Enough for the deepest expression of that size. Only the part in use takes memory.
+pub(crate) const PARSER_STACK_BYTES: usize = 256 << 20;
+/// Evaluation is recursive too.
+pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
+/// How many lookups may depend on each other's results.
+pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
+/// A request to a broker or a webhook.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A send without an answer counts as blocked after this long.
+pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);
+/// The longest wait between attempts to reach a broker or a webhook that is down.
+pub(crate) const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How often lag is measured and the status is published.
+pub(crate) const STATUS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the status of a dead instance stays visible.
+pub(crate) const STATUS_TTL: Duration = Duration::from_secs(30);
+/// How often a pipeline looks for new shards and topics.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(30);

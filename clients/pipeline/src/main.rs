@@ -1,0 +1,5 @@
+//! Starts `felix-pipeline`.
+
+fn main() {
+    felix_pipeline::commands::main();
+}

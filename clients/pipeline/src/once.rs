@@ -1,0 +1,164 @@
+//! Appends to a shard so that no source record appears twice.
+//!
+//! Each record carries its source offset in a header, so the position is stored atomically with the output and the
+//! stream keeps its retention. All owners of a source partition write as one idempotent producer, so the broker accepts
+//! an append only at that producer's next sequence. If an earlier owner has written, or an attempt whose answer was
+//! lost, the append is refused and the writer reads what it missed.
+//!
+//! The header also names the *lineage*, a random id that the group stores with the partition's offset. A recreated topic
+//! or a reset group gets a new lineage, so its records are not taken for duplicates.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::BoxFuture;
+
+use crate::failure::{Failure, Outcome};
+use crate::record::Record;
+
+/// Holds `LINEAGE:DESTINATION:OFFSET`.
+pub const POSITION_HEADER: &str = "x-felix-position";
+/// How many offsets a search for a position goes back at a time.
+const STEP_BACK: u64 = 4096;
+/// Beyond this many missed offsets, searching from the end is quicker than catching up.
+const CATCH_UP_MAX: u64 = 16 * STEP_BACK;
+/// After this many refusals in a row, the lane waits before it tries again.
+const REFUSALS_MAX: u32 = 16;
+
+/// One shard of a stream.
+pub trait Log: Send + Sync {
+    /// The oldest offset, and the offset after the last committed record.
+    fn bounds(&self) -> BoxFuture<'_, Outcome<(u64, u64)>>;
+
+    /// The offset after the last record that the leader has taken, committed or not.
+    fn tail(&self) -> BoxFuture<'_, Outcome<u64>>;
+
+    /// Some committed records from an offset on, and the offset at which to go on. It may wait briefly for them.
+    fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>>;
+
+    /// Appends all the records if `sequence` is the producer's next, or if the shard does not know the producer.
+    /// Otherwise it appends none, and returns a sequence that the producer has reached.
+    fn append<'a>(
+        &'a self,
+        producer: &'a str,
+        sequence: u32,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Outcome<Option<u32>>>;
+}
+
+/// What one instance knows of a shard.
+#[derive(Default)]
+pub struct Writer {
+    /// The offsets that were read.
+    range: Option<(u64, u64)>,
+    /// The greatest source offset of each producer, among the records read or appended.
+    positions: BTreeMap<String, u64>,
+    /// Each producer's next sequence. Every record before it was appended by us or lies below the end of `range`.
+    sequences: BTreeMap<String, u32>,
+}
+
+impl Writer {
+    /// Appends those of the records that the shard does not have. `producer` names the lineage and the destination.
+    /// Cancel-safe.
+    pub async fn append(&mut self, log: &dyn Log, producer: &str, records: &[Record]) -> Outcome {
+        for _ in 0..REFUSALS_MAX {
+            let written = self.position(log, producer).await?;
+            let missing = records
+                .iter()
+                .filter(|record| written.is_none_or(|written| record.offset > written));
+            let missing: Vec<Record> = missing.map(|record| stamped(record, producer)).collect();
+            let Some(last) = missing.last() else {
+                return Ok(());
+            };
+            let sequence = self.sequences.get(producer).copied().unwrap_or(0);
+            let Some(reached) = log.append(producer, sequence, &missing).await? else {
+                self.positions.insert(producer.to_owned(), last.offset);
+                self.sequences
+                    .insert(producer.to_owned(), after(sequence, missing.len()));
+                return Ok(());
+            };
+            self.catch_up(log).await?;
+            self.sequences.insert(producer.to_owned(), reached);
+        }
+        Err(Failure::unavailable(
+            "contended",
+            "another instance keeps writing the same partition",
+        ))
+    }
+
+    /// Reads backwards until it finds a record of the producer. An instance reads no offset twice in this way.
+    async fn position(&mut self, log: &dyn Log, producer: &str) -> Outcome<Option<u64>> {
+        let (mut low, end) = match self.range {
+            Some(range) => range,
+            None => log.tail().await.map(|tail| (tail, tail))?,
+        };
+        self.range = Some((low, end));
+        while low > 0 && !self.positions.contains_key(producer) {
+            let (oldest, _) = log.bounds().await?;
+            let from = low.saturating_sub(STEP_BACK).max(oldest).min(low);
+            self.learn(log, from, low).await?;
+            low = if from <= oldest { 0 } else { from };
+            self.range = Some((low, end));
+        }
+        Ok(self.positions.get(producer).copied())
+    }
+
+    async fn catch_up(&mut self, log: &dyn Log) -> Outcome {
+        let tail = log.tail().await?;
+        match self.range {
+            Some((low, end)) if (end..=end + CATCH_UP_MAX).contains(&tail) => {
+                self.learn(log, end, tail).await?;
+                self.range = Some((low, tail));
+            }
+            Some(_) | None => self.forget(),
+        }
+        Ok(())
+    }
+
+    /// Reads a whole range before it believes any of it: a position is the greatest only once the rest is known.
+    async fn learn(&mut self, log: &dyn Log, mut from: u64, to: u64) -> Outcome {
+        let mut found = BTreeMap::new();
+        while from < to {
+            let (records, next) = log.read(from).await.inspect_err(|_| self.forget())?;
+            if next <= from {
+                self.forget();
+                return Err(Failure::unavailable(
+                    "not_committed",
+                    "the shard's newest records are not committed yet",
+                ));
+            }
+            for record in records.iter().filter(|record| record.offset < to) {
+                let position = record
+                    .header(POSITION_HEADER)
+                    .and_then(|position| position.rsplit_once(':'));
+                if let Some((producer, Ok(offset))) =
+                    position.map(|(producer, offset)| (producer, offset.parse::<u64>()))
+                {
+                    found.insert(producer.to_owned(), offset);
+                }
+            }
+            from = next;
+        }
+        for (producer, offset) in found {
+            let known = self.positions.entry(producer).or_default();
+            *known = offset.max(*known);
+        }
+        Ok(())
+    }
+
+    fn forget(&mut self) {
+        self.range = None;
+        self.positions.clear();
+    }
+}
+
+/// The sequence that follows a batch. As in Kafka, sequences count records and have 31 bits.
+pub fn after(sequence: u32, records: usize) -> u32 {
+    u32::try_from((u64::from(sequence) + records as u64) % (1 << 31)).unwrap_or(0)
+}
+
+fn stamped(record: &Record, producer: &str) -> Record {
+    let mut record = record.clone();
+    record.headers.retain(|(name, _)| name != POSITION_HEADER);
+    record.push_header(POSITION_HEADER, format!("{producer}:{}", record.offset));
+    record
+}

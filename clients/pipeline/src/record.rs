@@ -1,0 +1,85 @@
+//! Records and their places in a source.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+/// A record as it was read, or as it will be written.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Record {
+    /// Its offset in the source partition.
+    pub offset: u64,
+    /// Unix milliseconds.
+    pub timestamp_ms: Option<i64>,
+    /// An empty key differs from none.
+    pub key: Option<Bytes>,
+    /// `None` is a tombstone.
+    pub value: Option<Bytes>,
+    /// In order, with repeats and null values.
+    pub headers: Vec<(Bytes, Option<Bytes>)>,
+    /// Why the source could not read all of it. Such a record fails.
+    pub flaw: Option<&'static str>,
+}
+
+impl Record {
+    /// Its size in a batch, rounded up.
+    pub(crate) fn bytes(&self) -> usize {
+        let size = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
+        let headers = self.headers.iter();
+        let headers: usize = headers
+            .map(|(name, value)| name.len() + size(value) + 10)
+            .sum();
+        size(&self.key) + size(&self.value) + headers + 32
+    }
+
+    /// The last header with this name, if it is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.headers.iter().rfind(|(own, _)| own == name)?;
+        std::str::from_utf8(value.as_ref()?).ok()
+    }
+
+    pub(crate) fn push_header(&mut self, name: &str, value: impl Into<Bytes>) {
+        self.headers
+            .push((name.to_owned().into(), Some(value.into())));
+    }
+}
+
+/// A partition of a topic, a shard of a stream, or a file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Partition {
+    /// The topic, stream or file name.
+    pub topic: Arc<str>,
+    /// Counted from 0.
+    pub index: u32,
+}
+
+impl Partition {
+    /// Partition `index` of a topic.
+    pub fn new(topic: &str, index: u32) -> Self {
+        Self {
+            topic: topic.into(),
+            index,
+        }
+    }
+
+    /// The id of the record at this offset: `topic/partition/offset`.
+    pub fn record_id(&self, offset: u64) -> String {
+        format!("{self}/{offset}")
+    }
+}
+
+impl fmt::Display for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic, self.index)
+    }
+}
+
+/// What a consumer group stores for a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The next offset to read.
+    pub offset: u64,
+    /// Names one pass over the partition; see [`crate::once`]. Stored as the offset's metadata.
+    pub lineage: String,
+}

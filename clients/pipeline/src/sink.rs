@@ -1,0 +1,49 @@
+//! What the engine needs from the places that it writes to and looks things up in.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use crate::failure::Outcome;
+use crate::record::{Partition, Record};
+
+/// Takes the records of a destination, or dead letters.
+pub trait Sink: Send + Sync {
+    /// Writes records and gives one outcome for each.
+    fn send<'a>(&'a self, origin: &'a Origin, records: &'a [Record])
+    -> BoxFuture<'a, Vec<Outcome>>;
+
+    /// Whether the records of one call are written in order, and none succeeds behind one that must be sent again.
+    /// Other sinks get only records that may overtake each other.
+    fn keeps_order(&self) -> bool;
+
+    /// Discards what is queued, because a lane that queued it has lost its partition.
+    fn cancel(&self) {}
+}
+
+/// Where the records of a call were read.
+#[derive(Clone)]
+pub struct Origin {
+    /// Their source partition.
+    pub partition: Partition,
+    /// Empty unless the delivery is `effectively_once`; see [`crate::once`].
+    pub lineage: String,
+}
+
+/// A table that expressions read.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Table {
+    /// The entries of this cache.
+    Cache(String),
+    /// The counters of this cache.
+    Counter(String),
+}
+
+/// Answers `cache()` and `counter()`.
+pub trait Lookup: Send + Sync {
+    /// The value of each key. A counter's value is its decimal digits.
+    fn get<'a>(
+        &'a self,
+        table: &'a Table,
+        keys: &'a [String],
+    ) -> BoxFuture<'a, Outcome<Vec<Option<Bytes>>>>;
+}

@@ -1,0 +1,240 @@
+//! Decides which offsets may be committed: never one past a record that is still in work.
+//!
+//! A pure state machine. Each assigned partition has a window of the records that were read, with the number of
+//! destinations that each still owes. The first unfinished record is the watermark.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::record::{Partition, Position};
+
+/// The windows of all assigned partitions.
+pub struct Tracker {
+    rule: Rule,
+    in_flight_max: u64,
+    epoch: u64,
+    windows: BTreeMap<Partition, Window>,
+}
+
+/// When a record's offset may be committed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// As soon as it is read.
+    OnRead,
+    /// When it and every record before it are finished.
+    OnFinish,
+}
+
+/// One assignment of a partition. Reports under an earlier assignment are ignored.
+#[derive(Clone)]
+pub struct Ticket {
+    /// The partition.
+    pub partition: Partition,
+    epoch: u64,
+}
+
+/// A position to store. Hand it to [`Tracker::confirm`] once the group has it.
+pub struct Commit {
+    /// Whose position it is.
+    pub ticket: Ticket,
+    /// What to store.
+    pub position: Position,
+    /// How many of the assignment's records lie before it.
+    covers: u64,
+}
+
+/// How far an assigned partition has come.
+pub struct Progress {
+    /// The partition.
+    pub partition: Partition,
+    /// The offset after the last record read.
+    pub position: Option<u64>,
+    /// The offset that the group has.
+    pub committed: Option<u64>,
+    /// Unfinished records, counted once for each destination that they owe.
+    pub in_flight: u64,
+}
+
+/// Counts of records obey `finished ≤ read` and `confirmed ≤ read`.
+#[derive(Default)]
+struct Window {
+    epoch: u64,
+    /// Offset and destinations owed of each record from the watermark on.
+    open: VecDeque<(u64, u32)>,
+    finished: u64,
+    confirmed: u64,
+    position: Option<u64>,
+    lineage: String,
+    committed: Option<Position>,
+}
+
+impl Tracker {
+    /// A partition may have `in_flight_max` records read and not committed. That bounds the duplicates of a crash.
+    pub fn new(rule: Rule, in_flight_max: u64) -> Self {
+        Self {
+            rule,
+            in_flight_max,
+            epoch: 0,
+            windows: BTreeMap::new(),
+        }
+    }
+
+    /// Starts an empty window. Nothing is remembered from an earlier assignment.
+    pub fn assign(&mut self, partition: Partition) -> Ticket {
+        self.epoch += 1;
+        let epoch = self.epoch;
+        self.windows.insert(
+            partition.clone(),
+            Window {
+                epoch,
+                ..Window::default()
+            },
+        );
+        Ticket { partition, epoch }
+    }
+
+    /// Notes the position that the group had at the assignment.
+    pub fn resume(&mut self, ticket: &Ticket, committed: Position) {
+        if let Some(window) = self.window(ticket) {
+            window.position = Some(committed.offset);
+            window.lineage.clone_from(&committed.lineage);
+            window.committed = Some(committed);
+        }
+    }
+
+    /// Ends an assignment, and returns how much was still in flight.
+    pub fn remove(&mut self, partition: &Partition) -> u64 {
+        self.windows
+            .remove(partition)
+            .map_or(0, |window| window.in_flight())
+    }
+
+    /// How many more records may be read before the next commit.
+    pub fn room(&mut self, ticket: &Ticket) -> u64 {
+        let max = self.in_flight_max;
+        self.window(ticket).map_or(0, |window| {
+            max.saturating_sub(window.read() - window.confirmed)
+        })
+    }
+
+    /// Adds records that each owe this many destinations. Records are numbered in the order read; this returns the
+    /// number of the first.
+    pub fn admit(
+        &mut self,
+        ticket: &Ticket,
+        offsets: impl Iterator<Item = u64>,
+        destinations: u32,
+    ) -> u64 {
+        let Some(window) = self.window(ticket) else {
+            return 0;
+        };
+        let first = window.read();
+        for offset in offsets {
+            window.open.push_back((offset, destinations));
+            window.position = Some(offset + 1);
+        }
+        first
+    }
+
+    /// Notes that one destination is finished with these records. Returns `false` if the ticket is stale.
+    pub fn finish(&mut self, ticket: &Ticket, numbers: &[u64]) -> bool {
+        let Some(window) = self.window(ticket) else {
+            return false;
+        };
+        for number in numbers {
+            let place = number
+                .checked_sub(window.finished)
+                .and_then(|place| usize::try_from(place).ok());
+            let record = place.and_then(|place| window.open.get_mut(place));
+            assert!(
+                record.as_ref().is_some_and(|(_, owed)| *owed > 0),
+                "record {number} was finished too often"
+            );
+            if let Some((_, owed)) = record {
+                *owed -= 1;
+            }
+        }
+        while window.open.pop_front_if(|(_, owed)| *owed == 0).is_some() {
+            window.finished += 1;
+        }
+        true
+    }
+
+    /// Stores this lineage with every later commit.
+    pub fn set_lineage(&mut self, ticket: &Ticket, lineage: &str) {
+        if let Some(window) = self.window(ticket) {
+            lineage.clone_into(&mut window.lineage);
+        }
+    }
+
+    /// The positions that the group does not have yet.
+    pub fn due(&self) -> Vec<Commit> {
+        let due = |(partition, window): (&Partition, &Window)| {
+            let (position, covers) = window.due(self.rule)?;
+            let ticket = Ticket {
+                partition: partition.clone(),
+                epoch: window.epoch,
+            };
+            Some(Commit {
+                ticket,
+                position,
+                covers,
+            })
+        };
+        self.windows.iter().filter_map(due).collect()
+    }
+
+    /// Whether the group has the newest position that the rule allows.
+    pub fn is_committed(&mut self, ticket: &Ticket) -> bool {
+        let rule = self.rule;
+        self.window(ticket)
+            .is_some_and(|window| window.due(rule).is_none())
+    }
+
+    /// Notes that the group stored a position.
+    pub fn confirm(&mut self, commit: Commit) {
+        if let Some(window) = self.window(&commit.ticket) {
+            window.confirmed = commit.covers;
+            window.committed = Some(commit.position);
+        }
+    }
+
+    /// Every assigned partition, in order.
+    pub fn progress(&self) -> Vec<Progress> {
+        let progress = |(partition, window): (&Partition, &Window)| Progress {
+            partition: partition.clone(),
+            position: window.position,
+            committed: window.committed.as_ref().map(|position| position.offset),
+            in_flight: window.in_flight(),
+        };
+        self.windows.iter().map(progress).collect()
+    }
+
+    fn window(&mut self, ticket: &Ticket) -> Option<&mut Window> {
+        self.windows
+            .get_mut(&ticket.partition)
+            .filter(|window| window.epoch == ticket.epoch)
+    }
+}
+
+impl Window {
+    fn read(&self) -> u64 {
+        self.finished + self.open.len() as u64
+    }
+
+    fn in_flight(&self) -> u64 {
+        self.open.iter().map(|(_, owed)| u64::from(*owed)).sum()
+    }
+
+    fn due(&self, rule: Rule) -> Option<(Position, u64)> {
+        let (offset, covers) = match (rule, self.open.front()) {
+            (Rule::OnFinish, Some((watermark, _))) => (*watermark, self.finished),
+            (Rule::OnFinish, None) | (Rule::OnRead, _) => (self.position?, self.read()),
+        };
+        let position = Position {
+            offset,
+            lineage: self.lineage.clone(),
+        };
+        let is_stored = self.committed.as_ref() == Some(&position) && covers == self.confirmed;
+        (!is_stored).then_some((position, covers))
+    }
+}

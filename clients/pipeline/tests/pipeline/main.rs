@@ -1,0 +1,14 @@
+//! Tests of pipelines that need no broker. Those that need one are in `tests/pipeline` at the repository's root.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test's helpers may panic"
+)]
+
+mod files;
+mod migration;
+mod parsers;
+mod simulator;
+mod tracker;
+mod webhooks;

@@ -1,0 +1,70 @@
+//! The rule on private addresses, and signatures.
+
+use felix_pipeline::webhook::{Targets, Webhook, is_public, signature, signing_key};
+
+#[test]
+fn only_addresses_of_the_public_internet_are_public() {
+    let private = "0.0.0.0 10.1.2.3 100.64.0.1 127.0.0.1 169.254.1.1 172.16.0.1 172.31.255.255 192.168.0.1 198.18.0.1 224.0.0.1 \
+        255.255.255.255 :: ::1 fe80::1 fd00::1 ff02::1 ::ffff:10.0.0.1 ::10.0.0.1 64:ff9b::10.0.0.1 2002:7f00:1:: 2001:db8::1 2001::1";
+    for address in private.split(' ') {
+        assert!(!is_public(address.parse().unwrap()), "{address}");
+    }
+    for address in
+        "11.0.0.1 100.128.0.1 172.32.0.1 223.1.1.1 2600::1 ::ffff:11.0.0.1 64:ff9b::11.0.0.1"
+            .split(' ')
+    {
+        assert!(is_public(address.parse().unwrap()), "{address}");
+    }
+}
+
+#[test]
+fn a_loopback_url_is_refused_in_any_spelling_unless_allowed() {
+    for url in [
+        "http://127.0.0.1/",
+        "http://2130706433/",
+        "http://0x7f.1/",
+        "https://[::1]:8/",
+        "http://[::ffff:127.0.0.1]/",
+    ] {
+        assert_eq!(
+            Targets::Public.check(url).unwrap_err().code,
+            "private_address",
+            "{url}"
+        );
+        assert!(Targets::Any.check(url).is_ok());
+    }
+    assert_eq!(
+        Targets::Any.check("file:///tmp/x").unwrap_err().code,
+        "invalid_url"
+    );
+}
+
+#[tokio::test]
+async fn a_name_that_resolves_to_loopback_gets_no_connection() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    server.set_nonblocking(true).unwrap();
+    let url = format!("http://localhost:{}/", server.local_addr().unwrap().port());
+    let webhook = Webhook::new(&url, None, Targets::Public).unwrap();
+    assert_eq!(
+        webhook
+            .post("id", None, "{}".into())
+            .await
+            .unwrap_err()
+            .code,
+        "private_address"
+    );
+    assert!(server.accept().is_err());
+}
+
+/// The example of the Standard Webhooks libraries.
+#[test]
+fn a_signature_is_that_of_standard_webhooks() {
+    let key = signing_key("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").unwrap();
+    let signed = signature(
+        &key,
+        "msg_p5jXN8AQM9LWM0D4loKWxJek",
+        1_614_265_330,
+        br#"{"test": 2432232314}"#,
+    );
+    assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+}
