@@ -1,0 +1,213 @@
+"""Pipelines between Felix streams, caches and counters, and the webhook relay.
+
+    native.py BIN [PART_OF_NAME]
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import json
+import re
+import signal
+import sys
+import urllib.request
+
+from rig import SECONDS, Kafka, Pipeline, environment_of, tally, until, webhook
+
+# isort: split
+import harness
+import restartable
+import secure
+from harness import check
+from node import running, scratch
+from restartable import Machine
+
+ALL = range(900)
+
+
+def between_streams(machine: Machine, source: str, destinations: list[dict], **more: object) -> Pipeline:
+    return Pipeline(machine.node, source={"stream": source, "session_timeout": "6s"}, destinations=destinations, **more)
+
+
+def await_commit(pipeline: Pipeline, count: int) -> None:
+    def committed() -> int:
+        return sum(row["committed"] or 0 for row in json.loads(pipeline.command("status", "--json"))["partitions"])
+
+    until(lambda: committed() == count, f"a commit of {count} records")
+
+
+@check
+def effectively_once_survives_a_kill_a_frozen_instance_and_a_broker_crash(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source, copy = kafka.topic(), kafka.topic(2)
+    settings = {"delivery": "effectively_once", "commit_interval": "1h", "drain_timeout": "2s"}
+    with between_streams(machine, source, [{"stream": copy}], **settings) as pipeline:
+        first = pipeline.start()
+        kafka.numbered(source, ALL[:300])
+        until(lambda: first.metric("records_delivered_total") == 300)
+        first.kill()
+        second, third = pipeline.start(), pipeline.start()
+        until(lambda: second.lanes() and third.lanes(), "two owners")
+        second.process.send_signal(signal.SIGSTOP)
+        kafka.numbered(source, ALL[300:600])
+        until(lambda: len(kafka.read(copy)) >= 600, "the takeover")
+        second.process.send_signal(signal.SIGCONT)
+        until(lambda: "partitions lost" in second.log(), "the stale instance")
+        machine.restart(signal.SIGKILL)
+        kafka.numbered(source, ALL[600:])
+        until(lambda: len(kafka.read(copy)) >= len(ALL), "the rest")
+        second.stop()
+        third.stop()
+    result = tally(kafka.read(copy), set(ALL))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+    # A stream that holds commits could not be purged, and would have no retention.
+    machine.felixctl("stream", "purge", copy, "--yes")
+    assert kafka.read(copy) == []
+    # The broker still knows the producers' sequences, though their records are gone.
+    kafka.numbered(source, range(900, 930))
+    with between_streams(machine, source, [{"stream": copy}], name=pipeline.name, **settings) as again:
+        again.start()
+        until(lambda: {json.loads(record.value())["n"] for record in kafka.read(copy)} >= set(range(900, 930)))
+
+
+@check
+def effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source, copy = kafka.topic(), kafka.topic(2)
+    file = {
+        "kafka": {"main": {"brokers": kafka.bootstrap}},
+        "source": {"topic": source, "session_timeout": "6s"},
+        "destinations": [{"stream": copy}],
+    }
+    kafka.numbered(source, ALL)
+    with Pipeline(machine.node, delivery="effectively_once", commit_interval="1h", **file) as pipeline:
+        for _ in range(2):
+            instance = pipeline.start()
+            until(lambda instance=instance: instance.metric("records_delivered_total") >= 600)
+            instance.kill()
+        pipeline.edit(commit_interval="200ms")
+        instance = pipeline.start()
+        await_commit(pipeline, len(ALL))
+        instance.stop()
+        result = tally(kafka.read(copy), set(ALL))
+        assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+        pipeline.edit(source={"topic": source, "group": "another"})
+        pipeline.start()
+        await_commit(pipeline, len(ALL))
+    assert len(kafka.read(copy)) == 2 * len(ALL)
+
+
+@check
+def a_stream_is_mirrored_whole_and_a_record_over_the_limit_can_be_replayed(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source, copy, dead = kafka.topic(1), kafka.topic(1, **{"max.message.bytes": "4000"}), kafka.topic(1)
+    headers = [("a", b"1"), ("a", b"\xff"), ("null", None)]
+    large = json.dumps({"n": 1, "padding": "x" * 9000})
+    kafka.produce(source, [{"key": "k", "value": None, "headers": headers}, {"value": large}, {"value": b"\xfe"}])
+    with between_streams(machine, source, [{"stream": copy}], dead_letters={"stream": dead}) as pipeline:
+        pipeline.start()
+        await_commit(pipeline, 3)
+        assert json.loads(pipeline.command("dlq", "peek"))["record"]["value"] == large
+        pipeline.edit(destinations=[{"stream": copy, "remove": ["padding"]}])
+        assert "replayed" in pipeline.command("dlq", "replay", "--all")
+        assert pipeline.command("dlq", "replay", "--all") == ""
+    arrived = [(record.key(), record.value(), record.headers()) for record in kafka.read(copy)]
+    assert arrived == [(b"k", None, headers), (None, b"\xfe", None), (None, b'{"n":1}', None)]
+
+
+@check
+def caches_and_counters_are_written_and_looked_up(machine: Machine) -> None:
+    kafka, node = Kafka(machine.node.kafka_bootstrap), machine.node
+    source, copy, cache, counts = kafka.topic(), kafka.topic(1), node.create_cache(), node.create_cache()
+    kafka.numbered(source, ALL[:120])
+    kafka.produce(source, [{"key": "k0", "value": None, "partition": 0}])
+    with between_streams(machine, source, [{"cache": cache}, {"counter": counts, "value": "2"}]) as pipeline:
+        pipeline.start()
+        await_commit(pipeline, 121)
+    select = {"key": "key", "last": f"cache('{cache}', key)", "count": f"counter('{counts}', key)"}
+    with between_streams(machine, source, [{"stream": copy, "select": select, "tombstones": "drop"}]) as pipeline:
+        pipeline.start()
+        await_commit(pipeline, 121)
+    found = {value["key"]: value for value in (json.loads(record.value()) for record in kafka.read(copy))}
+    assert found["k0"] == {"key": "k0", "last": None, "count": 20}
+    assert found["k5"] == {"key": "k5", "last": {"n": 113}, "count": 20}
+
+
+@check
+def a_halted_partition_shows_in_the_status_cache_until_its_record_is_skipped(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source, copy = kafka.topic(), kafka.topic()
+    status = {"status_cache": machine.node.create_cache()}
+    kafka.numbered(source, ALL[:90], poison=(31,))
+    with between_streams(machine, source, [{"stream": copy, "filter": "value.n >= 0"}], felix=status) as pipeline:
+        instance = pipeline.start()
+        await_commit(pipeline, 70)
+        until(lambda: f"blocked at {source}/1/10" in pipeline.command("status"), "the status")
+        pipeline.command("skip", more=(f"{source}/1/11", "--admin", instance.admin), code=1)
+        pipeline.command("skip", more=(f"{source}/1/10", "--admin", instance.admin))
+        await_commit(pipeline, 90)
+        assert instance.metric("dropped_total") == 1
+    assert tally(kafka.read(copy), set(ALL[:90]) - {31}).lost == 0
+
+
+@check
+def a_missing_topic_stream_or_cache_stops_the_start(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source, clusters = kafka.topic(), {"main": {"brokers": kafka.bootstrap}}
+    for kind in ("topic", "stream", "cache"):
+        with between_streams(machine, source, [{kind: "absent"}], kafka=clusters) as pipeline:
+            assert "absent" in pipeline.command("check", "--connect", code=1)
+
+
+@check
+def a_topic_is_written_and_read_with_tls_and_sasl(_: Machine) -> None:
+    with secure.start() as listener, Pipeline() as pipeline:
+        sasl = {"mechanism": "PLAIN", "username": listener.tenant, "password_file": "password"}
+        cluster = {"brokers": listener.kafka_bootstrap, "tls": {"ca_file": listener.ca}, "sasl": sasl}
+        (pipeline.directory / "password").write_text(listener.token + "\r\n")
+        (pipeline.directory / "in").write_text("hello\n")
+        pipeline.edit(kafka={"main": cluster}, source={"file": "in"}, destinations=[{"topic": "orders"}])
+        pipeline.command("run")
+        pipeline.edit(source={"topic": "orders"}, destinations=[{"file": "out"}])
+        instance = pipeline.start()
+        until(lambda: (pipeline.directory / "out").read_text() == "hello\n")
+        assert listener.token[:40] not in instance.log()
+
+
+@check
+def the_relay_stores_then_delivers_to_each_endpoint_on_its_own(machine: Machine) -> None:
+    stream, secret, statuses = machine.node.create_stream(), b"0123456789abcdef01234567", [500]
+    with (
+        scratch() as directory,
+        webhook(lambda _: 200) as (good_url, good),
+        webhook(lambda _: statuses[0]) as (bad_url, bad),
+    ):
+        (directory / "secret").write_bytes(b"whsec_" + base64.b64encode(secret))
+        urls = {"good": good_url, "bad": bad_url}
+        endpoints = [{"name": n, "url": url, "secret_file": "secret", "allow_private": True} for n, url in urls.items()]
+        settings = {"listen": "127.0.0.1:0", "stream": stream, "attempts": 3, "backoff": "50ms", "endpoints": endpoints}
+        (directory / "relay.yaml").write_text(json.dumps(settings))
+        (directory / "examples").mkdir()
+        command = ["examples/webhook-relay", str(directory / "relay.yaml")]
+        with running(directory, command, environment_of(machine.node)) as relay:
+            until(lambda: "listening" in relay.log.read_text() or relay.poll() is not None)
+            assert relay.poll() is None, relay.log.read_text()
+            address = re.search(r"listening on (\S+)", relay.log.read_text())[1]
+            with urllib.request.urlopen(f"http://{address}/", b"paid", timeout=SECONDS) as answer:
+                assert answer.status == 202
+                assert len(Kafka(machine.node.kafka_bootstrap).read(stream)) == 1
+            until(lambda: "http_500" in machine.felixctl("group", "dead-letters", "ls", stream, "bad"))
+            assert len(bad) == 3
+            statuses[0] = 200
+            machine.felixctl("group", "dead-letters", "redrive", stream, "bad")
+            until(lambda: len(bad) == 4 and good)
+    ((headers, body, _),) = good
+    signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.paid".encode()
+    assert headers["webhook-signature"] == "v1," + base64.b64encode(hmac.digest(secret, signed, hashlib.sha256)).decode()
+    assert (body, bad[3][0]["webhook-id"]) == (b"paid", headers["webhook-id"])
+
+
+if __name__ == "__main__":
+    sys.exit(harness.main(restartable.start))

@@ -1,0 +1,275 @@
+"""Stops brokers and instances under running pipelines, and counts loss, duplicates and order.
+
+    production.py BIN [PART_OF_NAME] [--felix | --apache]
+
+Every check runs against Felix's Kafka listener and against Apache Kafka, or against the one that is named.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from rig import Kafka, Pipeline, tally, until, webhook
+
+# isort: split
+import apache
+import harness
+import jvm
+import restartable
+from harness import check
+
+IN_FLIGHT = 50
+ALL = range(900)
+
+
+@dataclass
+class Brokers:
+    near: Kafka
+    far: Kafka
+    far_is_down: Callable[[], contextlib.AbstractContextManager]
+    # Stands in for `near` while `far` is down, if both are one broker.
+    spare: Kafka | None = None
+
+    def apart(self) -> Brokers:
+        return Brokers(self.spare or self.near, self.far, self.far_is_down)
+
+    def pipeline(self, source: str, destinations: list[dict], **more: object) -> Pipeline:
+        file = {
+            "kafka": {"near": {"brokers": self.near.bootstrap}, "far": {"brokers": self.far.bootstrap}},
+            "source": {"topic": source, "cluster": "near", "session_timeout": "6s"},
+            "destinations": destinations,
+            "max_in_flight": IN_FLIGHT,
+        }
+        return Pipeline(**file | more)
+
+    def await_commit(self, pipeline: Pipeline, source: str, count: int) -> None:
+        until(lambda: sum(self.near.committed(pipeline.name, source)) == count, f"a commit of {count} records")
+
+
+def on(cluster: str, topic: str, **more: object) -> dict:
+    return {"cluster": cluster, "topic": topic, **more}
+
+
+@check
+def a_stopped_destination_holds_the_commit_and_loses_nothing(brokers: Brokers) -> None:
+    brokers = brokers.apart()
+    source, copy, dead = brokers.near.topic(), brokers.far.topic(), brokers.near.topic()
+    settings = {"delivery": "ordered_at_least_once", "dead_letters": on("near", dead)}
+    with brokers.pipeline(source, [on("far", copy)], **settings) as pipeline:
+        instance = pipeline.start()
+        brokers.near.numbered(source, ALL[:300])
+        brokers.await_commit(pipeline, source, 300)
+        with brokers.far_is_down():
+            brokers.near.numbered(source, ALL[300:])
+            until(lambda: instance.metric("lane_blocked") == 3, "the alarm")
+            until(lambda: instance.metric("committed_lag") == 600, "the lag")
+            assert instance.metric("in_flight") <= 3 * IN_FLIGHT
+            assert brokers.near.committed(pipeline.name, source) == [100] * 3
+            assert f"blocked at {source}/0/100" in pipeline.command("status", more=("--admin", instance.admin))
+        brokers.await_commit(pipeline, source, len(ALL))
+        assert instance.metric("records_delivered_total") == len(ALL)
+    result = tally(brokers.far.read(copy), set(ALL))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+    assert brokers.near.read(dead) == []
+
+
+@check
+def a_kill_between_delivery_and_commit_repeats_only_what_was_in_flight(brokers: Brokers) -> None:
+    source, copy = brokers.near.topic(), brokers.near.topic()
+    with brokers.pipeline(source, [on("near", copy)], commit_interval="1h") as pipeline:
+        instance = pipeline.start()
+        brokers.near.numbered(source, ALL[:120])
+        until(lambda: instance.metric("records_delivered_total") == 120)
+        instance.kill()
+        assert brokers.near.committed(pipeline.name, source) == [0] * 3
+        brokers.near.numbered(source, ALL[120:])
+        pipeline.edit(commit_interval="200ms")
+        pipeline.start()
+        brokers.await_commit(pipeline, source, len(ALL))
+    result = tally(brokers.near.read(copy), set(ALL))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 120, 0)
+
+
+@check
+def unreachable_dead_letters_block_their_partition_and_drop_nothing(brokers: Brokers) -> None:
+    brokers = brokers.apart()
+    source, copy, dead = brokers.near.topic(), brokers.near.topic(), brokers.far.topic()
+    poison = (0, 60, 117)
+    destination = on("near", copy, filter="value.n >= 0")
+    with brokers.pipeline(source, [destination], dead_letters=on("far", dead), retry={"attempts": 1}) as pipeline:
+        instance = pipeline.start()
+        with brokers.far_is_down():
+            brokers.near.numbered(source, ALL[:120], poison)
+            until(lambda: [blocked["destination"] for blocked in instance.blocked()] == ["dead_letters"], "the alarm")
+            until(lambda: brokers.near.committed(pipeline.name, source) == [0, 40, 40], "the other partitions")
+        brokers.await_commit(pipeline, source, 120)
+        assert instance.metric("dlq_total") == 3
+        listed = pipeline.command("dlq", "ls").splitlines()
+        assert sorted(line.split()[0] for line in listed) == [f"{source}/0/{n // 3}" for n in poison]
+    letters = brokers.far.read(dead)
+    assert sorted((letter.key(), letter.value()) for letter in letters) == sorted(
+        (f"k{n % 12}".encode(), b"poison") for n in poison
+    )
+    assert all(dict(letter.headers())["x-felix-error-kind"] == b"invalid_json" for letter in letters)
+    result = tally(brokers.near.read(copy), set(ALL[:120]) - set(poison))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+
+
+@check
+def a_rolling_restart_of_three_instances_repeats_nothing(brokers: Brokers) -> None:
+    """A partition that comes back to an instance resumes at the group's offset, or records would be repeated."""
+    source, copy = brokers.near.topic(), brokers.near.topic()
+    with brokers.pipeline(source, [on("near", copy)], commit_interval="1h", max_in_flight=1000) as pipeline:
+        running, sent = [], 0
+        for step in range(6):
+            if step >= 3:
+                running.pop(0).stop()
+            running.append(pipeline.start())
+            brokers.near.numbered(source, ALL[sent : sent + 150])
+            sent += 150
+            shares = {1: [3], 2: [1, 2], 3: [1, 1, 1]}[len(running)]
+            until(lambda shares=shares: sorted(len(one.lanes()) for one in running) == shares, "a balance")
+        until(lambda: sum(lane["position"] or 0 for one in running for lane in one.lanes()) == len(ALL))
+        for instance in running:
+            instance.stop()
+        logs = "".join(instance.log() for instance in pipeline.instances)
+        assert "partitions lost" not in logs
+        # Each of the twelve starts and stops takes partitions from an instance at most twice.
+        assert logs.count("partitions revoked") <= 2 * 12
+        assert sum(brokers.near.committed(pipeline.name, source)) == len(ALL)
+    result = tally(brokers.near.read(copy), set(ALL))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+
+
+@check
+def a_restart_goes_on_from_the_committed_offsets(brokers: Brokers) -> None:
+    source, copy = brokers.near.topic(), brokers.near.topic()
+    brokers.near.numbered(source, ALL[:30])
+    latest = {"topic": source, "cluster": "near", "start": "latest"}
+    with brokers.pipeline(source, [on("near", copy)], max_in_flight=5) as pipeline:
+        pipeline.edit(source=latest)
+        pipeline.start().stop()
+        brokers.near.numbered(source, ALL[30:])
+        instance = pipeline.start()
+        until(lambda: instance.metric("records_delivered_total") > 0)
+        instance.stop()
+        assert sum(brokers.near.committed(pipeline.name, source)) == 30 + len(brokers.near.read(copy))
+        pipeline.start()
+        brokers.await_commit(pipeline, source, len(ALL))
+    result = tally(brokers.near.read(copy), set(ALL[30:]))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+
+
+@check
+def at_most_once_repeats_nothing_after_a_kill(brokers: Brokers) -> None:
+    source, copy = brokers.near.topic(), brokers.near.topic()
+    brokers.near.numbered(source, ALL)
+    with brokers.pipeline(source, [on("near", copy)], delivery="at_most_once", max_in_flight=5) as pipeline:
+        instance = pipeline.start()
+        until(lambda: instance.metric("records_delivered_total") > 0)
+        instance.kill()
+        instance = pipeline.start()
+        brokers.await_commit(pipeline, source, len(ALL))
+        instance.stop()
+    result = tally(brokers.near.read(copy), set(ALL))
+    assert result.duplicates == 0
+    assert result.lost <= 3 * 5
+
+
+@check
+def a_mirror_changes_no_byte_and_partitions_as_kafka_producers_do(brokers: Brokers) -> None:
+    source, copy = brokers.near.topic(5), brokers.far.topic(5)
+    headers = [("a", b"1"), ("a", b"2"), ("binary", bytes(range(256))), ("null", None), ("empty", b"")]
+    records = [{"key": f"user-{n}", "value": b"\xff not JSON", "timestamp": 1_700_000_000_000 + n} for n in range(40)]
+    records += [{"key": "gone", "value": None, "headers": headers}, {"key": b"\0\xfe", "value": b""}]
+    records += [{"key": "large", "value": bytes(1_040_000)}]
+    brokers.near.produce(source, records)
+    with brokers.pipeline(source, [on("far", copy)]) as pipeline:
+        pipeline.start()
+        brokers.await_commit(pipeline, source, len(records))
+
+    def contents(kafka: Kafka, topic: str) -> dict:
+        return {(m.partition(), m.offset()): (m.key(), m.value(), m.headers(), m.timestamp()) for m in kafka.read(topic)}
+
+    assert contents(brokers.far, copy) == contents(brokers.near, source)
+
+
+@check
+def a_record_that_the_topic_refuses_is_the_only_dead_letter(brokers: Brokers) -> None:
+    source, copy = brokers.near.topic(), brokers.near.topic(1, **{"max.message.bytes": "4000"})
+    brokers.near.numbered(source, ALL[:150])
+    brokers.near.produce(source, [{"value": bytes(20_000), "partition": 0}])
+    brokers.near.numbered(source, ALL[150:300])
+    dead = on("near", f"{source}-dead", create=True)
+    with brokers.pipeline(source, [on("near", copy)], dead_letters=dead, max_in_flight=1000) as pipeline:
+        pipeline.start()
+        brokers.await_commit(pipeline, source, 301)
+        (line,) = pipeline.command("dlq", "ls").splitlines()
+        assert line.startswith(f"{source}/0/50")
+        assert "too_large" in line
+        pipeline.command("dlq", "drop", more=(f"{source}/0/50",))
+        assert pipeline.command("dlq", "ls") == ""
+    result = tally(brokers.near.read(copy), set(ALL[:300]))
+    assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
+
+
+@check
+def a_retry_holds_the_commit_and_repeats_no_other_destination(brokers: Brokers) -> None:
+    source, first, third = (brokers.near.topic(1) for _ in range(3))
+    brokers.near.produce(source, [{"key": "k", "value": f'{{"n":{n}}}'} for n in range(3)])
+    refused = {b'{"n":1}'}
+    with webhook(lambda body: 500 if body in refused else 200) as (url, requests):
+        destinations = [on("near", first), {"url": url, "allow_private": True}, on("near", third)]
+        with brokers.pipeline(source, destinations, retry={"backoff_max": "200ms"}) as pipeline:
+            pipeline.start()
+            until(lambda: len(requests) > 4, "retries")
+            brokers.await_commit(pipeline, source, 1)
+            refused.clear()
+            brokers.await_commit(pipeline, source, 3)
+    assert [body for _, body, status in requests if status == 200] == [b'{"n":0}', b'{"n":1}', b'{"n":2}']
+    assert len(brokers.near.read(first)) == len(brokers.near.read(third)) == 3
+
+
+@contextlib.contextmanager
+def felix() -> Iterator[Brokers]:
+    with restartable.start() as near, restartable.start() as far:
+        kafkas = (Kafka(machine.node.kafka_bootstrap) for machine in (near, far))
+        yield Brokers(*kafkas, lambda: far.down(signal.SIGKILL))
+
+
+@contextlib.contextmanager
+def apache_kafka() -> Iterator[Brokers]:
+    """A JVM starts slowly, so one plays both sides, and is frozen while Felix holds the source."""
+    with restartable.start() as other, apache.start() as broker:
+        kafka = Kafka(broker.kafka_bootstrap)
+        yield Brokers(kafka, kafka, frozen_jvm, Kafka(other.node.kafka_bootstrap))
+
+
+@contextlib.contextmanager
+def frozen_jvm() -> Iterator[None]:
+    pid = int(subprocess.check_output(["pgrep", "-P", str(os.getpid()), "-x", "java"]))
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def main() -> int:
+    kinds = {"--felix": felix, "--apache": apache_kafka}
+    chosen = [word for word in sys.argv if word in kinds] or list(kinds)
+    sys.argv = [word for word in sys.argv if word not in kinds]
+    if "--apache" in chosen and not jvm.is_there():
+        print("SKIPPED: Apache Kafka is not installed")
+        chosen.remove("--apache")
+    return max((harness.main(kinds[kind]) for kind in chosen), default=0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,233 @@
+"""What the pipeline tests share: brokers, instances, webhooks, and a count of what arrived."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import pathlib
+import re
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "kafka"))
+
+import harness  # noqa: F401 (makes `node` importable)
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from node import Node, running, scratch
+
+SECONDS = 100
+NAMES = itertools.count()
+QUIET = {"log_level": 0}
+
+
+def until(attempt: Callable, what: str = "", seconds: float = SECONDS):
+    deadline = time.monotonic() + seconds
+    while not (result := attempt()):
+        assert time.monotonic() < deadline, f"never happened: {what}"
+        time.sleep(0.2)
+    return result
+
+
+@dataclass
+class Kafka:
+    """Any Kafka broker, as its clients see it."""
+
+    bootstrap: str
+    replicas: int = 1
+
+    def topic(self, partitions: int = 3, name: str = "", **config: str) -> str:
+        name = name or f"topic{next(NAMES)}"
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, **QUIET})
+        admin.create_topics([NewTopic(name, partitions, self.replicas, config=config)])[name].result(SECONDS)
+        until(lambda: self.partitions(name))
+        return name
+
+    def partitions(self, topic: str) -> list[int]:
+        admin = AdminClient({"bootstrap.servers": self.bootstrap, **QUIET})
+        return sorted(admin.list_topics(timeout=SECONDS).topics.get(topic, NoTopic).partitions)
+
+    def produce(self, topic: str, records: list[dict]) -> None:
+        settings = {"partitioner": "murmur2_random", "enable.idempotence": True, "message.max.bytes": 10**7}
+        producer, errors = Producer({"bootstrap.servers": self.bootstrap, **settings, **QUIET}), []
+        for record in records:
+            producer.produce(topic, on_delivery=lambda error, _: errors.append(error), **record)
+        assert producer.flush(SECONDS) == 0
+        assert not any(errors), set(errors)
+
+    def numbered(self, topic: str, numbers: range, poison: tuple[int, ...] = ()) -> None:
+        """Records that carry their number. Each key stays in one of three partitions."""
+        values = {n: b"poison" if n in poison else json.dumps({"n": n}) for n in numbers}
+        self.produce(topic, [{"key": f"k{n % 12}", "value": value, "partition": n % 3} for n, value in values.items()])
+
+    @contextlib.contextmanager
+    def consumer(self, group: str) -> Iterator[Consumer]:
+        settings = {"group.id": group, "enable.auto.commit": False, "enable.partition.eof": True}
+        settings |= {"bootstrap.servers": self.bootstrap, "fetch.wait.max.ms": 10, **QUIET}
+        with contextlib.closing(Consumer(settings)) as consumer:
+            yield consumer
+
+    def read(self, topic: str) -> list[Message]:
+        unread, records = set(self.partitions(topic)), []
+        with self.consumer("reader") as consumer:
+            consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unread])
+            while unread:
+                message = consumer.poll(SECONDS)
+                assert message is not None
+                if not message.error():
+                    records.append(message)
+                elif message.error().code() == KafkaError._PARTITION_EOF:
+                    unread.discard(message.partition())
+        return records
+
+    def committed(self, group: str, topic: str) -> list[int]:
+        with self.consumer(group) as consumer:
+            asked = [TopicPartition(topic, index) for index in self.partitions(topic)]
+            return [max(found.offset, 0) for found in consumer.committed(asked, SECONDS)]
+
+
+class NoTopic:
+    partitions = ()
+
+
+@dataclass
+class Tally:
+    lost: int
+    duplicates: int
+    reordered: int
+
+
+def tally(records: list[Message], wanted: set[int]) -> Tally:
+    """Counts loss, duplicates, and first copies that came behind a later record of their source partition."""
+    copies, newest, reordered = Counter(), {}, 0
+    for record in records:
+        number = json.loads(record.value())["n"]
+        assert number in wanted, f"{number} should not have arrived"
+        copies[number] += 1
+        if copies[number] == 1:
+            lane = (number % 3, record.partition())
+            reordered += number < newest.get(lane, -1)
+            newest[lane] = max(number, newest.get(lane, -1))
+    result = Tally(len(wanted - set(copies)), len(records) - len(copies), reordered)
+    print(f"        {len(wanted)} records: {result}", flush=True)
+    return result
+
+
+class Pipeline(contextlib.ExitStack):
+    """A pipeline file and its running instances."""
+
+    def __init__(self, node: Node | None = None, **file: object) -> None:
+        super().__init__()
+        self.name = f"pipeline{next(NAMES)}"
+        self.directory = self.enter_context(scratch())
+        self.file = self.directory / "pipeline.yaml"
+        self.settings = {"name": self.name, "commit_interval": "200ms", "admin": {"listen": "127.0.0.1:0"}}
+        self.environment = environment_of(node) if node else {}
+        self.instances: list[Instance] = []
+        self.edit(**file)
+
+    def edit(self, **file: object) -> None:
+        self.settings |= file
+        self.file.write_text(json.dumps(self.settings, indent=1))
+
+    def start(self) -> Instance:
+        directory = self.enter_context(scratch())
+        command = ["felix-pipeline", "run", str(self.file)]
+        self.instances.append(Instance(self.enter_context(running(directory, command, self.environment))))
+        return self.instances[-1]
+
+    def command(self, *words: str, more: tuple[str, ...] = (), code: int = 0) -> str:
+        command = [f"{sys.argv[1]}/felix-pipeline", *words, self.file, *more]
+        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=SECONDS)
+        assert done.returncode == code, done
+        return done.stdout if code == 0 else done.stdout + done.stderr
+
+    def __exit__(self, *error: object) -> bool:
+        if error[0]:
+            for instance in self.instances:
+                print(instance.log()[-3000:])
+        for instance in self.instances:
+            instance.process.kill()
+        return super().__exit__(*error)
+
+
+class Instance:
+    def __init__(self, process: subprocess.Popen) -> None:
+        self.process = process
+        until(lambda: '"started"' in self.log() or process.poll() is not None, "the start")
+        assert process.poll() is None, self.log()
+        self.admin = re.search(r'"address":"([^"]+)"', self.log())[1]
+
+    def log(self) -> str:
+        return self.process.log.read_text(errors="replace")
+
+    def get(self, path: str) -> str:
+        with urllib.request.urlopen(f"http://{self.admin}/{path}", timeout=SECONDS) as answer:
+            return answer.read().decode()
+
+    def metric(self, name: str) -> float:
+        found = re.findall(rf"^felix_pipeline_{re.escape(name)}(?:{{.*}})? (\S+)$", self.get("metrics"), re.M)
+        return sum(map(float, found))
+
+    def lanes(self) -> list[dict]:
+        return json.loads(self.get("status"))["partitions"]
+
+    def blocked(self) -> list[dict]:
+        return [blocked for lane in self.lanes() for blocked in lane["blocked"]]
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def stop(self) -> None:
+        self.process.send_signal(signal.SIGTERM)
+        assert self.process.wait(SECONDS) == 0
+
+
+def environment_of(node: Node) -> dict[str, str]:
+    return {
+        "FELIX_BROKERS": ",".join(node.brokers),
+        "FELIX_AUTH_TENANT": node.tenant,
+        "FELIX_AUTH_TOKEN": node.token,
+        "FELIX_CA_FILE": node.ca_file,
+        "FELIX_SERVER_NAME": node.server_name,
+    }
+
+
+@contextlib.contextmanager
+def webhook(answer: Callable[[bytes], int]) -> Iterator[tuple[str, list[tuple[dict, bytes, int]]]]:
+    """A loopback endpoint. Gives its URL and each request's headers, body and status."""
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers.get("content-length", 0)))
+            status = answer(body)
+            requests.append((dict(self.headers), body, status))
+            with contextlib.suppress(OSError):
+                self.send_response(status)
+                self.send_header("content-length", "0")
+                self.end_headers()
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    class Server(ThreadingHTTPServer):
+        request_queue_size = socket.SOMAXCONN
+
+    with Server(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}/", requests
+        finally:
+            server.shutdown()
