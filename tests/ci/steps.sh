@@ -47,6 +47,9 @@ step kafka-interop      full  clients  10 'programs python kafka' "$python" test
 step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"
 step kafka-connect      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/connect.py "$bin"
 step kafka-segments     full  clients  10 'programs python kafka' "$python" tests/kafka/dump_log_segments.py "$bin"
+step pipeline-native    full  web      15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
+step pipeline-brokers   full  web      20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
+step pipeline-failover  full  web      10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
 step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
@@ -74,6 +77,7 @@ step long-outage        long  first    70 'programs cluster' python3 tests/clust
 step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
+step long-pipeline-sim  long  first    40 programs env FELIX_PIPELINE_SEEDS=200 cargo test --workspace --test pipeline simulator
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
 
