@@ -165,6 +165,17 @@ impl Place {
         member: u64,
     ) -> Result<Option<Identity>, PlaceRefused> {
         let Some(format) = self.read::<Format>(MEMBER)? else {
+            // That file is written only later, so this member has voted before.
+            if self
+                .disk
+                .open_read_only(&self.file(super::records::APPLIED))
+                .is_ok()
+            {
+                return Err(PlaceRefused::Unreadable {
+                    file: self.file(MEMBER),
+                    why: "it is missing; put it back, or replace this member with one that has an empty directory".into(),
+                });
+            }
             return Ok(None);
         };
         let dir = self.root.clone();

@@ -128,6 +128,28 @@ fn a_member_whose_disk_forgot_is_refused_at_every_start_and_not_only_at_the_firs
 }
 
 #[test]
+fn a_member_that_lost_only_its_identity_file_is_refused_and_keeps_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    append(&alone(Arc::new(RealDisk), dir.path()), 0, &["a"]);
+    let (file, aside) = (
+        dir.path().join(RAFT).join("member.json"),
+        dir.path().join("aside"),
+    );
+    std::fs::rename(&file, &aside).unwrap();
+    let start = RaftLedger::open_in(
+        Arc::new(RealDisk),
+        dir.path(),
+        None,
+        options(1, BTreeMap::new(), false),
+        None,
+    );
+    let refused = start.unwrap_err().to_string();
+    assert!(refused.contains("member.json: it is missing"), "{refused}");
+    std::fs::rename(&aside, &file).unwrap();
+    append(&alone(Arc::new(RealDisk), dir.path()), 1, &["b"]);
+}
+
+#[test]
 fn a_stopped_member_claims_no_leadership_and_confirms_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let ledger = alone(Arc::new(RealDisk), dir.path());
