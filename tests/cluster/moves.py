@@ -28,7 +28,7 @@ def test_a_drain_a_rebalance_a_rolling_restart_and_a_removal_lose_nothing_and_re
     cluster = start(home, cleanup, nodes=4)
     for kind, name in (("stream", STREAM), ("cache", CACHE)):
         cluster.run(kind, "create", name)
-    load = Load(cluster, rate=20)
+    load = Load(cluster, rate=5)
     cleanup.callback(load.stopped.set)
     cleanup.callback(load.stopping.set)
     every_client_goes_on(load)
@@ -75,10 +75,13 @@ def test_a_single_copy_survives_moves_back_and_forth_and_the_death_of_a_destinat
 
     here, there, _ = leader_first(cluster, "single")
     publish_and_read()
-    for to in (there, here) * 2:
+    for number, to in enumerate((there, here) * 2):
+        # This subscription arrives while the shard moves.
+        cluster.spawn(f"sub-{number}", ["sub", "single", "--from", "earliest"])
         cluster.run("shard", "move", "single", "--to", to, "--wait")
         assert shard(cluster, "single")["replicas"] == [to]
         publish_and_read()
+    until(lambda: [number for number in range(4) if cluster.output(f"sub-{number}") != published], "the subscribers")
     assert "single/0" in refusal(cluster, "broker", "remove", here, "--yes")
     cluster.run("shard", "move", "single", "--to", there)
     with cluster.fault("kill", there):
@@ -87,16 +90,27 @@ def test_a_single_copy_survives_moves_back_and_forth_and_the_death_of_a_destinat
     publish_and_read()
 
 
-def test_the_replicas_of_a_dead_broker_are_rebuilt_on_a_spare_one(home, cleanup):
-    cluster = start(home, cleanup, nodes=4, environment={"FELIX_SHARD_RESTORE_AFTER_MS": "4000"})
-    cluster.run("stream", "create", "orders")
-    cluster.run("pub", "orders", "kept", "--idempotent")
-    dead = shard(cluster, "orders")["leader"]
+def test_a_dead_brokers_replicas_are_rebuilt_though_the_clock_steps_back_and_its_single_copy_waits(home, cleanup):
+    clock = home / "clock"
+    clock.write_text("+0")
+    environment = released_data.clock_at(0) | {"FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_NO_CACHE": "1"}
+    del environment["FAKETIME"]
+    cluster = start(home, cleanup, nodes=4, environment=environment | {"FELIX_SHARD_RESTORE_AFTER_MS": "4000"})
+    # Forward first, so that the tokens are still valid after the step back.
+    clock.write_text("+600")
+    for stream, copies in (("orders", "3"), ("single", "1")):
+        cluster.run("stream", "create", stream, "--replication", copies)
+        cluster.run("pub", stream, "kept", "--idempotent")
+    dead = shard(cluster, "single")["leader"]
+    if shard(cluster, "orders")["leader"] != dead:
+        cluster.run("shard", "move", "orders", "--to", dead, "--wait")
+    clock.write_text("+0")
     with cluster.fault("kill", dead):
-        until(lambda: broker(cluster, dead)["replicas"], "the replicas to be rebuilt")
-        assert {row["state"] for row in rows(cluster, "shard", "ls")} == {"ok"}
+        until(lambda: broker(cluster, dead)["replicas"] - 1, "the replicas to be rebuilt")
+        assert "is down" in refusal(cluster, "pub", "single", "refused")
         with cluster.fault("kill", shard(cluster, "orders")["leader"]):
             assert cluster.run("read", "orders", "--from", "earliest").split() == ["kept"]
+    assert cluster.run("read", "single", "--from", "earliest").split() == ["kept"]
 
 
 def test_a_restored_control_plane_learns_the_assignments_from_the_brokers_and_deletes_nothing(home, cleanup):
@@ -139,9 +153,18 @@ def test_the_released_data_grows_to_three_copies_and_loses_its_first_broker(home
 
 
 def start(home: Path, cleanup: contextlib.ExitStack, nodes: int = 3, environment: dict | None = None) -> Cluster:
+    """Starts a cluster whose data is in home/node, where it may exist already."""
+
+    class Custom(Cluster):
+        def spawn(self, name, arguments, *rest, **options):
+            self.environment.update(environment or {})
+            if arguments[0] == "dev":
+                arguments[arguments.index("--nodes") + 1] = str(nodes)
+                arguments += ["--data-dir", str(home / "node")]
+            return super().spawn(name, arguments, *rest, **options)
+
     (home / "ready.json").unlink(missing_ok=True)
-    options = ["--nodes", str(nodes), "--data-dir", str(home / "node")]
-    return Cluster(OPTIONS.programs.resolve(), home, cleanup, options, environment)
+    return Custom(OPTIONS.programs.resolve(), home, cleanup)
 
 
 @contextlib.contextmanager

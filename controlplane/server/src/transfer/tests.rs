@@ -31,6 +31,22 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
 }
 
 #[test]
+fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
+    let place = Place::new();
+    let broker = serde_json::json!({
+        "node_id": "b", "client_addr": "b:1", "advertise_addr": "b:2", "disk_id": "d", "fingerprint": "0".repeat(64),
+    });
+    let register = felix_meta::ClusterCommand::Register(serde_json::from_value(broker).unwrap());
+    let authority = start(&place.config("old"));
+    block_on(authority.submit(Command::Cluster(register))).unwrap();
+    end(authority);
+    backup(&place.config("old"), &place.file("backup")).unwrap();
+    restore(&place.config("new"), &place.file("backup")).unwrap();
+    let restored = start(&place.config("new")).catalogue();
+    assert!(restored.cluster().epoch() > 0 && restored.cluster().status().recovering);
+}
+
+#[test]
 fn a_ledger_that_holds_anything_else_takes_nothing() {
     let place = Place::new();
     write_some(&place.config("old"));

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use felix_controlplane_client::{Follower, Membership};
 use felix_meta::{
-    BrokerSpec, Cluster, ClusterCommand, Command, ResourceId, ShardChange, ShardRequest,
+    BrokerSpec, Cluster, ClusterCommand, Command, Registration, ResourceId, ShardChange,
+    ShardRequest,
 };
 use felix_model::{Generation, ShardIndex, StreamId};
 use serde_json::json;
@@ -96,8 +97,8 @@ async fn a_broker_speaks_only_for_itself() {
     };
     for (path, body, status) in [
         ("nodes", json!(unreachable), 400),
-        ("nodes", json!(copied), 409),
-        ("nodes", json!(spec(1)), 200),
+        ("nodes", json!(Registration::from(copied)), 409),
+        ("nodes", json!(Registration::from(spec(1))), 200),
         ("nodes", json!(spec(2)), 403),
         ("nodes/b2/heartbeat", json!({"disk_id": "disk-2"}), 403),
         ("nodes/b2/shards", as_other.clone(), 403),
