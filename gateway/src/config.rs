@@ -241,7 +241,7 @@ mod tests {
             ..minimal()
         };
         let error = some.check(false).unwrap_err().to_string();
-        assert!(error.contains("set all or none"), "{error}");
+        assert!(error.contains("must be set together"), "{error}");
     }
 
     #[test]

@@ -244,8 +244,9 @@ async fn whoever_is_refused_again_and_again_reaches_the_control_plane_so_often_a
         .plane
         .plane
         .behave(|manners| manners.exchange = (403, "forbidden"));
+    let same = bad(0);
     for _ in 0..10 {
-        let refused = bench.admit(&bad(0)).await.unwrap_err();
+        let refused = bench.admit(&same).await.unwrap_err();
         assert_eq!(refused, Refused::Forbidden("words".into()));
     }
     assert_eq!(

@@ -280,7 +280,8 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
     };
     let said = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
     assert!(said.contains("a user signed in"), "{said}");
-    for line in said.lines().filter(|line| line.contains("felix_gateway")) {
+    let ours = |line: &&str| line.contains("felix_gateway") || line.contains("felix_login");
+    for line in said.lines().filter(ours) {
         for secret in &secrets {
             assert!(!line.contains(secret.as_str()), "{line}");
         }
