@@ -28,6 +28,9 @@ test('a new stream gets three copies, and the cluster page shows their lag and t
   const badges = (text) => page.locator(`tr:has-text("default/payments") .badge:has-text("${text}")`);
   await badges('in sync').nth(5).waitFor();
 
+  await felixctl(['shard', 'pause']);
+  await page.waitForSelector('.card-title:has-text("Moves") .badge:text("paused")');
+
   const lost = ready().nodes.at(-1);
   process.kill(lost.pid, 'SIGKILL');
   await page.getByText(`Down: ${lost.name}.`).waitFor();

@@ -177,7 +177,7 @@ test('what is published on the page is confirmed by name and lands where it says
   await page.fill('textarea[name=value]', '{"from": "the page"}');
   assert.match(await page.textContent('.command-text'), /felixctl pub orders '\{"from": "the page"\}' --key cust-7 -H source=console/);
   await page.click('button[type=submit]:has-text("Publish")');
-  assert.match(await page.textContent('dialog'), /stream orders under key cust-7/);
+  assert.match(await page.textContent('dialog'), /stream orders with key cust-7/);
   await page.click('dialog button:has-text("Publish")');
   await page.waitForSelector('.notice.good');
   const last = (await felixctl(['read', 'orders', '--json'])).trim().split('\n').at(-1);

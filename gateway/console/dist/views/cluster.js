@@ -28,7 +28,7 @@ async function show({ root, signal }) {
             throw error;
         });
         const brokers = now.brokers.filter(({ placement }) => !placement.reasons.includes("removed"));
-        shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)));
+        shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
         shardCard.classList.toggle("hidden", brokers.length === 0);
         if (brokers.length === 0)
             return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
@@ -103,12 +103,14 @@ function moves({ moves: all }) {
     ], all.items.slice(0, SHARDS_SHOWN));
     return card(["Moves", all.paused && badge("paused", "warn")], rows);
 }
+function isOwn(key) {
+    return key.tenant_id === state.me?.tenant;
+}
 function fullName(key) {
-    return `${key.tenant_id === state.me?.tenant ? "" : `${key.tenant_id}/`}${key.namespace}/${key.stream}`;
+    return `${isOwn(key) ? "" : `${key.tenant_id}/`}${key.namespace}/${key.stream}`;
 }
 function name(key) {
-    const opens = key.tenant_id === state.me?.tenant;
-    return [opens ? h("a", { href: path(key.namespace, `${key.kind}s`, key.stream, "settings") }, fullName(key)) : fullName(key), " ", key.kind === "cache" && badge("cache")];
+    return [isOwn(key) ? h("a", { href: path(key.namespace, `${key.kind}s`, key.stream, "settings") }, fullName(key)) : fullName(key), " ", key.kind === "cache" && badge("cache")];
 }
 function followers(shard) {
     const names = [...new Set([...shard.replicas, ...shard.joining])].filter((one) => one !== shard.leader);

@@ -8,6 +8,7 @@ import { confirm, guarded, toast } from "../overlay.js";
 import { field } from "../parts.js";
 import { link } from "../router.js";
 import { state } from "../state.js";
+import { acknowledgement } from "./streams.js";
 export function publish({ root, space, stream, signal, query }) {
     const key = h("input", { name: "key", type: "text", value: query.get("key") ?? "", placeholder: "none", autocomplete: "off", spellcheck: "false" });
     const headers = h("textarea", { name: "headers", rows: 2, placeholder: "source=web\ntrace=42", spellcheck: "false" });
@@ -51,12 +52,12 @@ export function publish({ root, space, stream, signal, query }) {
             };
             const done = await post(["ns", space, "streams", stream.stream, "records"], body);
             const where = done.offset === null ? null : h("a", { href: link([space, "streams", stream.stream], { shard: done.shard, from: done.offset }) }, `offset ${done.offset} of shard ${done.shard}`);
-            fill(said, h("p", { class: "notice good", role: "status" }, "Published", where === null ? "." : [" at ", where, "."], " ", stream.acknowledged_means));
+            fill(said, h("p", { class: "notice good", role: "status" }, "Published", where === null ? "." : [" at ", where, "."]));
             toast("published");
         });
         able();
     };
-    root.append(h("form", { class: "card", onsubmit: (event) => void submit(event) }, note, h("div", { class: "row" }, field("Key", key, "Records with the same key stay in order.")), field("Headers (one NAME=VALUE per line)", headers), field("Value", value), h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."), h("div", { class: "row center" }, size, h("span", { class: "grow" }), button)), said, line);
+    root.append(h("form", { class: "card", onsubmit: (event) => void submit(event) }, note, h("div", { class: "row" }, field("Key", key, "Records with the same key stay in order.")), field("Headers (one NAME=VALUE per line)", headers), field("Value", value), acknowledgement(stream), h("div", { class: "row center" }, size, h("span", { class: "grow" }), button)), said, line);
     state.onEditing(able, signal);
     able();
     changed();

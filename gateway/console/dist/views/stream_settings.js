@@ -7,12 +7,12 @@ import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
 import { rates } from "../state.js";
 import { manage } from "./manage.js";
-import { kept } from "./streams.js";
+import { acknowledgement, kept } from "./streams.js";
 export async function settings({ root, space, stream, signal }) {
     const picture = h("div", {});
     const sizes = h("div", {});
     const shards = h("div", {});
-    root.append(h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
+    root.append(acknowledgement(stream), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
     await poll(signal, 2000, root, async () => {
         const now = await get(["ns", space, "streams", stream.stream], {}, signal);
         rates.take(space, [now], Date.now());

@@ -75,6 +75,9 @@ export function kinds(stream) {
         all.push(badge("no read access"));
     return all;
 }
+export function acknowledgement({ acknowledged_means: text }) {
+    return h("p", { class: "sentence" }, text.startsWith("the broker") ? "When a record is acknowledged, " : "An acknowledged record is ", text, ".");
+}
 export function kept(stream) {
     if (stream.compacted)
         return "newest of each key";

@@ -76,7 +76,7 @@ async function show({ root, signal }: Context): Promise<void> {
       throw error;
     });
     const brokers = now.brokers.filter(({ placement }) => !placement.reasons.includes("removed"));
-    shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)));
+    shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
     shardCard.classList.toggle("hidden", brokers.length === 0);
     if (brokers.length === 0) return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
     fill(top, verdict(brokers, shards), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), moves(now));
@@ -170,13 +170,16 @@ function moves({ moves: all }: Cluster): Child {
   return card(["Moves", all.paused && badge("paused", "warn")], rows);
 }
 
+function isOwn(key: ShardKey): boolean {
+  return key.tenant_id === state.me?.tenant;
+}
+
 function fullName(key: ShardKey): string {
-  return `${key.tenant_id === state.me?.tenant ? "" : `${key.tenant_id}/`}${key.namespace}/${key.stream}`;
+  return `${isOwn(key) ? "" : `${key.tenant_id}/`}${key.namespace}/${key.stream}`;
 }
 
 function name(key: ShardKey): Child {
-  const opens = key.tenant_id === state.me?.tenant;
-  return [opens ? h("a", { href: path(key.namespace, `${key.kind}s`, key.stream, "settings") }, fullName(key)) : fullName(key), " ", key.kind === "cache" && badge("cache")];
+  return [isOwn(key) ? h("a", { href: path(key.namespace, `${key.kind}s`, key.stream, "settings") }, fullName(key)) : fullName(key), " ", key.kind === "cache" && badge("cache")];
 }
 
 function followers(shard: Shard): Child {

@@ -11,6 +11,7 @@ import { field } from "../parts.js";
 import { link } from "../router.js";
 import { state } from "../state.js";
 import type { Part } from "./stream.js";
+import { acknowledgement } from "./streams.js";
 
 interface Published {
   shard: number;
@@ -58,7 +59,7 @@ export function publish({ root, space, stream, signal, query }: Part): void {
       };
       const done = await post<Published>(["ns", space, "streams", stream.stream, "records"], body);
       const where = done.offset === null ? null : h("a", { href: link([space, "streams", stream.stream], { shard: done.shard, from: done.offset }) }, `offset ${done.offset} of shard ${done.shard}`);
-      fill(said, h("p", { class: "notice good", role: "status" }, "Published", where === null ? "." : [" at ", where, "."], " ", stream.acknowledged_means));
+      fill(said, h("p", { class: "notice good", role: "status" }, "Published", where === null ? "." : [" at ", where, "."]));
       toast("published");
     });
     able();
@@ -71,7 +72,7 @@ export function publish({ root, space, stream, signal, query }: Part): void {
       h("div", { class: "row" }, field("Key", key, "Records with the same key stay in order.")),
       field("Headers (one NAME=VALUE per line)", headers),
       field("Value", value),
-      h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."),
+      acknowledgement(stream),
       h("div", { class: "row center" }, size, h("span", { class: "grow" }), button),
     ),
     said,

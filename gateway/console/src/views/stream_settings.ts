@@ -11,14 +11,14 @@ import { rates } from "../state.js";
 import type { Shard, StreamFull } from "../types.js";
 import { manage } from "./manage.js";
 import type { Part } from "./stream.js";
-import { kept } from "./streams.js";
+import { acknowledgement, kept } from "./streams.js";
 
 export async function settings({ root, space, stream, signal }: Part): Promise<void> {
   const picture = h("div", {});
   const sizes = h("div", {});
   const shards = h("div", {});
   root.append(
-    h("p", { class: "sentence" }, "An acknowledgement means: ", stream.acknowledged_means, "."),
+    acknowledgement(stream),
     h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)),
     shards,
     card("Settings", known(stream)),

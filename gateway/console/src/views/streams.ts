@@ -9,7 +9,7 @@ import { empty } from "../overlay.js";
 import { badge, heading, poll, skeleton, table } from "../parts.js";
 import { path, setQuery, type Context, type View } from "../router.js";
 import { rates } from "../state.js";
-import type { Page, Stream } from "../types.js";
+import type { Page, Stream, StreamFull } from "../types.js";
 
 export const streams = (params: Readonly<Record<string, string>>): View => {
   const space = params["ns"] ?? "default";
@@ -94,6 +94,11 @@ export function kinds(stream: Stream): HTMLElement[] {
   if (stream.compacted) all.push(badge("compacted"));
   if (!stream.may_subscribe) all.push(badge("no read access"));
   return all;
+}
+
+/** Says what an acknowledged record survives. */
+export function acknowledgement({ acknowledged_means: text }: StreamFull): HTMLElement {
+  return h("p", { class: "sentence" }, text.startsWith("the broker") ? "When a record is acknowledged, " : "An acknowledged record is ", text, ".");
 }
 
 export function kept(stream: Stream): string {
