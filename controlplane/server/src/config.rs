@@ -116,6 +116,7 @@ pub struct Config {
     /// How many moves may copy a shard at once. Raise it to drain faster, lower it if moves slow clients down.
     pub shard_moves_max_concurrent: usize,
     /// How long a broker may be down before spare brokers rebuild its replicas, in ms; 0 for never.
+    #[serde(deserialize_with = "millis")]
     pub shard_restore_after_ms: u64,
     /// The `sync` of streams and caches that are created without one: `on_commit`, `periodic` or `none`.
     /// Rooms follow their template.
