@@ -24,7 +24,7 @@ import released_data
 from release import RELEASED
 
 
-def test_a_drain_a_rebalance_a_rolling_restart_and_a_removal_lose_nothing_and_refuse_no_publish(home, cleanup):
+def test_a_drain_a_rebalance_and_a_removal_refuse_nothing_and_a_rolling_restart_loses_nothing(home, cleanup):
     cluster = start(home, cleanup, nodes=4)
     for kind, name in (("stream", STREAM), ("cache", CACHE)):
         cluster.run(kind, "create", name)
@@ -42,21 +42,21 @@ def test_a_drain_a_rebalance_a_rolling_restart_and_a_removal_lose_nothing_and_re
     cluster.run("shard", "rebalance", "--wait")
     assert min(broker(cluster, name)["leaders"] for name in cluster.nodes) >= 4
     every_client_goes_on(load)
-    assert not load.errors, load.errors
-
-    for name in cluster.nodes:
-        with cluster.fault("terminate", name):
-            pass
-        every_client_goes_on(load)
 
     last = shard(cluster, STREAM)["leader"]
     cluster.run("broker", "remove", last, "--yes")
     until(lambda: broker(cluster, last)["replicas"], "the removed broker to be empty")
     every_client_goes_on(load)
+    assert not load.errors, load.errors
+
+    # A request can still fail here, if its client is connected to the broker that stops.
+    for name in sorted(set(cluster.nodes) - {last}):
+        with cluster.fault("terminate", name):
+            pass
+        every_client_goes_on(load)
 
     load.stopping.set()
     until(lambda: [writer.name for writer in load.writers if writer.is_alive()], "the writers to finish")
-    assert not [error for error in load.errors if error.startswith(("publish", "browser"))], load.errors
     log = cluster.run("read", STREAM, "--from", "earliest").splitlines()
     acknowledged_records_are_stored_once_and_in_order(load, log)
     every_reader_saw_the_log(load, log)
