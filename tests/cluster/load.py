@@ -1,5 +1,6 @@
 """Loads a cluster with four kinds of client, and records what each was told. No client is ever restarted."""
 
+import contextlib
 import itertools
 import queue
 import threading
@@ -8,14 +9,25 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import confluent_kafka as kafka
 import felix
 from brokers import PATIENCE_SECONDS, Cluster
 
 STREAM, CACHE = "events", "values"
+T = TypeVar("T")
 # These leave a broker that has fallen silent within seconds. The others wait for timeouts of their own.
 OUR_CLIENTS = ["felixctl", "felixctl-sub", "felixctl-group", "browser", "browser-sub"]
+
+
+def patiently(connect: Callable[..., T], *arguments: object, **options: object) -> T:
+    """On a busy machine, the 41 logins of the published client's first connection can exceed its limit of 10 s."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while time.monotonic() < deadline:
+        with contextlib.suppress(felix.ConnectionError):
+            return connect(*arguments, **options)
+    return connect(*arguments, **options)
 
 
 class Load:
@@ -77,7 +89,8 @@ class Load:
     def connect(self, first: int) -> felix.Client:
         ready = self.cluster.ready
         brokers = ready["brokers"][first:] + ready["brokers"][:first]
-        return felix.Client(
+        return patiently(
+            felix.Client,
             brokers,
             tenant_id=ready["tenant"],
             token=ready["token"],
@@ -99,7 +112,7 @@ class Load:
                 self.errors[f"publish: {error}"] += 1
 
     def subscribe(self) -> None:
-        subscription = self.connect(1).subscribe(*self.scope, STREAM, start="earliest")
+        subscription = patiently(self.connect(1).subscribe, *self.scope, STREAM, start="earliest")
         while not self.stopped.is_set():
             if event := subscription.next_event(timeout=1):
                 self.received["python-sub"].append(event.payload.decode())

@@ -38,7 +38,7 @@ def tool(main: str, *arguments: str, data: bytes = b"", ok: bool = True) -> str:
 @contextlib.contextmanager
 def running(directory: pathlib.Path, main: str, *arguments: str, info: bool = False) -> Iterator[pathlib.Path]:
     """A tool that is ended by us; gives the file with what it prints, everyday things too if asked for."""
-    output = directory / f"{main.rsplit('.', 1)[1]}-{time.monotonic_ns()}.out"
+    output = directory / f"{main.rpartition('.')[2]}-{time.monotonic_ns()}.out"
     told = command(main, *arguments)
     if info:
         told.insert(1, "-Dorg.slf4j.simpleLogger.log.org.apache.kafka.connect.runtime.rest=info")

@@ -29,7 +29,7 @@ def librdkafka_changes_its_group_protocol_in_a_rolling_restart(node: Node) -> No
         for wanted in ([4, 0], [2, 2]):
             old.pop().close()
             new += client.members(topic, group, 1, group_protocol=protocol, debug="cgrp", logger=(log := Log()))
-            while old and not log.refused:
+            while old and log.attempts < 3:
                 for member in old + new:
                     client.good(member.consume(1, 0.1))
             client.settled(old + new, wanted)
@@ -39,12 +39,12 @@ def librdkafka_changes_its_group_protocol_in_a_rolling_restart(node: Node) -> No
 
 
 class Log:
-    """Notes when librdkafka is told to stand by."""
+    """Counts librdkafka's attempts to join, which it repeats without telling the application."""
 
-    refused = False
+    attempts = 0
 
     def log(self, _level: int, form: str, *values: object) -> None:
-        self.refused |= "load in progress" in form % values
+        self.attempts += any(text in form % values for text in ("ConsumerGroupHeartbeat of", "JoinGroup response"))
 
 
 @check

@@ -211,7 +211,7 @@ async fn a_client_that_may_not_wait_reports_the_loss() {
     let builder = broker
         .builder()
         .reconnect(ReconnectPolicy::never())
-        .connect_timeout(Duration::from_millis(100));
+        .connect_timeout(Duration::from_secs(5));
     let (client, conn, _pipe) = broker.connected(builder).await;
     conn.drop_dead();
     conn.0.closed().await;

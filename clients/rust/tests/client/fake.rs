@@ -107,7 +107,7 @@ impl FakeBroker {
         self.endpoint.local_addr().unwrap().to_string()
     }
 
-    /// Its clients hear nothing from now on: it still receives on its port, but sends from another.
+    /// Its clients hear nothing from now on, because it sends from another port.
     pub(crate) fn mute(&self) {
         let elsewhere = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         self.endpoint.rebind(elsewhere).unwrap();

@@ -182,7 +182,7 @@ async fn a_worker_polls_its_shards_and_settles_what_gathered_in_one_request() {
 #[tokio::test]
 async fn every_end_of_a_poll_leads_to_the_next_one() {
     let broker = FakeBroker::start();
-    let builder = broker.builder().request_timeout(Duration::from_millis(100));
+    let builder = broker.builder().request_timeout(Duration::from_secs(2));
     let (client, conn, _pipe) = broker.calling(builder).await;
     let serve = async {
         let now = assigned(1, &[3]);

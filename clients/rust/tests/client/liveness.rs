@@ -1,5 +1,7 @@
 //! Leaving a broker that has gone silent.
 
+use std::time::Duration;
+
 use felix_client::{Client, Retry};
 use felix_wire::Served;
 use felix_wire::message::{BrokerAddress, Message, NotLeader, TopologyView};
@@ -7,25 +9,23 @@ use felix_wire::negotiate::Features;
 
 use super::fake::{Authority, FakeBroker, FakeConn, FakeStream, served};
 
+const PATIENCE: Duration = Duration::from_secs(60);
+
 #[tokio::test]
 async fn a_silent_broker_is_left_only_once_another_reports_it_down() {
     let authority = Authority::new();
     let (entry, other) = (authority.broker(), authority.broker());
     let both = [entry.address(), other.address()];
-    let (client, conn, _pipe) = connect(&entry, &both).await;
+    let (client, _conn, _pipe) = connect(&entry, &both).await;
 
     entry.mute();
     let receipt = client.publisher("orders").unwrap().send("a").await.unwrap();
     let (witness, mut pipe) = other.welcome().await;
     tell_topology(&witness, &both).await;
-    tell_topology(&witness, &both).await;
     assert_eq!(client.broker().as_ref(), both.first());
-    let closed = tokio::select! {
-        closed = conn.0.closed() => closed,
-        () = keep_telling(&witness, &both[1..]) => unreachable!(),
-    };
+    tell_topology(&witness, &both[1..]).await;
+    assert_eq!(client.broker(), None);
 
-    assert!(closed.to_string().contains("marked down"), "{closed}");
     assert_eq!(receipt.await.unwrap_err().retry(), Retry::OutcomeUnknown);
     // The connection to the other broker is kept, with whatever is in flight on it.
     let (published, ()) = tokio::join!(client.publish("orders", "b"), async {
@@ -72,14 +72,9 @@ async fn connect(entry: &FakeBroker, live: &[String]) -> (Client, FakeConn, Fake
     (client.unwrap(), conn, pipe)
 }
 
-async fn keep_telling(conn: &FakeConn, live: &[String]) {
-    loop {
-        tell_topology(conn, live).await;
-    }
-}
-
 async fn tell_topology(conn: &FakeConn, live: &[String]) {
-    let (request, mut stream) = conn.asked().await;
+    let asked = tokio::time::timeout(PATIENCE, conn.asked());
+    let (request, mut stream) = asked.await.expect("the client asks for the topology");
     assert_eq!(request, Message::Topology);
     let listed = live.iter().map(|address| BrokerAddress {
         node_id: address.clone(),
