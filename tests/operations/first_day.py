@@ -108,6 +108,34 @@ def test_a_fourth_host_outlives_a_member_and_certificates_are_renewed(network):
     four.stop()
 
 
+def test_a_broker_and_its_listener_run_with_a_control_plane_elsewhere(network):
+    [one], two = network.cluster("one"), network.add("two")
+    token = one.run("felixctl token show --controlplane").strip()
+    url, ca = f"https://{one.address}:8443", one.dir / "ca.pem"
+    answer = one.run(f"curl -sf --cacert {ca} --oauth2-bearer {token} -X POST {url}/v1/nodes/two/credential")
+    for name, secret in json.loads(answer).items():
+        (network.scratch / name).write_text(str(secret))
+    two.environment |= {
+        "FELIX_NODE_ID": "two",
+        "FELIX_QUIC_BIND": f"{two.address}:5000",
+        "FELIX_INTERNAL_BIND": f"{two.address}:5001",
+        "FELIX_DURABLE_STORAGE_DIR": str(two.dir),
+        "FELIX_CONTROLPLANE_URL": url,
+        "FELIX_CONTROLPLANE_CA": str(ca),
+        "FELIX_KAFKA_BROKER_CA": str(ca),
+        "FELIX_NODE_TOKEN_FILE": str(network.scratch / "felix_token"),
+        "FELIX_NODE_REFRESH_TOKEN_FILE": str(network.scratch / "refresh_token"),
+    }
+    one.run("felixctl stream create orders")
+    two.start("felix-host broker")
+    sasl = "-X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN -X sasl.username=default"
+    listing = f"kcat -L -b 127.0.0.1:9092 {sasl} -X sasl.password={one.run('felixctl token show').strip()}"
+    until("the Kafka listener", lambda: 'topic "orders"' in two.attempt(listing).stdout)
+    assert len(one.items("felixctl broker ls")) == 2
+    assert json.loads(one.run("felixctl cluster finalize --json"))["lacking"] == []
+    two.stop()
+
+
 def test_the_pipeline_launcher_passes_on_the_connection_the_arguments_and_the_status(network):
     directory = network.scratch / "bin"
     directory.mkdir()
