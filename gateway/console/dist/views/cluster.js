@@ -70,7 +70,7 @@ function numbers(brokers, shards) {
     return h("div", { class: "stats" }, stat("Brokers up", `${brokers.filter((broker) => !isDown(broker)).length} of ${brokers.length}`, zones.size === 0 ? "no zones set" : `in ${plural(zones.size, "zone")}`), stat("Shards", count(shards.length), `${count(countOf(shards, "moving"))} moving`), stat("Without a leader", count(countOf(shards, "leader down"))), stat("Missing a copy", count(countOf(shards, "no majority", "replica down"))), stat("Largest replica lag", lags.length === 0 ? "–" : count(lags.reduce((a, b) => Math.max(a, b))), "records"));
 }
 function size(mib) {
-    return mib === undefined ? "–" : mib === 0 ? "< 1 MiB" : bytes(mib * MIB);
+    return mib === undefined ? "–" : mib === 0 ? "small" : `about ${bytes(mib * MIB)}`;
 }
 function brokerTable(brokers) {
     const most = Math.max(1, ...brokers.map(({ placement }) => placement.load.leaders));

@@ -128,8 +128,9 @@ function numbers(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElem
   );
 }
 
+/** Leaders report a size only when it has changed a lot, so 0 does not mean empty. */
 function size(mib: number | undefined): string {
-  return mib === undefined ? "–" : mib === 0 ? "< 1 MiB" : bytes(mib * MIB);
+  return mib === undefined ? "–" : mib === 0 ? "small" : `about ${bytes(mib * MIB)}`;
 }
 
 function brokerTable(brokers: readonly Broker[]): HTMLElement {
