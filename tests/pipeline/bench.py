@@ -106,7 +106,7 @@ def measure(kafka: Kafka, contender: Contender, source: str, name: str, expected
 
         def time_at(index: int, offset: int) -> int:
             consumer.assign([TopicPartition(copy, index, offset)])
-            return until(lambda: (message := consumer.poll(1)) is not None and not message.error() and message.timestamp()[1])
+            return until(lambda: (one := consumer.poll(1)) is not None and not one.error() and one.timestamp()[1])
 
         with contender(kafka, source, copy) as pids:
             until(lambda: sum(ends()) >= expected, f"{name} finishing", seconds=900)

@@ -9,6 +9,7 @@ import base64
 import hashlib
 import hmac
 import json
+import pathlib
 import re
 import signal
 import sys
@@ -153,6 +154,41 @@ def a_halted_partition_shows_in_the_status_cache_until_its_record_is_skipped(mac
 
 
 @check
+def the_guide_leads_to_a_dead_letter_and_its_replay(machine: Machine) -> None:
+    guide = (pathlib.Path(__file__).resolve().parents[2] / "docs/guides/pipelines.md").read_text()
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    file = re.search(r"```yaml\n(.*?)```", guide, re.S)[1].replace("127.0.0.1:9092", kafka.bootstrap)
+    with Pipeline() as pipeline:
+        pipeline.file.write_text(file + "admin: {listen: '127.0.0.1:0'}")
+        pipeline.start()
+        kafka.produce("orders", [{"value": value} for value in re.findall(r"'({.*?})'", guide)[:3]])
+        assert until(lambda: pipeline.command("dlq", "ls")) in guide
+        pipeline.file.write_text(file.replace("value.total > 100", re.search(r"filter to `(.*?)`", guide)[1]))
+        pipeline.command("dlq", "replay", "--all")
+        assert pipeline.command("dlq", "ls") == ""
+    assert sorted(record.value() for record in kafka.read("big-orders")) == [b'{"sum":900}', b'{"total":250}']
+
+
+@check
+def memory_stays_bounded_behind_a_stuck_destination(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source = kafka.topic(1)
+    kafka.produce(source, [{"value": bytes(500_000)}] * 200)
+    clusters = {"main": {"brokers": kafka.bootstrap}}
+    with webhook(lambda _: 503) as (url, requests):
+        for kind in ("topic", "stream"):
+            file = {"source": {kind: source, "group": kind}, "destinations": [{"url": url, "allow_private": True}]}
+            with Pipeline(machine.node, kafka=clusters, **file) as pipeline:
+                instance = pipeline.start()
+                until(lambda instance=instance: instance.metric("committed_lag") == 200 and requests)
+                until(lambda instance=instance: instance.metric("retries_total") >= 20)
+                status = pathlib.Path(f"/proc/{instance.process.pid}/status").read_text()
+                kilobytes = int(re.search(r"RssAnon:\s+(\d+)", status)[1])
+                print(f"        {kind}: {kilobytes // 1000} MB of heap behind a backlog of 100 MB")
+                assert kilobytes < 60_000
+
+
+@check
 def a_missing_topic_stream_or_cache_stops_the_start(machine: Machine) -> None:
     kafka = Kafka(machine.node.kafka_bootstrap)
     source, clusters = kafka.topic(), {"main": {"brokers": kafka.bootstrap}}
@@ -205,7 +241,8 @@ def the_relay_stores_then_delivers_to_each_endpoint_on_its_own(machine: Machine)
             until(lambda: len(bad) == 4 and good)
     ((headers, body, _),) = good
     signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.paid".encode()
-    assert headers["webhook-signature"] == "v1," + base64.b64encode(hmac.digest(secret, signed, hashlib.sha256)).decode()
+    signature = base64.b64encode(hmac.digest(secret, signed, hashlib.sha256)).decode()
+    assert headers["webhook-signature"] == f"v1,{signature}"
     assert (body, bad[3][0]["webhook-id"]) == (b"paid", headers["webhook-id"])
 
 

@@ -195,7 +195,8 @@ def a_mirror_changes_no_byte_and_partitions_as_kafka_producers_do(brokers: Broke
         brokers.await_commit(pipeline, source, len(records))
 
     def contents(kafka: Kafka, topic: str) -> dict:
-        return {(m.partition(), m.offset()): (m.key(), m.value(), m.headers(), m.timestamp()) for m in kafka.read(topic)}
+        read = kafka.read(topic)
+        return {(m.partition(), m.offset()): (m.key(), m.value(), m.headers(), m.timestamp()) for m in read}
 
     assert contents(brokers.far, copy) == contents(brokers.near, source)
 
