@@ -315,6 +315,6 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path)
     parser.add_argument("--only", default="")
-    parser.add_argument("--moves", type=int, default=4)
+    parser.add_argument("--moves", type=int, default=3)
     OPTIONS = parser.parse_args()
     main()

@@ -123,7 +123,9 @@ fn an_inherited_record_on_a_majority_is_not_acknowledged_while_a_later_leader_ca
 {
     let mut cluster = led_by_a(3);
     cluster.isolate(A);
-    write(&mut cluster, A);
+    // More than fits the window, so that they reach a follower before the next start record does.
+    (0..30).for_each(|_| cluster.write(A));
+    cluster.run_for(100);
     // C starts generation 2 at the same offset, and its start record reaches nobody.
     cluster.assign(|next| next.leader = C);
     run_until(&mut cluster, |cluster| cluster.status(C).end == Offset(2));
@@ -131,7 +133,7 @@ fn an_inherited_record_on_a_majority_is_not_acknowledged_while_a_later_leader_ca
     cluster.heal();
     // A returns, and dies when B holds the old record but not yet A's start record.
     cluster.assign(|next| next.leader = A);
-    run_until(&mut cluster, |cluster| cluster.status(B).end == Offset(2));
+    run_until(&mut cluster, |cluster| cluster.status(B).end >= Offset(2));
     assert_eq!(cluster.status(A).phase, Phase::Starting);
     cluster.kill(B);
     cluster.run_for(100);
