@@ -164,7 +164,7 @@ pub(crate) fn broker(spec: &BrokerSpec) -> Result<(), Invalid> {
     digest("fingerprint", &spec.fingerprint)
 }
 
-pub(crate) fn features(names: &std::collections::BTreeSet<String>) -> Result<(), Invalid> {
+pub(crate) fn features(names: &BTreeSet<String>) -> Result<(), Invalid> {
     range(
         "features",
         names.len() as u64,

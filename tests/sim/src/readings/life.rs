@@ -97,7 +97,7 @@ impl<R: Reading> Life<R> {
     }
 
     fn finish(self) -> Outcome {
-        let Life {
+        let Self {
             mut machine,
             mut reading,
             ..
