@@ -47,7 +47,7 @@ class Host:
         self.name, self.address, self.root, self.service = name, f"10.0.0.{number}", root, None
         self.log = scratch / f"{name}.log"
         self.dir = root / "var/lib/felix-host" if root else scratch / name / "host"
-        self.environment = {"PATH": f"{programs}:{SYSTEM_PATH}", "HOME": "/root"}
+        self.environment = {"PATH": f"{programs}:{SYSTEM_PATH}", "HOME": "/srv"}
         if not root:
             self.environment |= {"HOME": str(scratch / name), "FELIX_HOST_DIR": str(self.dir)}
         holder = ["unshare", "--net", "--uts", "sh", "-c", f"hostname {name} && echo && exec sleep infinity"]
