@@ -204,7 +204,7 @@ services:
   # Creates the sample stream and caches, with a copy on each broker.
   content:
     <<: *felix
-    command: ["felixctl", "install", "/etc/felix/install", "--brokers", "3"]
+    command: ["felixctl", "install", "/etc/felix/install", "--nodes", "3"]
     depends_on:
       broker: { condition: service_healthy }
       broker-2: { condition: service_healthy }

@@ -44,7 +44,7 @@ pub struct Install {
     pub directory: PathBuf,
     /// Brokers to create credentials for: broker, broker-2, ...
     #[arg(long, default_value_t = 1, value_name = "N")]
-    pub brokers: u8,
+    pub nodes: u8,
     /// Create no streams or caches yet, because the brokers of a cluster must start first
     #[arg(long)]
     pub credentials_only: bool,

@@ -40,7 +40,7 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
     let typed = Api::new(&url, TokenSource::fixed(&token))
         .map_err(|error| Failure::usage(error.to_string()))?;
     if !args.credentials_only {
-        seed::content(&typed, if args.brokers >= 3 { 3 } else { 1 })
+        seed::content(&typed, if args.nodes >= 3 { 3 } else { 1 })
             .await
             .map_err(|error| Failure::failed(error.to_string()))?;
     }
@@ -54,7 +54,7 @@ pub async fn run(app: &App, args: &cli::Install) -> Result<(), Failure> {
         app.timeout(),
         "the control plane",
     )?;
-    let more = (2..=args.brokers).map(|number| format!("broker-{number}"));
+    let more = (2..=args.nodes).map(|number| format!("broker-{number}"));
     for node in NODES.map(str::to_owned).into_iter().chain(more) {
         credential(&plain, &args.directory, &node).await?;
     }
