@@ -52,6 +52,7 @@ step pipeline-brokers   full  web      20 'programs kafka' "$kafka_python" tests
 step pipeline-failover  full  web      10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
+step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
 step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
 

@@ -1,6 +1,8 @@
 //! Backs up a running cluster of `felix-host`s, and restores it. `felixctl cluster backup` and `restore` start it.
 //!
 //! A backup is one tar archive for each shard, one for the ledger, and a manifest that is written last.
+//!
+//! Begin with `create.rs`, then `restore.rs`.
 
 mod create;
 mod manifest;
