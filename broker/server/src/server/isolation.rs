@@ -18,10 +18,13 @@ pub(super) async fn shed_clients(shared: Arc<Shared>) {
     let Some(cluster) = shared.shards.cluster() else {
         return;
     };
-    let mut since = Instant::now();
+    let (mut since, mut received) = (Instant::now(), 0);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if !cluster.is_isolated().await {
+        let is_isolated = cluster.is_isolated().await;
+        // On an overloaded machine the peers seem silent at each check, but their bytes still arrive.
+        let earlier = std::mem::replace(&mut received, cluster.replicas.traffic().received);
+        if !is_isolated || earlier != received {
             since = Instant::now();
         } else if since.elapsed() > PATIENCE {
             tracing::warn!(
