@@ -40,6 +40,7 @@ step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafk
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
 step kafka-topics       quick clients  10 'programs python' "$python" tests/kafka/topics.py "$bin"
 step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests/kafka/recovery.py "$bin"
+step kafka-migration    full  clients  15 'programs kafka' "$kafka_python" tests/kafka/migration.py "$bin"
 step kafka-differential full  clients  15 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin"
 step kafka-cluster      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/cluster.py "$bin"
 step kafka-clients      full  clients  25 'programs python kafka' "$kafka_python" tests/kafka/matrix.py "$bin"
@@ -51,8 +52,9 @@ step pipeline-native    full  web      15 'programs kafka' "$kafka_python" tests
 step pipeline-brokers   full  web      20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
 step pipeline-failover  full  web      10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
-step cluster-faults     full  clients  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
+step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
 step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
+step cluster-power      full  clients  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
 step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
 
@@ -73,7 +75,7 @@ step long-model         long  first    60 'cc spin' tests/model/run --long
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
-step long-cluster-faults long first   240 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
+step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-outage        long  first    70 'programs cluster' python3 tests/cluster/recovery.py "$bin" --only control_plane --outage 3600
 step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
