@@ -215,7 +215,7 @@ impl Checker<'_> {
             }
         }
         Some(Input::Topics(
-            self.cluster(source.cluster.as_ref(), *place)?,
+            Box::new(self.cluster(source.cluster.as_ref(), *place)?),
             names,
         ))
     }

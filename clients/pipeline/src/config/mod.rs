@@ -44,7 +44,7 @@ pub struct Plan {
 
 pub(crate) enum Input {
     /// Names that begin with `^` are patterns.
-    Topics(Cluster, Vec<String>),
+    Topics(Box<Cluster>, Vec<String>),
     Streams(Vec<String>),
     File(PathBuf, Format),
 }

@@ -26,8 +26,10 @@ pub(crate) struct StreamSink {
     /// The stream's shards, and when they were last counted.
     width: Mutex<(Width, Instant)>,
     /// The lanes of an `effectively_once` pipeline take turns at each shard.
-    writers: Mutex<BTreeMap<u32, Arc<(Shard, tokio::sync::Mutex<Writer>)>>>,
+    writers: Mutex<BTreeMap<u32, SharedWriter>>,
 }
+
+type SharedWriter = Arc<(Shard, tokio::sync::Mutex<Writer>)>;
 
 impl StreamSink {
     pub(crate) async fn connect(

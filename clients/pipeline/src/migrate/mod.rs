@@ -141,7 +141,7 @@ impl Migration {
         let port = self.take("/observability/metrics_port");
         if self
             .take("/observability/metrics_enabled")
-            .map_or(port.is_some(), |enabled| enabled == "true")
+            .map_or_else(|| port.is_some(), |enabled| enabled == "true")
         {
             self.line(&format!(
                 "admin:\n  listen: {}",
