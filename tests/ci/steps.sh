@@ -56,6 +56,8 @@ step cluster-faults     full  clients  20 'programs cluster identity chromium' "
 step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
 step cluster-power      full  clients  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
 step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
+step cluster-growth     full  clients  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
+step backup             full  clients  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
 
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
@@ -63,6 +65,7 @@ step typescript         quick web      10 typescript npm --prefix clients/typesc
 step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
 step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
+step first-day          full  web      25 'programs hosts' python3 tests/operations/first_day.py "$bin"
 step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
 # Optimised for speed, but with debug assertions and overflow checks.
@@ -76,6 +79,10 @@ step long-kills         long  first   240 programs "$bin/felix-e2e" kills --coun
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
+step long-moves         long  first    60 'programs cluster identity chromium faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin"
+step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
+step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
+step long-from-source   long  first   120 'cc hosts' python3 tests/operations/from_source.py "$cache/installed"
 step long-outage        long  first    70 'programs cluster' python3 tests/cluster/recovery.py "$bin" --only control_plane --outage 3600
 step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500

@@ -73,6 +73,10 @@ tool_cluster() {
     virtualenv cluster-venv tests/cluster/requirements.txt
 }
 
+tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl; }
+tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && conda_forge helm 4.2.0 kubernetes-helm; }
+tool_seaweedfs() { conda_forge weed 4.18 seaweedfs; }
+
 # Identity providers and browser drivers.
 tool_identity() {
   npm_cached identity && tool_go && (cd tests/identity/zitadel && go build -o "$FELIX_ZITADEL" .) &&
@@ -102,12 +106,12 @@ apt_update() {
 
 as_root() { if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo -n "$@"; fi; }
 
-# conda_forge PROGRAM VERSION
+# conda_forge PROGRAM VERSION [PACKAGE]
 conda_forge() {
   local prefix=$cache/$1-$2
   if [ ! -x "$prefix/bin/$1" ]; then
     command -v micromamba >/dev/null || return
-    micromamba create --yes --quiet --prefix "$prefix" --override-channels -c conda-forge "$1=$2" || return
+    micromamba create --yes --quiet --prefix "$prefix" --override-channels -c conda-forge "${3:-$1}=$2" || return
   fi
   ln -sf "$prefix/bin/$1" "$cache/bin/"
 }
