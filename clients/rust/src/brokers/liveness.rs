@@ -151,7 +151,8 @@ impl Traffic {
     fn of(connection: &Connection) -> Self {
         let stats = connection.stats();
         Self {
-            sent: stats.frame_tx.stream + stats.frame_tx.ping,
+            // A probe after a loss carries IMMEDIATE_ACK instead of PING when the peer supports it.
+            sent: stats.frame_tx.stream + stats.frame_tx.ping + stats.frame_tx.immediate_ack,
             received: stats.udp_rx.datagrams,
         }
     }
