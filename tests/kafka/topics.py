@@ -5,6 +5,7 @@ python tests/kafka/topics.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 
 from __future__ import annotations
 
+import json
 import signal
 
 import harness
@@ -87,11 +88,12 @@ def a_namespace_sets_the_retention_of_new_topics(machine: Machine) -> None:
 
 @check
 def a_topic_is_compacted_and_expires_too(machine: Machine) -> None:
-    log = create(machine, {"cleanup.policy": "compact,delete"})
+    log = create(machine, {"cleanup.policy": "compact,delete"}, "windows")
     assert log.produce(protocol.batch([(1, b"no key")]))["error"] == 87
     for value in (b"old" * 200_000, b"new" * 200_000):
         assert log.produce(protocol.batch([(1, value)], key=b"key"))["error"] == 0
-    until(lambda: b"oldold" not in b"".join(log.fetch(0)["batches"]))
+    # A fetch may still get the old value from memory, so this looks at the log.
+    until(lambda: json.loads(machine.felixctl("stream", "info", "windows", "--json"))["records"] == 1)
     assert b"newnew" in b"".join(log.fetch(0)["batches"])
     assert log.alter("retention.ms", "1") == OK
     until(lambda: log.list_offsets(-2)["offset"] == 2)

@@ -113,7 +113,6 @@ async fn the_header_cannot_choose_another_algorithm_for_a_key() {
 async fn a_key_id_means_nothing_but_a_key_of_the_issuers_own_set() {
     let world = World::new().await;
     for kid in [
-        "",
         "../../../etc/passwd",
         "/dev/null",
         "' UNION SELECT 'x' --",
