@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::api::{Api, flexible_request};
+use super::legacy;
 use super::read::{Malformed, Reader};
 
 /// Smallest request: key, version, correlation.
@@ -33,7 +34,8 @@ impl Header {
             correlation,
             client_id: Bytes::new(),
         };
-        let Some(api) = Api::from_key(key).filter(|api| api.serves(version)) else {
+        let is_legacy = (key, version) == (Api::OffsetCommit.key(), 1);
+        let Some(api) = Api::from_key(key).filter(|api| is_legacy || api.serves(version)) else {
             return Ok((header, Bytes::new()));
         };
         // The client id is in the plain form in every version of the header.
@@ -41,6 +43,10 @@ impl Header {
         // Copied, because it outlives the frame and would keep all of it in memory.
         header.client_id = Bytes::copy_from_slice(&client_id);
         reader.skip_tags(flexible_request(api, version))?;
+        if is_legacy {
+            header.version = 2;
+            return Ok((header, legacy::offset_commit_v2(reader.rest())?));
+        }
         Ok((header, reader.rest()))
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod api;
 pub(crate) mod codes;
 pub(crate) mod guard;
 pub(crate) mod header;
+mod legacy;
 pub(crate) mod read;
 pub(crate) mod sample;
 mod schema;
