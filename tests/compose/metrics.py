@@ -48,7 +48,9 @@ def asked(stack, query):
 
 def test_every_query_of_the_dashboard_is_answered_with_points(stack):
     def without_points():
-        return [query for panel in queries().values() for query in panel if not asked(stack, query)]
+        # This stack keeps its ledger in PostgreSQL, so it has no raft metrics.
+        wanted = [query for panel in queries().values() for query in panel if "felix_meta_raft_" not in query]
+        return [query for query in wanted if not asked(stack, query)]
 
     until(lambda: not without_points(), SEEN_WAIT, lambda: f"no points: {without_points()}")
 
