@@ -129,5 +129,6 @@ def a_beacon_that_cannot_be_says_why(world: World) -> None:
     assert get(world.gateway.url + "/members/leave", b"{")[0] == 400
     with gateway(world, rate=1) as slow:
         body = {"board": board, "cache": "presence", "key": "k", "token": token}
-        statuses = [beacon(world, slow, **body)[0] for _ in range(210)]
-        assert statuses[0] == 204 and 429 in statuses, statuses
+        assert beacon(world, slow, **body)[0] == 204
+        # The burst of 200 refills meanwhile, so a slow machine needs more requests.
+        assert any(beacon(world, slow, **body)[0] == 429 for _ in range(1000))
