@@ -33,6 +33,8 @@ class Clients:
         self.written: dict[str, list[str]] = {}
         self.waits: list[float] = []
         self.errors: list[str] = []
+        # The published client connects to leaders by itself, so a leader's exit can end a writer's last request.
+        self.in_doubt: dict[str, str] = {}
         self.stopping = threading.Event()
         first = via(cluster, brokers[0])
         self.readers = {
@@ -67,7 +69,10 @@ class Clients:
                     write(value := f"{writer}/{len(values)}")
                     values.append(value)
             except Exception as error:
-                self.errors.append(f"{writer}: {error!r}")
+                if "closed by peer: shutting down" in str(error):
+                    self.in_doubt[writer] = value
+                else:
+                    self.errors.append(f"{writer}: {error!r}")
 
         thread = threading.Thread(target=repeat, daemon=True)
         thread.start()
@@ -97,7 +102,11 @@ class Clients:
 
     def go_on(self) -> None:
         goal = {writer: len(values) + 3 for writer, values in self.written.items()}
-        until(lambda: not self.errors and [name for name in goal if len(self.written[name]) < goal[name]], "writes")
+
+        def behind() -> list[str]:
+            return [name for name in goal if name not in self.in_doubt and len(self.written[name]) < goal[name]]
+
+        until(lambda: not self.errors and behind(), "writes")
         assert not self.errors, self.errors
 
     def check(self, also: list[str]) -> None:
@@ -110,19 +119,22 @@ class Clients:
         puts = self.written.pop("keys")
         until(lambda: set(also) - set(read(self.cluster, self.name)), "scheduled records")
         log = read(self.cluster, self.name)
-        assert sorted(log) == sorted(itertools.chain(also, *self.written.values()))
+        assert sorted(self.certain(log)) == sorted(itertools.chain(also, *self.written.values()))
         for writer, values in self.written.items():
-            assert [value for value in log if value.startswith(f"{writer}/")] == values, writer
+            assert [value for value in self.certain(log) if value.startswith(f"{writer}/")] == values, writer
         assert [self.subscription.next_event(timeout=PATIENCE_SECONDS).payload.decode() for _ in log] == log
         until(lambda: len(log) > len(self.output("sub")), "the subscriber")
         assert self.output("sub") == log
         until(lambda: len(set(log) - set(self.output("group"))), "the group")
         until(lambda: len(puts) > len(self.output("watch")), "the watch")
-        assert [line.split()[-1] for line in self.output("watch")] == puts
+        assert self.certain([line.split()[-1] for line in self.output("watch")]) == puts
         for process in self.processes:
             process.kill()
         waits = [round(wait * 1000) for wait in sorted(self.waits)]
         print(f"        {len(waits)} publishes: median {waits[len(waits) // 2]} ms, longest {waits[-5:]} ms")
+
+    def certain(self, values: list[str]) -> list[str]:
+        return [value for value in values if value not in self.in_doubt.values()]
 
     def output(self, reader: str) -> list[str]:
         return self.cluster.output(f"{self.name}-{reader}")
