@@ -139,7 +139,7 @@ pub(super) fn screen(ready: &Ready, style: Style, context: &ContextState, took_m
         ));
     }
     if ready.nodes.len() > 1 {
-        text.push_str("\nKill the leader that `felixctl shard ls orders` shows, and watch another take over:\n\n");
+        text.push_str("\nRun `felixctl stream create payments` and `felixctl shard ls payments`. Kill its leader, and watch another take over:\n\n");
         for node in &ready.nodes {
             let command: Vec<_> = node.command.iter().map(|word| shell_word(word)).collect();
             let kill = style.bold(&format!("kill -9 {}", node.pid));
