@@ -48,9 +48,9 @@ step kafka-interop      full  clients  10 'programs python kafka' "$python" test
 step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"
 step kafka-connect      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/connect.py "$bin"
 step kafka-segments     full  clients  10 'programs python kafka' "$python" tests/kafka/dump_log_segments.py "$bin"
-step pipeline-native    full  web      15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
-step pipeline-brokers   full  web      20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
-step pipeline-failover  full  web      10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
+step pipeline-native    full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
+step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
+step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
 step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
