@@ -45,11 +45,17 @@ fn main() -> ExitCode {
 
 /// The life of the process: start, serve until told to stop, drain.
 async fn run(config: Config) -> ExitCode {
-    let running = match start(config, Embedding::default()).await {
+    let mut stop = std::pin::pin!(stop_signal());
+    let started = tokio::select! {
+        biased;
+        started = start(config, Embedding::default()) => started,
+        () = &mut stop => return ExitCode::SUCCESS,
+    };
+    let running = match started {
         Ok(running) => running,
         Err(error) => return failed(&error),
     };
-    stop_signal().await;
+    stop.await;
     let drained = running.shutdown().await;
     tracing::info!(drained, "the listener stopped");
     if drained {

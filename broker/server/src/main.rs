@@ -72,11 +72,17 @@ async fn run(config: Config) -> ExitCode {
         token: Config::node_token().map(|token| Held::new(&token)),
         ..Embedding::default()
     };
-    let running = match start(config, embedding).await {
+    let mut stop = std::pin::pin!(stop_signal());
+    let started = tokio::select! {
+        biased;
+        started = start(config, embedding) => started,
+        () = &mut stop => return ExitCode::SUCCESS,
+    };
+    let running = match started {
         Ok(running) => running,
         Err(error) => return failed(&error),
     };
-    stop_signal().await;
+    stop.await;
     let stopped = running.shutdown().await;
     tracing::info!(
         drained = stopped.drained,
