@@ -1,4 +1,4 @@
-//! What the engine needs from the places that it writes to and looks things up in.
+//! Defines the interface to destinations and lookup tables.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

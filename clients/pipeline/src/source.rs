@@ -1,4 +1,4 @@
-//! What the engine needs from the place that it reads.
+//! Defines the interface to sources of records.
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
