@@ -34,7 +34,7 @@ impl Broker {
         let advertised = broker.0.advertise.clone();
         let broker = Box::pin(felix_broker::start(broker.0, broker.1)).await?;
         kafka.brokers = vec![advertised.unwrap_or_else(|| broker.address().to_string())];
-        embedding.near = Some(Arc::new(InProcess(broker.near())));
+        embedding.near = Some(Arc::new(InProcess(broker.in_process())));
         let kafka = felix_kafka::start(kafka, embedding).await?;
         Ok(Self { kafka, broker })
     }

@@ -4,7 +4,7 @@
 //! <root>/lock                                                        locked while a process uses it
 //! <root>/identity.json                                               format, cluster, node
 //! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/data/    one log
-//! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/group/   its groups' lane, a log as well
+//! <root>/streams/<tenant>/<namespace>/<stream>@<incarnation>/<shard>/group/   its group log
 //! <root>/caches/<tenant>/<namespace>/<cache>@<incarnation>/<shard>/data/      one log
 //! <root>/caches/<tenant>/<namespace>/<cache>@<incarnation>/<shard>/index      what it came to, to start faster
 //! ```
@@ -25,7 +25,7 @@ pub const FORMAT_VERSION: u32 = 1;
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity.json";
 const STREAMS: &str = "streams";
-const LANE: &str = "group";
+const GROUP_LOG: &str = "group";
 const CACHES: &str = "caches";
 
 /// Longest stream name that fits a file name together with any incarnation. A longer one is split over two
@@ -256,36 +256,59 @@ pub fn log_dir(
         .join("data")
 }
 
-/// Where the lane of a shard's groups is under `root`, or will be: a log beside the shard's.
+/// Where a shard's group log is under `root`, or will be: a log beside the shard's.
 #[must_use]
-pub fn lane_dir(
+pub fn group_log_dir(
     root: &Path,
     stream: &StreamId,
     incarnation: Incarnation,
     shard: ShardIndex,
 ) -> PathBuf {
-    lane_beside(&log_dir(root, stream, incarnation, shard))
+    group_log_beside(&log_dir(root, stream, incarnation, shard))
 }
 
-/// Where the lane beside a shard's log is.
+/// Where the group log beside a shard's log is.
 #[must_use]
-pub fn lane_beside(log_dir: &Path) -> PathBuf {
-    log_dir.with_file_name(LANE)
+pub fn group_log_beside(log_dir: &Path) -> PathBuf {
+    log_dir.with_file_name(GROUP_LOG)
 }
 
-/// The lanes of groups under `root`, in the order of [`logs`].
+/// The group logs under `root`, in the order of [`logs`].
 ///
 /// # Errors
 /// The disk's.
-pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
+pub fn group_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
     let mut found = Vec::new();
     for place in logs(disk, root)? {
-        let dir = lane_beside(&place.dir);
+        let dir = group_log_beside(&place.dir);
         if !directories_or_files(disk, &dir)?.is_empty() {
             found.push(LogPlace { dir, ..place });
         }
     }
     Ok(found)
+}
+
+/// The former name of [`group_log_dir`].
+#[deprecated]
+#[must_use]
+pub fn lane_dir(root: &Path, id: &StreamId, of: Incarnation, shard: ShardIndex) -> PathBuf {
+    group_log_dir(root, id, of, shard)
+}
+
+/// The former name of [`group_log_beside`].
+#[deprecated]
+#[must_use]
+pub fn lane_beside(log_dir: &Path) -> PathBuf {
+    group_log_beside(log_dir)
+}
+
+/// The former name of [`group_logs`].
+///
+/// # Errors
+/// The disk's.
+#[deprecated]
+pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
+    group_logs(disk, root)
 }
 
 /// Where the log of a cache's shard is under `root`, or will be.

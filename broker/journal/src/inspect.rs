@@ -48,7 +48,7 @@ pub struct Inspection {
     /// Why, when it is not clean.
     pub reason: Option<String>,
     /// Where an open would cut or refuse.
-    pub place: Option<Place>,
+    pub place: Option<DamageLocation>,
     /// Oldest offset.
     pub start: Offset,
     /// One past the newest offset of a good batch before the first bad one (exclusive).
@@ -71,9 +71,13 @@ pub struct Inspection {
     pub segments: Vec<SegmentReport>,
 }
 
-/// A byte of a segment.
+/// The former name of [`DamageLocation`].
+#[deprecated]
+pub type Place = DamageLocation;
+
+/// The byte of a segment at which damage begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Place {
+pub struct DamageLocation {
     /// The file.
     pub file: String,
     /// The segment, by its first offset: what `repair` wants.
@@ -218,7 +222,7 @@ impl Inspection {
                 "a torn end of {} bytes would be cut off: {}",
                 cut.bytes, cut.why
             ));
-            self.place = Some(Place {
+            self.place = Some(DamageLocation {
                 file: segment_path(dir, cut.segment, Kind::Log)
                     .display()
                     .to_string(),
@@ -243,7 +247,7 @@ impl Inspection {
             .iter()
             .rev()
             .find(|segment| damage.file.ends_with(&segment.file));
-        self.place = Some(Place {
+        self.place = Some(DamageLocation {
             file: damage.file.display().to_string(),
             segment: segment.map_or(damage.offset, |segment| segment.base),
             position: damage.position,
@@ -444,9 +448,9 @@ fn seal(
 /// The disk's.
 pub fn inspect_all(disk: &dyn Disk, root: &Path) -> Result<Vec<Inspection>, DiskError> {
     let logs = crate::data_dir::logs(disk, root)?;
-    let lanes = crate::data_dir::lanes(disk, root)?;
+    let group_logs = crate::data_dir::group_logs(disk, root)?;
     let caches = crate::data_dir::cache_logs(disk, root)?;
-    let places = logs.into_iter().chain(lanes).map(|place| place.dir);
+    let places = logs.into_iter().chain(group_logs).map(|place| place.dir);
     places
         .chain(caches.into_iter().map(|place| place.dir))
         .map(|dir| inspect(disk, &dir))

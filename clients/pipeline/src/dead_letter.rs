@@ -11,7 +11,7 @@ use crate::transform::Fault;
 
 /// The first of the added headers. Those before it are the record's own.
 const FIRST: &str = "record-id";
-/// The header of an audit entry; its value is [`Letter::identity`].
+/// The header of an audit entry; its value is [`DeadLetter::identity`].
 const RESOLVES: &str = "resolves";
 
 /// One record's failure at one destination.
@@ -26,7 +26,7 @@ pub(crate) struct Failed<'a> {
 
 /// A dead letter as it is read back.
 #[derive(Serialize)]
-pub(crate) struct Letter {
+pub(crate) struct DeadLetter {
     pub(crate) id: String,
     pub(crate) pipeline: String,
     pub(crate) destination: String,
@@ -85,7 +85,7 @@ impl Failed<'_> {
     }
 }
 
-impl Letter {
+impl DeadLetter {
     /// `None` for a record that no pipeline wrote as a dead letter.
     pub(crate) fn read(mut record: Record, prefix: &str) -> Option<Self> {
         let first = format!("{prefix}{FIRST}");

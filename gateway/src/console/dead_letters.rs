@@ -15,7 +15,7 @@ const MOVED: usize = 1_000;
 
 /// One record that was set aside.
 #[derive(Debug, Serialize)]
-pub(super) struct Letter {
+pub(super) struct DeadLetterView {
     shard: u32,
     offset: u64,
     attempts: u32,
@@ -58,7 +58,7 @@ pub(super) async fn list(
     caller: Caller,
     Path((namespace, stream, group)): Names,
     Query(wanted): Query<Wanted>,
-) -> Result<Json<Listing<Letter>>, Refusal> {
+) -> Result<Json<Listing<DeadLetterView>>, Refusal> {
     let limit = wanted.limit.unwrap_or(LETTERS).clamp(1, LETTERS);
     let group = caller.client(&namespace).await?.group(&stream, &group)?;
     let mut found = group
@@ -70,7 +70,7 @@ pub(super) async fn list(
         .last()
         .filter(|_| more)
         .map(|letter| letter.offset.to_string());
-    let letter = |letter| Letter::of(wanted.shard, letter, Extent::Preview);
+    let letter = |letter| DeadLetterView::of(wanted.shard, letter, Extent::Preview);
     Ok(Json(Listing {
         items: found.iter().map(letter).collect(),
         next,
@@ -82,7 +82,7 @@ pub(super) async fn one(
     caller: Caller,
     Path((namespace, stream, group, offset)): Path<(String, String, String, u64)>,
     Query(Wanted { shard, .. }): Query<Wanted>,
-) -> Result<Json<Letter>, Refusal> {
+) -> Result<Json<DeadLetterView>, Refusal> {
     let group = caller.client(&namespace).await?.group(&stream, &group)?;
     let found = group.dead_letters(shard, offset.checked_sub(1), 1).await?;
     let letter = found.iter().find(|letter| letter.offset == offset);
@@ -91,7 +91,7 @@ pub(super) async fn one(
             "shard {shard} has no dead letter at offset {offset}"
         ))
     };
-    Ok(Json(Letter::of(
+    Ok(Json(DeadLetterView::of(
         shard,
         letter.ok_or_else(gone)?,
         Extent::Whole,
@@ -133,7 +133,7 @@ impl Chosen {
     }
 }
 
-impl Letter {
+impl DeadLetterView {
     fn of(shard: u32, letter: &DeadLetter, extent: Extent) -> Self {
         let (value_bytes, key_bytes, _) = extent.bounds();
         let pairs = letter.headers.iter();

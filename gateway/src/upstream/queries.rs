@@ -11,11 +11,11 @@ use crate::session::answer::{Answer, Base64, RecordRead};
 use crate::session::fault::{Code, Fault};
 
 /// What a question is answered with, and whether it counted as a read.
-pub(crate) type Asked = Pin<Box<dyn Future<Output = (bool, String)> + Send>>;
+pub(crate) type PendingQuery = Pin<Box<dyn Future<Output = (bool, String)> + Send>>;
 
 impl Calls {
     /// Asks what changes nothing.
-    pub(crate) fn ask(&self, ask: Ask) -> Asked {
+    pub(crate) fn ask(&self, ask: Ask) -> PendingQuery {
         match ask {
             Ask::CacheGet { cache, key, id } => self.cache_get(cache, key, id),
             Ask::StateGet {
@@ -59,7 +59,7 @@ impl Calls {
         }
     }
 
-    fn cache_get(&self, place: usize, key: String, id: u64) -> Asked {
+    fn cache_get(&self, place: usize, key: String, id: u64) -> PendingQuery {
         let (cache, versions) = (self.cache(place), self.versions);
         let failure = self.cache_fault(place, &"", Some(id));
         Box::pin(async move {
@@ -93,7 +93,7 @@ impl Calls {
         (key, entity): (String, String),
         shard: Option<u32>,
         id: u64,
-    ) -> Asked {
+    ) -> PendingQuery {
         let state = self.client.state(&self.stream_name(place), entity);
         let state = state.map(|state| match shard {
             Some(shard) => state.on_shard(shard),
@@ -119,7 +119,14 @@ impl Calls {
         })
     }
 
-    fn read(&self, place: usize, shard: u32, from: u64, limits: PageLimits, id: u64) -> Asked {
+    fn read(
+        &self,
+        place: usize,
+        shard: u32,
+        from: u64,
+        limits: PageLimits,
+        id: u64,
+    ) -> PendingQuery {
         let (client, name, past_end) =
             (self.client.clone(), self.stream_name(place), self.past_end);
         Box::pin(async move {

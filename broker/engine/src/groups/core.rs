@@ -84,7 +84,7 @@ pub(super) enum Reading {
         burials: Vec<Burial>,
     },
     /// Records that were set aside, for a listing.
-    Letters {
+    DeadLetters {
         ticket: Ticket,
         letters: Vec<(super::request::DeadLetterView, Want)>,
         more: bool,
@@ -157,13 +157,13 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub(super) fn new(options: super::GroupOptions, moment: Moment, lane_end: Offset) -> Self {
+    pub(super) fn new(options: super::GroupOptions, moment: Moment, group_log_end: Offset) -> Self {
         Self {
             options,
             moment,
-            group_log: GroupLogWriter::new(lane_end, options.generation),
-            committed: lane_end.0,
-            flushed: lane_end.0,
+            group_log: GroupLogWriter::new(group_log_end, options.generation),
+            committed: group_log_end.0,
+            flushed: group_log_end.0,
             held: VecDeque::new(),
             leases: BTreeMap::new(),
             claims: 0,

@@ -25,11 +25,11 @@ impl Group {
     ) {
         self.used = core.now();
         let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.0));
-        let mut left = self.fold.letters.range((from, Bound::Unbounded));
+        let mut left = self.fold.dead_letters.range((from, Bound::Unbounded));
         let most = if payloads {
             limits::PAGE_MAX as usize
         } else {
-            limits::LETTERS_MAX
+            limits::DEAD_LETTERS_MAX
         };
         let limit = (limit as usize).clamp(1, most);
         let page: Vec<(DeadLetterView, Want)> = left
@@ -63,7 +63,7 @@ impl Group {
             let letters = page.into_iter().map(|(view, _)| view).collect();
             return core.answer(ticket, Answer::Letters { letters, more });
         }
-        let reading = Reading::Letters {
+        let reading = Reading::DeadLetters {
             ticket,
             letters: page,
             more,
@@ -99,7 +99,7 @@ impl Group {
 
     fn answer_moved(&self, core: &mut Core, ticket: Ticket, runs: &[Run], missing: Vec<Offset>) {
         let count = runs.iter().map(|run| run.count).sum();
-        let left = self.fold.letters.len() as u64;
+        let left = self.fold.dead_letters.len() as u64;
         core.answer(
             ticket,
             Answer::Moved {
@@ -116,7 +116,7 @@ impl Group {
         let (mut runs, mut missing) = (Vec::new(), Vec::new());
         match which {
             Which::All => {
-                for &offset in self.fold.letters.keys() {
+                for &offset in self.fold.dead_letters.keys() {
                     Run::add(&mut runs, offset);
                 }
             }
@@ -125,7 +125,7 @@ impl Group {
                 offsets.sort_unstable();
                 offsets.dedup();
                 for offset in offsets {
-                    if self.fold.letters.contains_key(&offset.0) {
+                    if self.fold.dead_letters.contains_key(&offset.0) {
                         Run::add(&mut runs, offset.0);
                     } else {
                         missing.push(offset);

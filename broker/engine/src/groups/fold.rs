@@ -35,7 +35,7 @@ pub(super) struct Fold {
     /// Finished at or above `next`.
     pub(super) ahead: Ranges,
     /// Set aside.
-    pub(super) letters: BTreeMap<u64, DeadLetter>,
+    pub(super) dead_letters: BTreeMap<u64, DeadLetter>,
     /// Bytes kept of those.
     pub(super) dead_letter_bytes: u64,
     pub(super) policy: Option<RetryPolicy>,
@@ -214,7 +214,7 @@ impl Fold {
         self.take_dead_letter(letter.offset);
         let bytes = letter.batch.len() as u64;
         self.dead_letter_bytes += bytes;
-        self.letters.insert(
+        self.dead_letters.insert(
             letter.offset,
             DeadLetter {
                 attempts: letter.attempts,
@@ -237,7 +237,7 @@ impl Fold {
     }
 
     fn take_dead_letter(&mut self, offset: u64) -> Option<DeadLetter> {
-        let letter = self.letters.remove(&offset)?;
+        let letter = self.dead_letters.remove(&offset)?;
         self.dead_letter_bytes -= letter.bytes;
         Some(letter)
     }
@@ -264,7 +264,7 @@ impl Fold {
 
     /// Where the group log keeps bytes that this group needs.
     pub(super) fn group_log_refs(&self, refs: &mut BTreeSet<u64>) {
-        let letters = self.letters.values().filter(|letter| letter.bytes > 0);
+        let letters = self.dead_letters.values().filter(|letter| letter.bytes > 0);
         refs.extend(letters.map(|letter| letter.group_log));
         refs.extend(self.open.values().filter_map(|open| open.kept));
     }
@@ -286,8 +286,8 @@ impl Fold {
             out.number(open.kept.map_or(0, |group_log| group_log + 1));
         }
         out.runs(self.ahead.iter(), self.ahead.len());
-        out.number(self.letters.len() as u64);
-        for (&offset, letter) in &self.letters {
+        out.number(self.dead_letters.len() as u64);
+        for (&offset, letter) in &self.dead_letters {
             out.number(offset);
             out.number(u64::from(letter.attempts));
             out.number(letter.at.0);
@@ -345,7 +345,7 @@ impl Fold {
         })?;
         for (offset, letter) in letters {
             fold.dead_letter_bytes += letter.bytes;
-            fold.letters.insert(offset, letter);
+            fold.dead_letters.insert(offset, letter);
         }
         // Older checkpoints end here, or after the policy.
         if !fields.is_empty() {

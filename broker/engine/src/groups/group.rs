@@ -145,7 +145,7 @@ impl Group {
     /// Makes open records owed; poison among them is set aside.
     pub(super) fn owe(&mut self, core: &mut Core, offsets: impl IntoIterator<Item = u64>) {
         let limit = self.attempts_max(core);
-        let is_full = self.fold.letters.len() >= limits::LETTERS_MAX;
+        let is_full = self.fold.dead_letters.len() >= limits::DEAD_LETTERS_MAX;
         let mut burials = Vec::new();
         let mut later = Vec::new();
         for offset in offsets {
@@ -287,7 +287,7 @@ impl Group {
                     }
                 }
                 Some(
-                    Reading::Letters { .. } | Reading::Schedules { .. } | Reading::Schedule(_),
+                    Reading::DeadLetters { .. } | Reading::Schedules { .. } | Reading::Schedule(_),
                 )
                 | None => {}
             }
@@ -321,7 +321,7 @@ impl Group {
             tail,
             in_flight: self.claimed as u64,
             owed: open.saturating_sub(self.claimed + self.blocked.len()) as u64,
-            dead_letters: self.fold.letters.len() as u64,
+            dead_letters: self.fold.dead_letters.len() as u64,
             lag: open as u64 + never.saturating_sub(ahead),
             trimmed: self.trimmed,
             waiting: self.waiting.len() as u64,
@@ -338,7 +338,7 @@ impl Reading {
     pub(super) fn group(&self) -> Option<GroupId> {
         match self {
             Self::Poll { group, .. } | Self::Bury { group, .. } => Some(*group),
-            Self::Letters { .. } | Self::Schedules { .. } | Self::Schedule(_) => None,
+            Self::DeadLetters { .. } | Self::Schedules { .. } | Self::Schedule(_) => None,
         }
     }
 }

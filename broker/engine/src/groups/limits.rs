@@ -49,7 +49,11 @@ pub const POLLS_MAX: usize = 10_000;
 
 /// Records of one group that are set aside. Beyond it poison rests in the group, and is tried again, without ever
 /// being handed out.
-pub const LETTERS_MAX: usize = 20_000;
+pub const DEAD_LETTERS_MAX: usize = 20_000;
+
+/// The former name of [`DEAD_LETTERS_MAX`].
+#[deprecated]
+pub const LETTERS_MAX: usize = DEAD_LETTERS_MAX;
 
 /// Bytes kept of the records that one group has set aside. Beyond it a record is set aside without its bytes.
 pub const LETTER_BYTES_MAX: u64 = 64 << 20;
@@ -57,7 +61,7 @@ pub const LETTER_BYTES_MAX: u64 = 64 << 20;
 /// How long poison rests before it is tried again to set it aside, in milliseconds.
 pub const BURY_AGAIN_MS: u64 = 30_000;
 
-/// Longest reason a consumer can give, in bytes. [`LETTERS_MAX`] of them must fit a frame and a checkpoint.
+/// Longest reason a consumer can give, in bytes. [`DEAD_LETTERS_MAX`] of them must fit a frame and a checkpoint.
 pub const REASON_BYTES_MAX: usize = 512;
 
 /// Ranges that may be finished above what was handed out: acks of what an earlier state handed out.

@@ -324,7 +324,8 @@ impl Groups {
             self.core.effects.push(Effect::Answer { ticket, answer });
         }
         for (_, reading) in std::mem::take(&mut self.core.reads) {
-            if let Reading::Letters { ticket, .. } | Reading::Schedules { ticket, .. } = reading {
+            if let Reading::DeadLetters { ticket, .. } | Reading::Schedules { ticket, .. } = reading
+            {
                 let answer = Answer::Refused(refused);
                 self.core.effects.push(Effect::Answer { ticket, answer });
             }
@@ -598,7 +599,7 @@ impl Groups {
                     group.buried(&mut self.core, burials, found);
                 }
             }
-            Some(Reading::Letters {
+            Some(Reading::DeadLetters {
                 ticket,
                 letters,
                 more,

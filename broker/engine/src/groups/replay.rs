@@ -96,14 +96,14 @@ impl Replay {
         self.schedules.in_doubt()
     }
 
-    /// The groups, once everything was read. `lane_end` is where the group log ends; `appended` are those of
+    /// The groups, once everything was read. `group_log_end` is where the group log ends; `appended` are those of
     /// [`Self::in_doubt`] that the stream has.
     ///
     /// What lies at or above the end of the stream's log, see [`Self::cut`], was lost with the power: it is forgotten here, so that what
     /// is appended there next is handed out.
-    pub fn finish(self, moment: Moment, lane_end: Offset, appended: &[ScheduleId]) -> Groups {
+    pub fn finish(self, moment: Moment, group_log_end: Offset, appended: &[ScheduleId]) -> Groups {
         let mut groups = Groups {
-            core: Core::new(self.options, moment, lane_end),
+            core: Core::new(self.options, moment, group_log_end),
             groups: BTreeMap::new(),
             names: BTreeMap::new(),
             schedules: self.schedules,
@@ -197,7 +197,7 @@ impl Groups {
             .values()
             .map(|group| {
                 let fold = &group.fold;
-                let letters = fold.letters.len() as u64;
+                let letters = fold.dead_letters.len() as u64;
                 let open = (fold.open.len() + fold.ahead.len()) as u64;
                 GROUP + fold.dead_letter_bytes + letters * ENTRY + open * OPEN
             })

@@ -137,7 +137,8 @@ pub enum GroupRequest {
         group: GroupName,
         /// Only those above it.
         after: Option<Offset>,
-        /// At most so many; at most [`limits::PAGE_MAX`] whatever it says, or [`limits::LETTERS_MAX`] without bytes.
+        /// At most so many; at most [`limits::PAGE_MAX`] whatever it says, or
+        /// [`limits::DEAD_LETTERS_MAX`] without bytes.
         limit: u32,
         /// With the bytes that were kept.
         payloads: bool,
@@ -495,7 +496,7 @@ pub enum SettleRefused {
     /// As many dead letters as a group may have. Redrive or discard some.
     #[error("the group has {letters} dead letters, which is the limit")]
     TooManyLetters {
-        /// [`limits::LETTERS_MAX`].
+        /// [`limits::DEAD_LETTERS_MAX`].
         letters: usize,
     },
 }

@@ -75,7 +75,7 @@ impl Group {
                         retries.insert(offset, if ms == 0 { 0 } else { core.now().plus(ms).0 });
                         Outcome::Retry(ms)
                     }
-                    RecordState::Done if self.fold.letters.contains_key(&offset) => {
+                    RecordState::Done if self.fold.dead_letters.contains_key(&offset) => {
                         Outcome::DeadLetter
                     }
                     RecordState::Open(_) | RecordState::Done | RecordState::Inherited => {

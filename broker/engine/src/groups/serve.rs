@@ -163,8 +163,8 @@ impl Group {
     /// there would be gone until the claim lapses.
     fn dismiss_older(&mut self, core: &mut Core, holder: &super::request::Holder) {
         let is_older = |waiting: &Waiting| {
-            let asks = &waiting.poll.holder;
-            asks.member == holder.member && asks.connection < holder.connection
+            let caller = &waiting.poll.holder;
+            caller.member == holder.member && caller.connection < holder.connection
         };
         let (older, others) = std::mem::take(&mut self.waiting)
             .into_iter()
@@ -180,7 +180,7 @@ impl Group {
                 group: of, waiting, ..
             } => *of == group && is_older(waiting),
             Reading::Bury { .. }
-            | Reading::Letters { .. }
+            | Reading::DeadLetters { .. }
             | Reading::Schedules { .. }
             | Reading::Schedule(_) => false,
         });

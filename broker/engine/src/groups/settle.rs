@@ -253,7 +253,7 @@ impl Group {
             }
             match found.remove(&want(burial.offset, &open)) {
                 None => again.push(burial),
-                Some(_) if self.fold.letters.len() >= limits::LETTERS_MAX => {
+                Some(_) if self.fold.dead_letters.len() >= limits::DEAD_LETTERS_MAX => {
                     self.bury_later(core, &burial);
                 }
                 // What cannot be read any more must not hold up what can: it is set aside without its bytes.
@@ -268,7 +268,7 @@ impl Group {
     fn bury_later(&mut self, core: &mut Core, burial: &Burial) {
         let due = core.now().plus(limits::BURY_AGAIN_MS);
         self.rest(core, burial.offset, due);
-        let letters = limits::LETTERS_MAX;
+        let letters = limits::DEAD_LETTERS_MAX;
         core.tell(burial.told, Err(SettleRefused::TooManyLetters { letters }));
     }
 
@@ -327,8 +327,8 @@ pub(super) fn at_once(core: &mut Core, results: Vec<Result<Outcome, SettleRefuse
 }
 
 /// A member holds on whatever connection he is. What was polled without a name may be settled by anybody.
-fn same(held: &Holder, asks: &Holder) -> bool {
-    held.member.is_none() || held.member == asks.member
+fn same(held: &Holder, caller: &Holder) -> bool {
+    held.member.is_none() || held.member == caller.member
 }
 
 fn shortened(reason: Arc<str>) -> Arc<str> {

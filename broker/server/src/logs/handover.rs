@@ -16,7 +16,7 @@ use super::cluster::{Cluster, Role, ShardKey};
 use super::lock;
 
 /// A replica that is less than this far behind has caught up. It is also the pause between two checks.
-const NEAR: Duration = Duration::from_millis(100);
+const CAUGHT_UP_LAG: Duration = Duration::from_millis(100);
 
 /// A broker that has handed over stays until it has forwarded nothing for a second, but no longer than this. The
 /// published clients look for new leaders every 5 s.
@@ -39,7 +39,7 @@ impl Cluster {
                 let named = |shard: &Assignment| Vec::from_iter(shard.successor);
                 let _ = timeout(cluster.hold, cluster.hand_over(&key, named)).await;
                 drop(cluster);
-                sleep(NEAR).await;
+                sleep(CAUGHT_UP_LAG).await;
             }
         });
     }
@@ -117,14 +117,14 @@ impl Cluster {
                 break (to, generation);
             }
             earlier = Some(now);
-            sleep(NEAR).await;
+            sleep(CAUGHT_UP_LAG).await;
         };
         self.ask(key, generation, ShardChange::HandOver { to });
         while self.generation(key) == Some(generation) {
             if !self.can_hand_to(to) {
                 return None;
             }
-            sleep(NEAR).await;
+            sleep(CAUGHT_UP_LAG).await;
         }
         Some(())
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
-use felix_journal::data_dir::lane_beside;
+use felix_journal::data_dir::group_log_beside;
 use serde::Serialize;
 
 use super::registry::Registry;
@@ -75,7 +75,7 @@ impl<S: Spec> Registry<S> {
             row.start = Some(marks.start.0);
             row.committed = Some(marks.committed.0);
             row.end = Some(marks.end.0);
-            let group_log = row.directory.as_deref().map(lane_beside);
+            let group_log = row.directory.as_deref().map(group_log_beside);
             let damage = group_log.and_then(|directory| corrupt.get(&directory));
             row.detail = damage
                 .map(|damage| format!("group lane: {damage}"))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use felix_journal::DiskError;
 use felix_journal::backup::CopyRefused;
-use felix_journal::data_dir::lane_beside;
+use felix_journal::data_dir::group_log_beside;
 use felix_model::{Incarnation, ShardIndex};
 use serde::Serialize;
 
@@ -147,7 +147,7 @@ pub(super) fn copy_stream(
     );
     // Before the stream's own log, so that no group in the copy has finished what the copy does not hold.
     if let Some(groups) = actor.groups() {
-        copy(&groups.group_log(), &lane_beside(&target))?;
+        copy(&groups.group_log(), &group_log_beside(&target))?;
     }
     let copied = copy(&log, &target)?;
     let directory = |error: DiskError| BackupRefused::Directory(error.to_string());

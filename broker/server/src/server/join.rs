@@ -174,7 +174,7 @@ struct SnapshotFiles(Arc<dyn Disk>);
 
 impl Snapshots for SnapshotFiles {
     fn discard(&self, directory: &Path, _from: Offset) -> Result<(), DiskError> {
-        if directory == data_dir::lane_beside(directory) {
+        if directory == data_dir::group_log_beside(directory) {
             return Ok(());
         }
         for name in crate::logs::SNAPSHOT_FILES {

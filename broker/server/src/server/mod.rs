@@ -290,10 +290,17 @@ fn update_standbys(shared: &Shared) {
 }
 
 impl Running {
-    /// The way in for who lives in this process.
+    /// The transport for clients in this process.
+    #[must_use]
+    pub fn in_process(&self) -> InProcess {
+        InProcess::new(Arc::clone(&self.service))
+    }
+
+    /// The former name of [`Self::in_process`].
+    #[deprecated]
     #[must_use]
     pub fn near(&self) -> InProcess {
-        InProcess::new(Arc::clone(&self.service))
+        self.in_process()
     }
 
     /// Where clients connect.

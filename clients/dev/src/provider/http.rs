@@ -23,7 +23,9 @@ use serde_json::{Value, json};
 
 use super::desk::{NoTokens, SignedIn, refresh_token};
 use super::people::Person;
-use super::request::{Asked, Choice, Denied, Grantable, HOSTS, Request as Authorize, loopback};
+use super::request::{
+    AuthorizeParams, Choice, Denied, Grantable, HOSTS, Request as Authorize, loopback,
+};
 use super::{CLIENT_ID, State, pages};
 
 /// Bytes of a form at most.
@@ -38,9 +40,9 @@ const POLICY: HeaderValue = HeaderValue::from_static(
      frame-ancestors 'none'; base-uri 'none'",
 );
 
-type Held = Arc<State>;
+type AppState = Arc<State>;
 
-pub(super) fn router(state: Held) -> Router {
+pub(super) fn router(state: AppState) -> Router {
     Router::new()
         .route("/", get(welcome))
         .route("/.well-known/openid-configuration", get(discovery))
@@ -57,7 +59,7 @@ pub(super) fn router(state: Held) -> Router {
 
 /// Refuses requests that mean another host, and says on every answer how it may be used. A page of another site that
 /// made its own name lead to this machine sends its own name as host.
-async fn guard(Shared(state): Shared<Held>, request: Request, next: Next) -> Response {
+async fn guard(Shared(state): Shared<AppState>, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());
     let name = host.and_then(|host| host.strip_suffix(&format!(":{}", state.address.port())));
@@ -98,7 +100,7 @@ fn own_origin(headers: &HeaderMap) -> Option<HeaderValue> {
     loopback(origin.to_str().ok()?).map(|_| origin.clone())
 }
 
-async fn welcome(Shared(state): Shared<Held>) -> Html<String> {
+async fn welcome(Shared(state): Shared<AppState>) -> Html<String> {
     let text = format!(
         "This is the development identity provider {}. Programs sign people in here as client {CLIENT_ID}; there is \
          nothing else to see.",
@@ -111,7 +113,7 @@ async fn style() -> impl IntoResponse {
     ([(CONTENT_TYPE, "text/css; charset=utf-8")], pages::STYLE)
 }
 
-async fn discovery(Shared(state): Shared<Held>) -> Json<Value> {
+async fn discovery(Shared(state): Shared<AppState>) -> Json<Value> {
     let issuer = &state.issuer;
     Json(json!({
         "issuer": issuer,
@@ -135,14 +137,14 @@ async fn discovery(Shared(state): Shared<Held>) -> Json<Value> {
     }))
 }
 
-async fn jwks(Shared(state): Shared<Held>) -> Json<Value> {
+async fn jwks(Shared(state): Shared<AppState>) -> Json<Value> {
     Json(state.keys.jwks())
 }
 
 /// Shows the page, or signs in who is named when the program asks for no page.
 async fn authorize(
-    Shared(state): Shared<Held>,
-    asked: Result<Query<Asked>, QueryRejection>,
+    Shared(state): Shared<AppState>,
+    asked: Result<Query<AuthorizeParams>, QueryRejection>,
 ) -> Response {
     let Ok(Query(asked)) = asked else {
         return refused("The request cannot be read; a parameter may come twice.");
@@ -163,8 +165,8 @@ async fn authorize(
 
 /// What was chosen on the page. The parameters come with it and are looked at as if for the first time.
 async fn decide(
-    Shared(state): Shared<Held>,
-    asked: Result<Form<Asked>, FormRejection>,
+    Shared(state): Shared<AppState>,
+    asked: Result<Form<AuthorizeParams>, FormRejection>,
 ) -> Response {
     let Ok(Form(asked)) = asked else {
         return refused("The form cannot be read.");
@@ -208,7 +210,7 @@ struct TokenForm {
 }
 
 async fn token(
-    Shared(state): Shared<Held>,
+    Shared(state): Shared<AppState>,
     headers: HeaderMap,
     form: Result<Form<TokenForm>, FormRejection>,
 ) -> Response {
@@ -285,7 +287,7 @@ struct Ended {
 }
 
 async fn end_session(
-    Shared(state): Shared<Held>,
+    Shared(state): Shared<AppState>,
     asked: Result<Query<Ended>, QueryRejection>,
 ) -> Response {
     let Ok(Query(asked)) = asked else {

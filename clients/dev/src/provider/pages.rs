@@ -1,13 +1,13 @@
 //! The pages: plain HTML without scripts.
 
 use super::people::KNOWN;
-use super::request::Asked;
+use super::request::AuthorizeParams;
 
 /// The one style sheet, served beside the pages so that none needs inline styles.
 pub(super) const STYLE: &str = include_str!("style.css");
 
 /// The page on which somebody says who he is.
-pub(super) fn choose(asked: &Asked) -> String {
+pub(super) fn choose(asked: &AuthorizeParams) -> String {
     let hidden: String = asked
         .carried()
         .map(|(name, value)| {

@@ -19,7 +19,7 @@ const CHALLENGE_CHARS: usize = 43;
 /// The parameters as they come. Those of OpenID Connect that are not here are not supported and need not be.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Asked {
+pub(super) struct AuthorizeParams {
     pub(super) response_type: Option<String>,
     pub(super) client_id: Option<String>,
     pub(super) redirect_uri: Option<String>,
@@ -124,7 +124,7 @@ pub(super) enum Choice {
     Open,
 }
 
-impl Asked {
+impl AuthorizeParams {
     /// Finds out who asks, and where the answer goes.
     pub(super) fn request(&self) -> Result<Request, NoSuchProgram> {
         for (name, value) in self.named() {

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use super::{Exit, load, say, say_json};
 use crate::config::{DeadLetters, Plan};
 use crate::connect::{Connector, secrets};
-use crate::dead_letter::{Letter, resolved_by};
+use crate::dead_letter::{DeadLetter, resolved_by};
 use crate::engine::transform_all;
 use crate::expression::{Evaluator, Expression, Subject};
 use crate::failure::{Failure, Outcome};
@@ -69,7 +69,7 @@ pub(super) struct Change {
 }
 
 /// The chosen dead letters that are still open, each once.
-struct Letters<'a> {
+struct DeadLetterReader<'a> {
     plan: &'a Plan,
     settings: &'a DeadLetters,
     connector: Connector<'a>,
@@ -92,11 +92,11 @@ impl Command {
         | Self::Replay(Change { choice, .. })
         | Self::Drop(Change { choice, .. })) = &self;
         let plan = load(&choice.file)?;
-        let mut letters = Letters::open(&plan, choice).await?;
+        let mut letters = DeadLetterReader::open(&plan, choice).await?;
         let (mut count, mut failed) = (0, 0);
         while let Some(letter) = letters.next().await? {
             count += 1;
-            let Letter {
+            let DeadLetter {
                 id,
                 destination,
                 stage,
@@ -144,7 +144,7 @@ impl Command {
     }
 }
 
-impl<'a> Letters<'a> {
+impl<'a> DeadLetterReader<'a> {
     /// Reads the log twice, because an audit entry comes after its letter.
     async fn open(plan: &'a Plan, choice: &'a Choice) -> Result<Self, Exit> {
         let settings = plan
@@ -183,7 +183,7 @@ impl<'a> Letters<'a> {
         })
     }
 
-    async fn next(&mut self) -> Outcome<Option<Letter>> {
+    async fn next(&mut self) -> Outcome<Option<DeadLetter>> {
         loop {
             if self.unread.is_empty() {
                 self.unread = self.feed.next().await?.into();
@@ -191,7 +191,7 @@ impl<'a> Letters<'a> {
             let Some(record) = self.unread.pop_front() else {
                 return Ok(None);
             };
-            if let Some(letter) = Letter::read(record, &self.settings.header_prefix)
+            if let Some(letter) = DeadLetter::read(record, &self.settings.header_prefix)
                 && self.is_chosen(&letter)
                 && self.seen.insert(letter.identity())
             {
@@ -207,7 +207,7 @@ impl<'a> Letters<'a> {
         }
     }
 
-    fn is_chosen(&self, letter: &Letter) -> bool {
+    fn is_chosen(&self, letter: &DeadLetter) -> bool {
         let Choice { ids, code, .. } = self.choice;
         let subject = Subject::new(&letter.partition, &letter.record);
         letter.pipeline == self.plan.name
@@ -219,7 +219,7 @@ impl<'a> Letters<'a> {
                 .is_none_or(|filter| self.evaluator.is_true(filter, &subject) == Ok(true))
     }
 
-    async fn replay(&mut self, letter: &Letter, change: &Change) -> Outcome {
+    async fn replay(&mut self, letter: &DeadLetter, change: &Change) -> Outcome {
         let destination = self
             .plan
             .destinations
@@ -260,7 +260,7 @@ impl<'a> Letters<'a> {
         Ok(())
     }
 
-    async fn resolve(&mut self, letter: &Letter, change: &Change, action: &str) -> Outcome {
+    async fn resolve(&mut self, letter: &DeadLetter, change: &Change, action: &str) -> Outcome {
         if !change.dry_run {
             let settings = self.settings;
             self.send(

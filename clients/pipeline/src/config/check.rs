@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::file::{self, At, Delivery, Format, PipelineFile, Place};
+use super::file::{self, At, Delivery, Format, LineColumn, PipelineFile};
 use super::{
     Cluster, DeadLetters, Input, Plan, Problem, Retry, SOURCE_TOPIC, Target, nearest, parse_yaml,
 };
@@ -285,7 +285,11 @@ impl Checker<'_> {
         }
     }
 
-    pub(super) fn cluster(&mut self, name: Option<&At<String>>, place: Place) -> Option<Cluster> {
+    pub(super) fn cluster(
+        &mut self,
+        name: Option<&At<String>>,
+        place: LineColumn,
+    ) -> Option<Cluster> {
         let clusters = &self.file.kafka.0;
         let names: Vec<&str> = clusters.iter().map(|(name, _)| name.as_str()).collect();
         let found = match name {
@@ -319,7 +323,7 @@ impl Checker<'_> {
     /// The one key among these that is given.
     pub(super) fn one_of(
         &mut self,
-        place: Place,
+        place: LineColumn,
         keys: &[(&'static str, bool)],
     ) -> Option<&'static str> {
         let given: Vec<&'static str> = keys
@@ -336,7 +340,12 @@ impl Checker<'_> {
     }
 
     /// Refuses the given keys that have no meaning for this kind of source or destination.
-    pub(super) fn only_with(&mut self, place: Place, kind: &str, keys: &[(&str, bool, &[&str])]) {
+    pub(super) fn only_with(
+        &mut self,
+        place: LineColumn,
+        kind: &str,
+        keys: &[(&str, bool, &[&str])],
+    ) {
         for (key, _, kinds) in keys
             .iter()
             .filter(|(_, given, kinds)| *given && !kinds.contains(&kind))
@@ -382,11 +391,11 @@ impl Checker<'_> {
         }
     }
 
-    pub(super) fn refuse(&mut self, place: Place, message: impl Into<String>) {
+    pub(super) fn refuse(&mut self, place: LineColumn, message: impl Into<String>) {
         self.errors.push(Problem::new(place, message));
     }
 
-    pub(super) fn warn(&mut self, place: Place, message: impl Into<String>) {
+    pub(super) fn warn(&mut self, place: LineColumn, message: impl Into<String>) {
         self.warnings.push(Problem::new(place, message));
     }
 }

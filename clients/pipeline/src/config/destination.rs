@@ -1,7 +1,7 @@
 //! Checks the destinations of a pipeline file and compiles their expressions.
 
 use super::check::{Checker, is_name};
-use super::file::{self, At, Delivery, Entries, OnError, Place};
+use super::file::{self, At, Delivery, Entries, LineColumn, OnError};
 use super::{Destination, Input, SOURCE_TOPIC, Target, Topic, Webhook};
 use crate::expression::Expression;
 use crate::expression::json::field_path;
@@ -105,7 +105,7 @@ impl Checker<'_> {
     pub(super) fn target(
         &mut self,
         to: &file::Destination,
-        place: Place,
+        place: LineColumn,
         input: Option<&Input>,
     ) -> Option<(String, Target)> {
         let kind = self.one_of(
@@ -202,7 +202,7 @@ impl Checker<'_> {
         ))
     }
 
-    fn transform(&mut self, written: &file::Destination, place: Place) -> Transform {
+    fn transform(&mut self, written: &file::Destination, place: LineColumn) -> Transform {
         if written.value.is_some() && written.select.is_some() {
             self.refuse(
                 place,

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::values::present;
-pub(crate) use super::values::{At, Entries, Place};
+pub(crate) use super::values::{At, Entries, LineColumn};
 use crate::sample::Sample;
 
 /// A Felix pipeline.

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::file::Place;
+use super::file::LineColumn;
 
 /// A mistake in a pipeline file, or a warning about it.
 #[derive(Clone, Debug, Serialize)]
@@ -17,7 +17,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    pub(crate) fn new((line, column): Place, message: impl Into<String>) -> Self {
+    pub(crate) fn new((line, column): LineColumn, message: impl Into<String>) -> Self {
         Self {
             line: line.max(1),
             column: column.max(1),

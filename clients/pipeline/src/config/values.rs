@@ -13,11 +13,11 @@ use serde::{Deserialize, Deserializer};
 #[derive(Clone)]
 pub(crate) struct At<T> {
     pub(crate) value: T,
-    pub(crate) place: Place,
+    pub(crate) place: LineColumn,
 }
 
 /// Line and column, counted from 1.
-pub(crate) type Place = (u64, u64);
+pub(crate) type LineColumn = (u64, u64);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for At<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -79,7 +79,7 @@ impl Streams {
         let Some(store) = &self.store else {
             return Ok(());
         };
-        let group_log = lane_dir(store, spec, shard);
+        let group_log = group_log_dir(store, spec, shard);
         let is_there = match store.disk.list(&group_log) {
             Ok(files) => !files.is_empty(),
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
@@ -132,7 +132,7 @@ impl Streams {
         };
         let spec = handle.spec();
         let has_group_log = |shard: &u32| {
-            let group_log = lane_dir(store, &spec, ShardIndex(*shard));
+            let group_log = group_log_dir(store, &spec, ShardIndex(*shard));
             self.role(&spec, ShardIndex(*shard)).is_err()
                 || store
                     .disk
@@ -161,7 +161,7 @@ impl Streams {
     ) -> Result<LogSpec, OpenFailed> {
         Ok(LogSpec {
             id: spec.key(shard).log("groups"),
-            directory: lane_dir(self.store()?, spec, shard),
+            directory: group_log_dir(self.store()?, spec, shard),
             segment_bytes: SEGMENT_BYTES,
             ..self.log_spec(spec, shard)?
         })
@@ -242,8 +242,8 @@ drop(self.open_groups(&handle, shard).await); });
     }
 }
 
-fn lane_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf {
-    data_dir::lane_dir(&store.root, &spec.id, spec.incarnation, shard)
+fn group_log_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf {
+    data_dir::group_log_dir(&store.root, &spec.id, spec.incarnation, shard)
 }
 
 /// Where it is written down how far the stream's log reached when it was recovered and its groups could not be opened:

@@ -48,18 +48,18 @@ enum Kind {
 
 /// Carries out a turn's calls on one cache.
 pub(crate) async fn turn(state: &mut StreamState, turn: Turn) {
-    let Turn { names, asks } = turn;
+    let Turn { names, requests } = turn;
     let id = match state.cache_id(names.tenant(), names.namespace(), names.stream()) {
         Ok(id) => id,
-        Err(failure) => return refuse_all(asks, &failure),
+        Err(failure) => return refuse_all(requests, &failure),
     };
-    let asks = allowed(state, &id, asks);
-    if asks.is_empty() {
+    let requests = allowed(state, &id, requests);
+    if requests.is_empty() {
         return;
     }
     match state.cache(&id).await {
-        Ok(handle) => carry_out(state, &handle, asks).await,
-        Err(failure) => refuse_all(asks, &failure),
+        Ok(handle) => carry_out(state, &handle, requests).await,
+        Err(failure) => refuse_all(requests, &failure),
     }
 }
 
@@ -67,10 +67,10 @@ pub(crate) async fn turn(state: &mut StreamState, turn: Turn) {
 fn allowed(
     state: &StreamState,
     id: &felix_model::CacheId,
-    asks: Vec<(Ask, Caller)>,
+    requests: Vec<(Ask, Caller)>,
 ) -> Vec<(Ask, Caller)> {
-    let mut allowed = Vec::with_capacity(asks.len());
-    for (ask, caller) in asks {
+    let mut allowed = Vec::with_capacity(requests.len());
+    for (ask, caller) in requests {
         let may = |op: &CacheOp| check_cache(&state.principal, id, op);
         let checked = if let Ask::CacheGetMany(many) = &ask {
             let mut keys = many.keys.iter();
@@ -90,11 +90,11 @@ fn allowed(
     allowed
 }
 
-async fn carry_out(state: &StreamState, handle: &Arc<CacheHandle>, asks: Vec<(Ask, Caller)>) {
+async fn carry_out(state: &StreamState, handle: &Arc<CacheHandle>, requests: Vec<(Ask, Caller)>) {
     let router = &state.cache_router();
     let shards = handle.spec().shards;
-    let mut asked = Vec::with_capacity(asks.len());
-    for (ask, caller) in asks {
+    let mut asked = Vec::with_capacity(requests.len());
+    for (ask, caller) in requests {
         if let Ask::CacheGetMany(many) = ask {
             let (router, handle) = (router.clone(), Arc::clone(handle));
             state.conn.tasks.spawn(async move {
@@ -352,8 +352,8 @@ fn entry(found: Found) -> Entry {
     }
 }
 
-fn refuse_all(asks: Vec<(Ask, Caller)>, failure: &Failure) {
-    for (_, caller) in asks {
+fn refuse_all(requests: Vec<(Ask, Caller)>, failure: &Failure) {
+    for (_, caller) in requests {
         caller.fail(failure.clone());
     }
 }

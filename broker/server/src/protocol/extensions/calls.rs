@@ -126,7 +126,7 @@ pub(crate) struct Turn {
     /// Tenant, namespace, and the stream or cache.
     pub(crate) names: Names,
     /// What is asked, and by whom.
-    pub(crate) asks: Vec<(Ask, Caller)>,
+    pub(crate) requests: Vec<(Ask, Caller)>,
 }
 
 /// Which part of the broker carries a call out.
@@ -219,10 +219,10 @@ impl Gathered {
             .rev()
             .find(|(other, turn)| *other == family && turn.names.raw() == names.raw());
         match same {
-            Some((_, turn)) => turn.asks.push((ask, caller)),
+            Some((_, turn)) => turn.requests.push((ask, caller)),
             None => {
-                let asks = vec![(ask, caller)];
-                self.0.push((family, Turn { names, asks }));
+                let requests = vec![(ask, caller)];
+                self.0.push((family, Turn { names, requests }));
             }
         }
     }
@@ -323,11 +323,11 @@ mod tests {
             .0
             .iter()
             .map(|(family, turn)| {
-                let asks = turn.asks.iter().map(|(_, caller)| match caller.to {
+                let requests = turn.requests.iter().map(|(_, caller)| match caller.to {
                     To::Stream(correlation) => correlation,
                     To::InProcess(_) => u64::MAX,
                 });
-                (*family, turn.names.stream(), asks.collect::<Vec<_>>())
+                (*family, turn.names.stream(), requests.collect::<Vec<_>>())
             })
             .collect();
         assert_eq!(

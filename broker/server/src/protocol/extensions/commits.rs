@@ -17,9 +17,9 @@ use crate::protocol::stream::StreamState;
 
 /// Carries out the calls on one stream that came in one turn. Commits are on their way when it returns, in their order.
 pub(crate) async fn turn(state: &StreamState, turn: Turn) {
-    let Turn { names, asks } = turn;
+    let Turn { names, requests } = turn;
     let id = state.name(names.tenant(), names.namespace(), names.stream());
-    for (ask, caller) in asks {
+    for (ask, caller) in requests {
         match &id {
             Ok(id) => one(state, id, ask, caller).await,
             Err(failure) => caller.fail(failure.clone()),

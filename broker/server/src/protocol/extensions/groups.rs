@@ -43,7 +43,7 @@ struct Question {
 
 /// Carries out calls on the groups and schedules of one stream.
 pub(crate) async fn calls(state: &mut StreamState, turn: Turn) {
-    let Turn { names, asks } = turn;
+    let Turn { names, requests } = turn;
     let handle = match state.name(names.tenant(), names.namespace(), names.stream()) {
         Ok(id) => state.conn.shared.stream(&id, &state.principal).await,
         Err(failure) => Err(failure),
@@ -51,13 +51,13 @@ pub(crate) async fn calls(state: &mut StreamState, turn: Turn) {
     let handle = match handle {
         Ok(handle) => handle,
         Err(failure) => {
-            for (_, caller) in asks {
+            for (_, caller) in requests {
                 caller.fail(failure.clone());
             }
             return;
         }
     };
-    for (ask, caller) in asks {
+    for (ask, caller) in requests {
         one(state, &handle, ask, caller).await;
     }
 }

@@ -17,7 +17,7 @@ use crate::protocol::stream::StreamState;
 
 /// Carries out the calls on a task of their own, so that a coordinator's failover delays no polls or acks.
 pub(crate) fn turn(state: &StreamState, turn: Turn) {
-    let Turn { names, asks } = turn;
+    let Turn { names, requests } = turn;
     let id = state.name(names.tenant(), names.namespace(), names.stream());
     let (shared, principal) = (Arc::clone(&state.conn.shared), Arc::clone(&state.principal));
     let origin = Origin {
@@ -25,7 +25,7 @@ pub(crate) fn turn(state: &StreamState, turn: Turn) {
         login: state.login.id,
     };
     tokio::spawn(async move {
-        for (ask, caller) in asks {
+        for (ask, caller) in requests {
             let outcome = match &id {
                 Ok(id) => one(&shared, &principal, id, origin, ask).await,
                 Err(failure) => Err(failure.clone()),

@@ -30,7 +30,7 @@ const ALLOWED_MAX: usize = 1_024;
 /// Carries out the calls of one turn, in their order.
 pub(crate) async fn calls(state: &mut StreamState, turn: Turn) {
     let tenant = own_tenant(state, turn.names.tenant());
-    for (ask, caller) in turn.asks {
+    for (ask, caller) in turn.requests {
         match &tenant {
             Ok(()) => {
                 if let Err((caller, failure)) = one(state, ask, caller).await {

@@ -29,8 +29,8 @@ use crate::protocol::stream::StreamState;
     reason = "what is left is told apart behind it"
 )]
 pub(crate) async fn turn(state: &mut StreamState, turn: Turn) {
-    let Turn { names, asks } = turn;
-    for (ask, caller) in asks {
+    let Turn { names, requests } = turn;
+    for (ask, caller) in requests {
         match ask {
             Ask::RawAppend(ask) => append::append(state, &names, ask, caller).await,
             Ask::RawFetch(ask) => fetch::fetch(state, &names, ask, caller).await,
