@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use felix_controlplane_client::{Api, CallFailed, TokenSource};
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
 use felix_model::{ShardIndex, StreamId};
+use felix_process::tls;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::buffered::BufWriter;
 use serde_json::{Value, json};
@@ -78,13 +79,16 @@ impl Cluster {
         let bad_ca = |error: &dyn std::fmt::Display| {
             Failure::Invalid(format!("{}: {error}", ca_file.display()))
         };
-        let ca = std::fs::read(ca_file).map_err(|error| bad_ca(&error))?;
+        let ca = tls::read_pem(ca_file).map_err(|error| bad_ca(&error))?;
         let api = Api::trusting(url, TokenSource::None, &ca)
             .map_err(|error| Failure::Invalid(error.to_string()))?;
+        let roots = tls::parse_certificates(&ca).map_err(|error| bad_ca(&error))?;
+        let roots: Result<Vec<_>, _> = roots
+            .iter()
+            .map(|root| reqwest::Certificate::from_der(root))
+            .collect();
         let http = reqwest::Client::builder()
-            .tls_certs_only(
-                reqwest::Certificate::from_pem_bundle(&ca).map_err(|error| bad_ca(&error))?,
-            )
+            .tls_certs_only(roots.map_err(|error| bad_ca(&error))?)
             .no_proxy()
             .connect_timeout(Duration::from_secs(5))
             // A host is silent while it copies a large shard, so only keepalives tell that it is gone.
