@@ -28,6 +28,8 @@ const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(8).0;
 
 pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
     let api = app.controlplane(&app.settings()?).await?;
+    // JSON keeps the control plane's word, which scripts compare with.
+    let row = if app.output.is_json() { row } else { table_row };
     match command {
         BrokerCommand::Ls => {
             let brokers = api.list("/v1/nodes").await?;
@@ -149,4 +151,41 @@ fn row(broker: &Value) -> Value {
         "disk_id": broker.pointer("/node/spec/disk_id"),
         "fingerprint": broker.pointer("/node/spec/fingerprint"),
     })
+}
+
+/// The control plane calls a broker `draining` until it is restored. People also want to know when the drain has ended.
+fn table_row(broker: &Value) -> Value {
+    let mut row = row(broker);
+    let moves_left = broker
+        .pointer("/placement/moves_left")
+        .and_then(Value::as_u64);
+    if let Some(state) = row.get_mut("state")
+        && state.as_str() == Some("draining")
+        && moves_left == Some(0)
+    {
+        *state = "drained".into();
+    }
+    row
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_says_drained_once_a_drain_has_no_moves_left() {
+        for (lifecycle, moves_left, shown) in [
+            ("draining", 2, "draining"),
+            ("draining", 0, "drained"),
+            ("live", 0, "live"),
+            ("down", 0, "down"),
+        ] {
+            let broker = json!({
+                "node": {"status": {"lifecycle": lifecycle}},
+                "placement": {"moves_left": moves_left},
+            });
+            assert_eq!(table_row(&broker)["state"], shown);
+            assert_eq!(row(&broker)["state"], lifecycle);
+        }
+    }
 }

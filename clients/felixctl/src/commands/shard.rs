@@ -146,12 +146,7 @@ async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Repor
 
 async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result<Value, Failure> {
     let resource = resource(settings, shard)?;
-    let path = format!(
-        "{ASSIGNMENTS}?resource={}&limit={}",
-        quote(&resource),
-        felix_meta::limits::SHARDS_MAX
-    );
-    let shards = app.controlplane(settings).await?.list_whole(&path).await?;
+    let shards = shards_of(&app.controlplane(settings).await?, &resource).await?;
     shards.into_iter().nth(shard.shard as usize).ok_or_else(|| {
         Failure::new(
             Exit::NotFound,
@@ -162,6 +157,13 @@ async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result
         )
         .with_hint("`felixctl shard ls` lists the shards, also those of a standalone broker")
     })
+}
+
+/// The assignments of one stream or cache, by shard.
+async fn shards_of(api: &Api, resource: &str) -> Result<Vec<Value>, Failure> {
+    let (resource, limit) = (quote(resource), felix_meta::limits::SHARDS_MAX);
+    api.list_whole(&format!("{ASSIGNMENTS}?resource={resource}&limit={limit}"))
+        .await
 }
 
 fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {

@@ -35,6 +35,8 @@ fn a_single_node_grows_into_a_cluster_that_survives_its_first_broker() {
         assert_eq!(made["consistency"], consistency, "{args}");
     }
     until("the copies are made", || shard()["state"] == "ok");
+    let (_, error) = cluster.fails(&["shard", "move", "new", "--shard", "1", "--to", "dev-2"]);
+    assert!(error.contains("stream new has only shard 0"), "{error}");
     cluster.ok(&["pub", "new", "x"]);
     assert_eq!(
         cluster.json(&["stream", "info", "new", "--timeout", "60s"])["records"],

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{full_name, list, resource, text};
+use super::{full_name, list, resource, shards_of, text};
 use crate::api::{Api, quote};
 use crate::cli::ShardName;
 use crate::commands::App;
@@ -38,7 +38,20 @@ pub(super) async fn start(
     let body = json!({
         "tenant_id": tenant, "namespace": namespace, "stream": name, "kind": kind, "shard": shard.shard, "destination": to,
     });
-    api.post(MOVES, Some(&body)).await
+    let failure = match api.post(MOVES, Some(&body)).await {
+        Err(failure) if failure.exit == Exit::NotFound => failure,
+        answer => return answer,
+    };
+    let shards = shards_of(api, &resource(settings, shard)?).await;
+    Err(match shards.map(|shards| shards.len()) {
+        Ok(0) => failure.with_hint("`felixctl shard ls` lists the shards"),
+        Ok(count) if count <= shard.shard as usize => failure.with_hint(match count - 1 {
+            0 => format!("{kind} {name} has only shard 0"),
+            last => format!("{kind} {name} has shards 0 to {last}"),
+        }),
+        // The destination is what was not found, or the caller may not list shards.
+        Ok(_) | Err(_) => failure,
+    })
 }
 
 pub(super) async fn cancel(
