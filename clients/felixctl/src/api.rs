@@ -44,6 +44,16 @@ pub enum Created {
     Unchanged,
 }
 
+impl Created {
+    /// Completes a sentence that begins with the thing's name.
+    pub(crate) const fn outcome(self) -> &'static str {
+        match self {
+            Self::New => "is created",
+            Self::Unchanged => "already exists with these settings",
+        }
+    }
+}
+
 impl Api {
     /// Speaks to the listener at `url`, which `who` names in messages. An `https` listener is
     /// trusted as `tls` says. Nothing is connected yet.

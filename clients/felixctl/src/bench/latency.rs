@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::cache::payload;
 use super::stream::{Kind, Stream};
 use super::{Machine, SILENCE_MAX, Times, connect, lost, reader, shown};
 use crate::cli::Latency;
@@ -100,11 +101,7 @@ async fn measure(
     let writing = connect(app, settings, 1).await?;
     let mut pace = Pace {
         publisher: writing.publisher(stream)?,
-        payload: Bytes::from(vec![
-            b'x';
-            usize::try_from(args.common.payload_bytes)
-                .unwrap_or_default()
-        ]),
+        payload: payload(args.common.payload_bytes),
         interval: interval(args.rate),
         sent: 0,
         shared: Arc::clone(&shared),

@@ -2,9 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::api::{Api, quote};
 use crate::cli::Common;
-use crate::commands::App;
+use crate::commands::{App, Collection};
 use crate::exit::Failure;
 use crate::settings::Settings;
 
@@ -21,7 +20,7 @@ pub(super) struct Kind<'a> {
 pub(super) struct Stream {
     pub(super) name: String,
     /// How to remove it, when it is ours.
-    own: Option<(Api, String)>,
+    own: Option<Collection>,
 }
 
 impl Stream {
@@ -38,41 +37,35 @@ impl Stream {
                 own: None,
             });
         }
-        Self::make(app, settings, "streams", |name| spec(name, kind)).await
+        Self::make(app, settings, "stream", |name| spec(name, kind)).await
     }
 
     /// Makes a cache of one shard on disk.
     pub(super) async fn cache(app: &App, settings: &Settings) -> Result<Self, Failure> {
         let spec = |name: &str| json!({"cache": name, "shards": 1, "sync": "periodic"});
-        Self::make(app, settings, "caches", spec).await
+        Self::make(app, settings, "cache", spec).await
     }
 
     async fn make(
         app: &App,
         settings: &Settings,
-        what: &str,
+        kind: &'static str,
         spec: impl FnOnce(&str) -> Value,
     ) -> Result<Self, Failure> {
         let number = getrandom::u32().map_err(|error| Failure::failed(error.to_string()))?;
         let name = format!("bench-{number:08x}");
-        let api = app.controlplane(settings).await?;
-        let base = format!(
-            "/v1/tenants/{}/namespaces/{}/{what}",
-            quote(settings.tenant()?),
-            quote(settings.namespace())
-        );
-        api.create(&base, &spec(&name)).await?;
-        let path = format!("{base}/{name}");
+        let all = Collection::open(app, settings, kind).await?;
+        all.api.create(&all.base, &spec(&name)).await?;
         Ok(Self {
             name,
-            own: Some((api, path)),
+            own: Some(all),
         })
     }
 
     /// Removes it if it is ours. A failure is only worth a word: the figures are there.
     pub(super) async fn close(self) {
-        if let Some((api, path)) = self.own
-            && let Err(failure) = api.delete(&path).await
+        if let Some(all) = self.own
+            && let Err(failure) = all.api.delete(&all.path(&self.name)).await
         {
             eprintln!("{} could not be removed: {}", self.name, failure.message);
         }

@@ -5,8 +5,7 @@ use std::time::Duration;
 use clap::FromArgMatches as _;
 use clap_complete::Shell;
 
-use super::App;
-use crate::api::quote;
+use super::{App, Collection, collection};
 use crate::cli::{self, Global};
 use crate::exit::Failure;
 use crate::settings::Given;
@@ -78,14 +77,8 @@ pub(super) async fn names(app: &App, words: &[String]) -> Result<(), Failure> {
         surroundings: app.surroundings.clone(),
         output: app.output,
     };
-    let settings = app.settings()?;
-    let (tenant, namespace) = (quote(settings.tenant()?), quote(settings.namespace()));
-    let path = format!("/v1/tenants/{tenant}/namespaces/{namespace}/{kind}s");
-    let items = app.controlplane(&settings).await?.list(&path).await?;
-    let names = items.iter().filter_map(|item| item.get(kind)?.as_str());
-    Ok(app.output.text(
-        &names
-            .map(|name| app.output.name(name) + "\n")
-            .collect::<String>(),
-    )?)
+    let all = Collection::open(&app, &app.settings()?, kind).await?;
+    let items = all.list().await?;
+    let lines = collection::names(&items, kind).map(|name| app.output.name(name) + "\n");
+    Ok(app.output.text(&lines.collect::<String>())?)
 }

@@ -63,7 +63,8 @@ impl Open {
         self.client.close().await;
         match result {
             Err(failure) if is_unknown_name(&failure) => {
-                let matches = super::cache::matches(app, &self.settings, &self.name).await;
+                let matches =
+                    super::collection::matches(app, &self.settings, "cache", &self.name).await;
                 Err(failure.with_matches(matches))
             }
             result => result,

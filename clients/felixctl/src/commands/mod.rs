@@ -5,6 +5,7 @@ mod backup;
 mod broker;
 mod cache;
 mod cluster;
+mod collection;
 mod commit;
 mod completions;
 mod connect;
@@ -37,6 +38,7 @@ mod token;
 mod version;
 mod whoami;
 
+pub(crate) use collection::Collection;
 pub(crate) use connect::{builder as client_builder, failure as client_failure};
 pub(crate) use reading::seen;
 

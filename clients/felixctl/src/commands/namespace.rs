@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::App;
-use crate::api::{Api, Created, quote};
+use super::collection::pick;
+use crate::api::{Api, quote};
 use crate::cli::NamespaceCommand;
 use crate::confirm;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Field, Report};
-use crate::suggest::close_matches;
 
 const FIELDS: &[Field] = &[
     Field::plain("namespace"),
@@ -42,12 +42,8 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
             let display_name = create.display_name.as_deref().unwrap_or(&create.name);
             let body = json!({ "namespace": create.name, "display_name": display_name });
             let (created, namespace) = api.create(&base, &body).await?;
-            let state = match created {
-                Created::New => "is created",
-                Created::Unchanged => "already exists with these settings",
-            };
             app.output
-                .say(&format!("namespace {} {state}", create.name))?;
+                .say(&format!("namespace {} {}", create.name, created.outcome()))?;
             Ok(app.output.report(&Report::one(
                 "felixctl.namespace.info/1",
                 FIELDS,
@@ -66,17 +62,5 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
 
 /// The control plane has no route for one namespace, so the listing is searched.
 async fn find(api: &Api, base: &str, namespace: &str) -> Result<Value, Failure> {
-    let all = api.list(base).await?;
-    let name = |it: &Value| {
-        it.get("namespace")
-            .and_then(Value::as_str)
-            .map(str::to_owned)
-    };
-    let names: Vec<String> = all.iter().filter_map(name).collect();
-    all.into_iter()
-        .find(|it| name(it).as_deref() == Some(namespace))
-        .ok_or_else(|| {
-            Failure::new(Exit::NotFound, format!("there is no namespace {namespace}"))
-                .with_matches(close_matches(namespace, names.iter().map(String::as_str)))
-        })
+    pick(&api.list(base).await?, "namespace", namespace, "namespace")
 }

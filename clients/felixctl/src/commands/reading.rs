@@ -223,7 +223,7 @@ pub(super) async fn named<T, F: Future<Output = Result<T, Failure>>>(
 ) -> Result<T, Failure> {
     match waiting(wait, &format!("stream {stream}"), attempt).await {
         Err(failure) if is_unknown_name(&failure) => {
-            let matches = super::stream::matches(app, settings, stream).await;
+            let matches = super::collection::matches(app, settings, "stream", stream).await;
             Err(super::stream::with_matches(failure, matches))
         }
         answer => answer,

@@ -2,16 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
-use super::App;
 use super::stream_stats::add_contents;
-use crate::api::{Api, Created, quote};
+use super::{App, Collection};
 use crate::cli::{StreamCommand, StreamCreate, StreamSet};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 use crate::parse::{retention_age, show_duration, show_size, size};
-use crate::settings::Settings;
-use crate::suggest::close_matches;
 
 const FIELDS: &[Field] = &[
     Field::plain("stream"),
@@ -57,12 +54,8 @@ const INFO_FIELDS: &[Field] = &[
 ];
 
 pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure> {
-    let settings = app.settings()?;
-    let streams = Streams {
-        api: app.controlplane(&settings).await?,
-        base: base(&settings)?,
-        app,
-    };
+    let all = Collection::open(app, &app.settings()?, "stream").await?;
+    let streams = Streams { all, app };
     match command {
         StreamCommand::Ls => streams.list().await,
         StreamCommand::Info { stream } => streams.info(&stream).await,
@@ -74,32 +67,10 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
             let shards = found.get("shards").and_then(Value::as_u64).unwrap_or(1);
             let what = format!("stream {stream} ({shards} shards) and every record in it");
             confirm::destroy(&what, &stream, yes.into())?;
-            streams.api.delete(&streams.path(&stream)).await?;
+            streams.all.api.delete(&streams.all.path(&stream)).await?;
             Ok(app.output.say(&format!("stream {stream} is removed"))?)
         }
     }
-}
-
-/// Path of the streams of the tenant and namespace in force.
-fn base(settings: &Settings) -> Result<String, Failure> {
-    Ok(format!(
-        "/v1/tenants/{}/namespaces/{}/streams",
-        quote(settings.tenant()?),
-        quote(settings.namespace())
-    ))
-}
-
-/// Names of the streams in force that are close to one that was not found. Whoever asks has an
-/// error to show already, so a control plane that does not answer means no matches.
-pub(super) async fn matches(app: &App, settings: &Settings, stream: &str) -> Vec<String> {
-    let Ok(api) = app.controlplane(settings).await else {
-        return Vec::new();
-    };
-    let Ok(base) = base(settings) else {
-        return Vec::new();
-    };
-    let streams = Streams { api, base, app };
-    streams.close_to(stream).await
 }
 
 /// Adds the close matches to a failure, in the place of those that the broker put into its sentence.
@@ -115,38 +86,22 @@ pub(super) fn with_matches(failure: Failure, matches: Vec<String>) -> Failure {
 }
 
 struct Streams<'a> {
-    api: Api,
-    base: String,
+    all: Collection,
     app: &'a App,
 }
 
 impl Streams<'_> {
-    fn path(&self, stream: &str) -> String {
-        format!("{}/{}", self.base, quote(stream))
-    }
-
-    async fn close_to(&self, stream: &str) -> Vec<String> {
-        let all = self.api.list(&self.base).await.unwrap_or_default();
-        close_matches(
-            stream,
-            all.iter().filter_map(|it| it.get("stream")?.as_str()),
-        )
-    }
-
     async fn find(&self, stream: &str) -> Result<Value, Failure> {
-        match self.api.get(&self.path(stream)).await {
+        match self.all.find(stream).await {
             Err(failure) if failure.exit == Exit::NotFound => {
-                let matches = self.close_to(stream).await;
-                Err(failure
-                    .with_matches(matches)
-                    .with_hint("`felixctl stream ls` lists them"))
+                Err(failure.with_hint("`felixctl stream ls` lists them"))
             }
             found => found,
         }
     }
 
     async fn list(&self) -> Result<(), Failure> {
-        let mut all = self.api.list(&self.base).await?;
+        let mut all = self.all.list().await?;
         add_contents(self.app, &mut all).await;
         all.iter_mut().for_each(flatten);
         Ok(self
@@ -177,23 +132,22 @@ impl Streams<'_> {
         let mut body = create_body(create);
         create
             .replication
-            .complete(&self.api, &self.path(&create.stream), &mut body)
+            .complete(&self.all.api, &self.all.path(&create.stream), &mut body)
             .await?;
-        let (created, stream) = self.api.create(&self.base, &body).await?;
-        self.app.output.say(&match created {
-            Created::New => format!("stream {} is created", create.stream),
-            Created::Unchanged => format!(
-                "stream {} already exists with these settings",
-                create.stream
-            ),
-        })?;
+        let (created, stream) = self.all.api.create(&self.all.base, &body).await?;
+        let (name, outcome) = (&create.stream, created.outcome());
+        self.app.output.say(&format!("stream {name} {outcome}"))?;
         self.show(stream)
     }
 
     async fn set(&self, set: &StreamSet) -> Result<(), Failure> {
         let found = self.find(&set.stream).await?;
         let body = set_body(set, &found)?;
-        let stream = self.api.patch(&self.path(&set.stream), &body).await?;
+        let stream = self
+            .all
+            .api
+            .patch(&self.all.path(&set.stream), &body)
+            .await?;
         self.show(stream)
     }
 }

@@ -3,7 +3,7 @@
 use felix_meta::{CacheSpec, StreamSpec, TemplateSpec};
 use serde_json::{Value, json};
 
-use super::App;
+use super::{App, Collection};
 use crate::api::{Created, quote};
 use crate::cli::{TemplateCommand, TemplateSet};
 use crate::confirm;
@@ -24,24 +24,17 @@ const ROOM_FIELDS: &[Field] = &[
 ];
 
 pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failure> {
-    let settings = app.settings()?;
-    let api = app.controlplane(&settings).await?;
-    let (tenant, namespace) = (settings.tenant()?, settings.namespace());
-    let base = format!(
-        "/v1/tenants/{}/namespaces/{}/templates",
-        quote(tenant),
-        quote(namespace)
-    );
-    let path = |template: &str| format!("{base}/{}", quote(template));
+    let templates = Collection::open(app, &app.settings()?, "template").await?;
+    let api = &templates.api;
     match command {
         TemplateCommand::Ls => {
-            let items = api.list(&base).await?.into_iter().map(named);
+            let items = templates.list().await?.into_iter().map(named);
             Ok(app
                 .output
                 .report(&Report::list("felixctl.template.ls/1", FIELDS, items))?)
         }
         TemplateCommand::Show { template } => {
-            let mut held = api.get(&path(&template)).await?;
+            let mut held = api.get(&templates.path(&template)).await?;
             // What is left is the body that sets it.
             if let Some(fields) = held.as_object_mut() {
                 for name in ["tenant_id", "namespace", "template"] {
@@ -58,13 +51,13 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
                 None => spec(&set)?,
             };
             let body = json!(body);
-            api.put(&path(&set.template), &body).await?;
+            api.put(&templates.path(&set.template), &body).await?;
             Ok(app
                 .output
                 .say(&format!("template {} is set", set.template))?)
         }
         TemplateCommand::Open { template, scope } => {
-            let room = format!("{}/rooms/{}", path(&template), quote(&scope));
+            let room = format!("{}/rooms/{}", templates.path(&template), quote(&scope));
             let (created, answer) = api.create(&room, &Value::Null).await?;
             let state = match created {
                 Created::New => "is open",
@@ -78,10 +71,10 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
             ))?)
         }
         TemplateCommand::Rm { template, yes } => {
-            api.get(&path(&template)).await?;
+            api.get(&templates.path(&template)).await?;
             let what = format!("template {template}; its rooms stay");
             confirm::destroy(&what, &template, yes.into())?;
-            api.delete(&path(&template)).await?;
+            api.delete(&templates.path(&template)).await?;
             Ok(app.output.say(&format!("template {template} is removed"))?)
         }
     }

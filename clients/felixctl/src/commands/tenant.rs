@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::App;
-use crate::api::{Api, Created, quote};
+use super::collection::pick;
+use crate::api::{Api, quote};
 use crate::cli::TenantCommand;
 use crate::confirm;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Field, Report};
-use crate::suggest::close_matches;
 
 const FIELDS: &[Field] = &[Field::plain("tenant_id"), Field::plain("display_name")];
 
@@ -31,12 +31,11 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
             let display_name = create.display_name.as_deref().unwrap_or(&create.tenant_id);
             let body = json!({ "tenant_id": create.tenant_id, "display_name": display_name });
             let (created, tenant) = api.create("/v1/tenants", &body).await?;
-            let state = match created {
-                Created::New => "is created",
-                Created::Unchanged => "already exists with these settings",
-            };
-            app.output
-                .say(&format!("tenant {} {state}", create.tenant_id))?;
+            app.output.say(&format!(
+                "tenant {} {}",
+                create.tenant_id,
+                created.outcome()
+            ))?;
             Ok(app
                 .output
                 .report(&Report::one("felixctl.tenant.info/1", FIELDS, &tenant))?)
@@ -55,16 +54,5 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
 /// The control plane has no route for one tenant, so the listing is searched.
 async fn find(api: &Api, tenant_id: &str) -> Result<Value, Failure> {
     let all = api.list("/v1/tenants").await?;
-    let name = |it: &Value| {
-        it.get("tenant_id")
-            .and_then(Value::as_str)
-            .map(str::to_owned)
-    };
-    let names: Vec<String> = all.iter().filter_map(name).collect();
-    all.into_iter()
-        .find(|it| name(it).as_deref() == Some(tenant_id))
-        .ok_or_else(|| {
-            Failure::new(Exit::NotFound, format!("there is no tenant {tenant_id}"))
-                .with_matches(close_matches(tenant_id, names.iter().map(String::as_str)))
-        })
+    pick(&all, "tenant_id", tenant_id, "tenant")
 }

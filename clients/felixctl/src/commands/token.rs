@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_auth::Audience;
+use felix_meta::http::{DevTokenSpec, TokenAnswer};
 use serde_json::{Value, json};
 
 use super::App;
@@ -179,26 +180,23 @@ async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
         "the bootstrap listener",
     )?
     .with_header("x-felix-bootstrap-token", secret.trim())?;
-    let mut body = json!({
-        "principal": mint.principal,
-        "audience": mint.audience,
-        "ttl_seconds": MINTED_SECONDS,
+    let body = json!(DevTokenSpec {
+        principal: mint.principal.clone(),
+        permissions: mint.permissions.clone(),
+        audience: Some(mint.audience.clone()),
+        ttl_seconds: Some(MINTED_SECONDS),
+        ..DevTokenSpec::default()
     });
-    if let (Some(body), false) = (body.as_object_mut(), mint.permissions.is_empty()) {
-        body.insert("permissions".into(), mint.permissions.clone().into());
-    }
     let path = format!(
         "/internal/bootstrap/tenants/{}/dev-token",
         quote(settings.tenant()?)
     );
-    let answer = api.post(&path, Some(&body)).await?;
-    let token = answer
-        .get("felix_token")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
+    let answer: TokenAnswer = serde_json::from_value(api.post(&path, Some(&body)).await?)
+        .map_err(|_| Failure::failed("the bootstrap listener's answer holds no token"))?;
+    let token = answer.felix_token;
     const FIELDS: &[Field] = &[Field::plain("token"), Field::plain("expires_in_seconds")];
     if app.output.is_json() {
-        let minted = json!({ "token": token, "expires_in_seconds": answer.get("expires_in") });
+        let minted = json!({ "token": token, "expires_in_seconds": answer.expires_in });
         return Ok(app
             .output
             .report(&Report::one("felixctl.token.mint/1", FIELDS, &minted))?);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use felix_auth::Audience;
-use serde::Deserialize;
+use felix_meta::http::{ExchangeSpec, Hidden, RefreshSpec, RevokeTokenSpec, TokenAnswer};
 use serde_json::json;
 
 use super::{Issued, now_seconds};
@@ -25,16 +25,6 @@ pub struct Exchange {
     pub timeout: Duration,
 }
 
-#[derive(Deserialize)]
-struct Answer {
-    felix_token: String,
-    expires_in: u64,
-    #[serde(default)]
-    refresh_token: Option<String>,
-    #[serde(default)]
-    refresh_expires_in: Option<u64>,
-}
-
 impl Exchange {
     /// Shows a credential from elsewhere (an identity provider's token or a service account's key)
     /// and gets a Felix token for it.
@@ -47,7 +37,10 @@ impl Exchange {
         audience: Audience,
     ) -> Result<Issued, Failure> {
         let api = self.api(Some(credential.reveal().to_owned()))?;
-        let body = json!({ "audience": audience.name() });
+        let body = json!(ExchangeSpec {
+            audience: Some(audience.name().into()),
+            ..ExchangeSpec::default()
+        });
         issued(api.post(&self.path("exchange"), Some(&body)).await?)
     }
 
@@ -60,9 +53,9 @@ impl Exchange {
         refresh_token: &Secret,
         audience: Audience,
     ) -> Result<Issued, Failure> {
-        let body = json!({
-            "refresh_token": refresh_token.reveal(),
-            "audience": audience.name(),
+        let body = json!(RefreshSpec {
+            refresh_token: Hidden(refresh_token.reveal().into()),
+            audience: Some(audience.name().into()),
         });
         issued(
             self.api(None)?
@@ -76,7 +69,9 @@ impl Exchange {
     /// # Errors
     /// When the control plane cannot be reached or refuses.
     pub async fn end(&self, refresh_token: &Secret) -> Result<(), Failure> {
-        let body = json!({ "refresh_token": refresh_token.reveal() });
+        let body = json!(RevokeTokenSpec {
+            refresh_token: Hidden(refresh_token.reveal().into())
+        });
         let path = self.path("revoke");
         self.api(None)?.post(&path, Some(&body)).await.map(drop)
     }
@@ -98,7 +93,7 @@ impl Exchange {
 
 fn issued(answer: serde_json::Value) -> Result<Issued, Failure> {
     // The parser's own words may quote a token.
-    let answer: Answer = serde_json::from_value(answer)
+    let answer: TokenAnswer = serde_json::from_value(answer)
         .map_err(|_| Failure::failed("the control plane's answer holds no token"))?;
     let now = now_seconds();
     Ok(Issued {

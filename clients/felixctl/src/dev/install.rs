@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use felix_controlplane_client::{Api, Bootstrap, CallFailed, TokenSource};
-use felix_meta::http::DevTokenSpec;
+use felix_meta::http::{DevTokenSpec, ServiceAccountSpec};
 use felix_meta::record::Grouping;
 use felix_model::TenantId;
 use serde_json::{Value, json};
@@ -116,7 +116,10 @@ async fn account(api: &api::Api, directory: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let accounts = format!("/v1/tenants/{}/service-accounts", seed::TENANT);
-    let body = json!({ "name": ACCOUNT, "display_name": "Users of this machine" });
+    let body = json!(ServiceAccountSpec {
+        name: ACCOUNT.into(),
+        display_name: Some("Users of this machine".into())
+    });
     api.create(&accounts, &body).await?;
     let answer = api
         .post(&format!("{accounts}/{ACCOUNT}/keys"), Some(&json!({})))

@@ -5,7 +5,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use felix_meta::Grouping;
+use felix_meta::http::{ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec};
+use felix_model::TimeMs;
+use serde_json::{Value, json};
 
 use super::grant_check::check_role;
 use super::{show_ms, tenant, text};
@@ -16,7 +19,6 @@ use crate::confirm;
 use crate::credentials::now_seconds;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
-use crate::secret::Secret;
 
 const FIELDS: &[Field] = &[
     Field::plain("name"),
@@ -95,10 +97,17 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
 
 async fn make(app: &App, api: &Api, path: &str, create: &AccountCreate) -> Result<(), Failure> {
     let name = &create.name;
-    let display_name = create.display_name.as_deref().unwrap_or(name);
-    let body = json!({ "name": name, "display_name": display_name });
+    let body = json!(ServiceAccountSpec {
+        name: name.clone(),
+        display_name: create.display_name.clone()
+    });
     let account = format!("{path}/service-accounts/{}", quote(name));
-    let grouping = |role| json!({ "user": principal(name), "role": role });
+    let grouping = |role: &String| {
+        json!(Grouping {
+            user: principal(name),
+            role: role.clone()
+        })
+    };
     let groupings = format!("{path}/rbac/groupings");
     let mut created = Created::Unchanged;
     let issued = save_key(&create.key, async {
@@ -131,27 +140,20 @@ async fn make(app: &App, api: &Api, path: &str, create: &AccountCreate) -> Resul
 }
 
 async fn set_disabled(api: &Api, account: &str, disabled: bool) -> Result<(), Failure> {
-    let body = json!({ "disabled": disabled });
+    let body = json!(ServiceAccountPatch { disabled });
     api.patch(account, &body).await.map(drop)
-}
-
-/// A key as it was issued: the only time that anybody sees it.
-struct IssuedKey {
-    key_id: String,
-    key: Secret,
-    expires_at_ms: Value,
 }
 
 /// Creates the file of `--out` first, so that nothing is issued when it cannot be saved.
 async fn save_key(
     wanted: &NewKey,
-    issue: impl Future<Output = Result<IssuedKey, Failure>>,
-) -> Result<IssuedKey, Failure> {
+    issue: impl Future<Output = Result<ServiceKeyAnswer, Failure>>,
+) -> Result<ServiceKeyAnswer, Failure> {
     let file = wanted.out.as_deref().map(reserve).transpose()?;
     let issued = issue.await;
     match (file, &wanted.out, &issued) {
         (Some(mut file), Some(_), Ok(issued)) => {
-            file.write_all(format!("{}\n", issued.key.reveal()).as_bytes())?;
+            file.write_all(format!("{}\n", issued.key.0).as_bytes())?;
             file.sync_all()?;
         }
         (Some(_), Some(path), Err(_)) => {
@@ -167,22 +169,13 @@ async fn ask_key(
     api: &Api,
     account: &str,
     expires_in: Option<Duration>,
-) -> Result<IssuedKey, Failure> {
-    let mut body = Map::new();
-    if let Some(life) = expires_in {
-        let at = now_seconds().saturating_add(life.as_secs());
-        body.insert("expires_at_ms".into(), at.saturating_mul(1_000).into());
-    }
-    let path = format!("{account}/keys");
-    let answer = api.post(&path, Some(&Value::Object(body))).await?;
-    match (text(&answer, "key_id"), text(&answer, "key")) {
-        (Some(key_id), Some(key)) => Ok(IssuedKey {
-            key_id: key_id.to_owned(),
-            key: key.into(),
-            expires_at_ms: answer.get("expires_at_ms").cloned().unwrap_or_default(),
-        }),
-        _ => Err(Failure::failed("the control plane's answer holds no key")),
-    }
+) -> Result<ServiceKeyAnswer, Failure> {
+    let expires = expires_in.map(|life| now_seconds().saturating_add(life.as_secs()));
+    let expires_at_ms = expires.map(|seconds| TimeMs(seconds.saturating_mul(1_000)));
+    let body = json!(ServiceKeySpec { expires_at_ms });
+    // The parser's own words may quote the key.
+    serde_json::from_value(api.post(&format!("{account}/keys"), Some(&body)).await?)
+        .map_err(|_| Failure::failed("the control plane's answer holds no key"))
 }
 
 /// A new file that only its owner may read.
@@ -201,8 +194,13 @@ fn reserve(path: &Path) -> Result<fs::File, Failure> {
     })
 }
 
-fn show_key(app: &App, name: &str, wanted: &NewKey, issued: &IssuedKey) -> Result<(), Failure> {
-    let shown = wanted.out.is_none().then(|| issued.key.reveal().to_owned());
+fn show_key(
+    app: &App,
+    name: &str,
+    wanted: &NewKey,
+    issued: &ServiceKeyAnswer,
+) -> Result<(), Failure> {
+    let shown = wanted.out.is_none().then(|| issued.key.0.clone());
     if shown.is_some() {
         app.output
             .say("this is the only time that the key is shown; keep it where only the workload can read it")?;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use felix_meta::audit::{AuditItem, ChainHead, verify};
-use serde::Deserialize;
+use felix_meta::http::AuditPage;
 use serde_json::{Value, json};
 
 use super::{show_ms, tenant};
@@ -67,13 +67,13 @@ impl Log {
         }
     }
 
-    /// The lines after a number, oldest first.
-    async fn page(&self, after: u64) -> Result<Page, Failure> {
+    /// The lines after a number, oldest first. With a filter, a page may be empty and not the last.
+    async fn page(&self, after: u64) -> Result<AuditPage, Failure> {
         let path = format!(
             "{}?after={after}&limit={PAGE_LINES}{}",
             self.path, self.filter
         );
-        let page: Page = serde_json::from_value(self.api.get(&path).await?)
+        let page: AuditPage = serde_json::from_value(self.api.get(&path).await?)
             .map_err(|error| Failure::failed(format!("the audit log is unreadable: {error}")))?;
         if page.next_after.is_some_and(|next| next <= after) {
             return Err(Failure::failed(
@@ -82,17 +82,6 @@ impl Log {
         }
         Ok(page)
     }
-}
-
-/// A part of a log. Behind a filter it may be empty and not the last.
-#[derive(Deserialize)]
-struct Page {
-    items: Vec<AuditItem>,
-    /// The number after which to go on; absent at the end.
-    #[serde(default)]
-    next_after: Option<u64>,
-    /// The end of the chain.
-    head: ChainHead,
 }
 
 async fn list(app: &App, log: &Log, args: &AuditLs) -> Result<(), Failure> {

@@ -2,10 +2,11 @@
 
 use serde_json::json;
 
-use super::{named, tenant};
+use super::tenant;
 use crate::api::quote;
 use crate::cli::{IdpAdd, IdpCommand};
 use crate::commands::App;
+use crate::commands::collection::pick;
 use crate::confirm;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
@@ -37,12 +38,8 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
             ))?)
         }
         IdpCommand::Rm { issuer, yes } => {
-            named(
-                api.list_whole(&path).await?,
-                "issuer",
-                &issuer,
-                "identity provider",
-            )?;
+            let all = api.list_whole(&path).await?;
+            pick(&all, "issuer", &issuer, "identity provider")?;
             let what = format!("identity provider {issuer} and all its sessions");
             confirm::destroy(&what, &issuer, yes.into())?;
             api.delete(&format!("{path}/{}", quote(&issuer))).await?;

@@ -23,9 +23,8 @@ use serde_json::Value;
 
 use super::App;
 use crate::api::{Api, quote};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::parse::show_time;
-use crate::suggest::close_matches;
 
 /// The control plane, and the path of the tenant in force.
 async fn tenant(app: &App) -> Result<(Api, String), Failure> {
@@ -37,21 +36,6 @@ async fn tenant(app: &App) -> Result<(Api, String), Failure> {
 /// A field that is text.
 fn text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
     value.get(field).and_then(Value::as_str)
-}
-
-/// The one item of a listing that carries a name.
-fn named(items: Vec<Value>, field: &str, name: &str, what: &str) -> Result<Value, Failure> {
-    let names: Vec<String> = items
-        .iter()
-        .filter_map(|item| text(item, field).map(ToOwned::to_owned))
-        .collect();
-    items
-        .into_iter()
-        .find(|item| text(item, field) == Some(name))
-        .ok_or_else(|| {
-            Failure::new(Exit::NotFound, format!("there is no {what} {name}"))
-                .with_matches(close_matches(name, names.iter().map(String::as_str)))
-        })
 }
 
 /// A time in Unix milliseconds, for people.

@@ -2,10 +2,11 @@
 
 use serde_json::json;
 
-use super::{named, show_ms, tenant, text};
+use super::{show_ms, tenant, text};
 use crate::api::quote;
 use crate::cli::{Revoke, SessionCommand};
 use crate::commands::App;
+use crate::commands::collection::pick;
 use crate::confirm;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
@@ -39,7 +40,12 @@ pub(in crate::commands) async fn run(app: &App, command: SessionCommand) -> Resu
                 .report(&Report::list("felixctl.session.ls/1", FIELDS, all))?)
         }
         SessionCommand::End { session_id, yes } => {
-            let session = named(api.list(&path).await?, "session_id", &session_id, "session")?;
+            let session = pick(
+                &api.list(&path).await?,
+                "session_id",
+                &session_id,
+                "session",
+            )?;
             let whose = text(&session, "principal_id").unwrap_or_default();
             let what = format!("session {session_id} of {whose}");
             confirm::destroy(&what, &session_id, yes.into())?;

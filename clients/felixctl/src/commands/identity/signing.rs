@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use felix_meta::http::SigningKeys;
 use serde_json::{Value, json};
 
 use super::tenant;
@@ -14,13 +14,6 @@ use crate::exit::Failure;
 use crate::output::{Field, Report};
 
 const FIELDS: &[Field] = &[Field::plain("kid"), Field::plain("state")];
-
-/// What every call about keys answers.
-#[derive(Clone, Debug, Deserialize)]
-struct Keys {
-    current: String,
-    verifying: Vec<String>,
-}
 
 pub(in crate::commands) async fn run(app: &App, command: KeysCommand) -> Result<(), Failure> {
     let (api, path) = tenant(app).await?;
@@ -85,7 +78,7 @@ async fn emergency(app: &App, api: &Api, path: &str, yes: bool) -> Result<(), Fa
 }
 
 /// Makes a key; its id is the one that was not there before.
-async fn stage(api: &Api, path: &str) -> Result<(String, Keys), Failure> {
+async fn stage(api: &Api, path: &str) -> Result<(String, SigningKeys), Failure> {
     let before = keys(api.get(path).await?)?;
     let after = keys(api.post(path, None).await?)?;
     let staged = after
@@ -97,20 +90,20 @@ async fn stage(api: &Api, path: &str) -> Result<(String, Keys), Failure> {
     Ok((staged, after))
 }
 
-async fn activate(api: &Api, path: &str, kid: &str) -> Result<Keys, Failure> {
+async fn activate(api: &Api, path: &str, kid: &str) -> Result<SigningKeys, Failure> {
     keys(
         api.post(&format!("{path}/{}/activate", quote(kid)), None)
             .await?,
     )
 }
 
-fn keys(answer: Value) -> Result<Keys, Failure> {
+fn keys(answer: Value) -> Result<SigningKeys, Failure> {
     serde_json::from_value(answer).map_err(|error| {
         Failure::failed(format!("the control plane's keys are unreadable: {error}"))
     })
 }
 
-fn show(app: &App, keys: &Keys) -> Result<(), Failure> {
+fn show(app: &App, keys: &SigningKeys) -> Result<(), Failure> {
     let items = keys.verifying.iter().map(|kid| {
         let state = if *kid == keys.current {
             "signs"

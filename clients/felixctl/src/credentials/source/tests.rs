@@ -39,7 +39,7 @@ async fn answer(mut caller: TcpStream, status: &str, number: usize) {
     let _ = caller.read(&mut request).await;
     let body = if status.starts_with("200") {
         format!(
-            r#"{{"felix_token":"t{number}","expires_in":900,"refresh_token":"r{number}","refresh_expires_in":9000}}"#
+            r#"{{"felix_token":"t{number}","expires_in":900,"token_type":"Bearer","refresh_token":"r{number}","refresh_expires_in":9000}}"#
         )
     } else {
         r#"{"code":"forbidden","message":"no permissions","request_id":null}"#.to_owned()

@@ -1,0 +1,84 @@
+//! Finds streams, caches and other named things at the control plane, and suggests names for those that are missing.
+
+use serde_json::Value;
+
+use super::App;
+use crate::api::{Api, quote};
+use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
+use crate::suggest::close_matches;
+
+/// The streams, caches or templates of the selected namespace.
+#[derive(Debug)]
+pub(crate) struct Collection {
+    pub(crate) api: Api,
+    /// The route that lists and creates them.
+    pub(crate) base: String,
+    kind: &'static str,
+}
+
+impl Collection {
+    /// `kind` is `stream`, `cache` or `template`. It names both the route and the field with an item's name.
+    pub(crate) async fn open(
+        app: &App,
+        settings: &Settings,
+        kind: &'static str,
+    ) -> Result<Self, Failure> {
+        let api = app.controlplane(settings).await?;
+        let (tenant, namespace) = (quote(settings.tenant()?), quote(settings.namespace()));
+        let base = format!("/v1/tenants/{tenant}/namespaces/{namespace}/{kind}s");
+        Ok(Self { api, base, kind })
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        format!("{}/{}", self.base, quote(name))
+    }
+
+    pub(super) async fn list(&self) -> Result<Vec<Value>, Failure> {
+        self.api.list(&self.base).await
+    }
+
+    /// Reads one item. The error for a missing one suggests close names.
+    pub(super) async fn find(&self, name: &str) -> Result<Value, Failure> {
+        match self.api.get(&self.path(name)).await {
+            Err(failure) if failure.exit == Exit::NotFound => {
+                Err(failure.with_matches(self.close_to(name).await))
+            }
+            found => found,
+        }
+    }
+
+    async fn close_to(&self, name: &str) -> Vec<String> {
+        let all = self.list().await.unwrap_or_default();
+        close_matches(name, names(&all, self.kind))
+    }
+}
+
+/// Names close to one that a broker did not find. The caller has an error to show already, so a failure gives no names.
+pub(super) async fn matches(
+    app: &App,
+    settings: &Settings,
+    kind: &'static str,
+    name: &str,
+) -> Vec<String> {
+    match Collection::open(app, settings, kind).await {
+        Ok(collection) => collection.close_to(name).await,
+        Err(_) => Vec::new(),
+    }
+}
+
+/// Picks an item from a listing, for things that have no route of their own. `what` names their kind in the error.
+pub(super) fn pick(items: &[Value], field: &str, name: &str, what: &str) -> Result<Value, Failure> {
+    let is_wanted = |item: &&Value| item.get(field).and_then(Value::as_str) == Some(name);
+    items.iter().find(is_wanted).cloned().ok_or_else(|| {
+        Failure::new(Exit::NotFound, format!("there is no {what} {name}"))
+            .with_matches(close_matches(name, names(items, field)))
+    })
+}
+
+/// The text of `field` in each item.
+pub(super) fn names<'a>(items: &'a [Value], field: &'a str) -> impl Iterator<Item = &'a str> {
+    items
+        .iter()
+        .filter_map(move |item| item.get(field)?.as_str())
+}
