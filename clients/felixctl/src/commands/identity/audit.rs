@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use felix_meta::audit::{AuditItem, ChainHead, verify};
+use felix_meta::audit::{ChainHead, verify};
 use felix_meta::http::AuditPage;
 use serde_json::{Value, json};
 
