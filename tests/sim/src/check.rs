@@ -35,6 +35,12 @@ pub enum Check {
     Atomic,
     /// The rules of groups of the Kafka protocol.
     Team,
+    /// A scheduled record, and each run of a recurring schedule, is appended exactly once unless it was cancelled.
+    Schedule,
+    /// A watcher of a cache sees every change once and in order.
+    Watch,
+    /// An in-memory stream starts empty on each leader, and reports the records that it drops.
+    Memory,
 }
 
 /// A promise that was broken.

@@ -28,8 +28,7 @@ enum Command {
         #[arg(long, value_enum, default_value_t = Modes::All)]
         mode: Modes,
     },
-    /// Runs seeds with caches, counters, groups, commits and groups of the Kafka protocol, and holds what clients were told against their rules. Fails at
-    /// the first that is broken.
+    /// Runs seeds with each kind of data on one broker. Fails at the first broken rule.
     Readings {
         /// How many seeds, each in every kind and sync mode.
         #[arg(long, default_value_t = 1_000)]
@@ -109,6 +108,10 @@ enum Kinds {
     Groups,
     Commits,
     Teams,
+    Producers,
+    Schedules,
+    Watches,
+    Memory,
     All,
 }
 
@@ -119,6 +122,10 @@ impl Kinds {
             Self::Groups => vec![Kind::Groups],
             Self::Commits => vec![Kind::Commits],
             Self::Teams => vec![Kind::Teams],
+            Self::Producers => vec![Kind::Producers],
+            Self::Schedules => vec![Kind::Schedules],
+            Self::Watches => vec![Kind::Watches],
+            Self::Memory => vec![Kind::Memory],
             Self::All => Kind::ALL.to_vec(),
         }
     }
@@ -191,7 +198,8 @@ fn ledgers(seeds: u64, seed: u64) -> ExitCode {
 fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {
     let (mut tally, mut answered, mut failovers) = (cluster::Tally::default(), 0, 0);
     for plan in plans {
-        let (outcome, data) = (cluster::run(plan), readings::run_replicated(plan));
+        let outcome = cluster::run(plan);
+        let data = readings::run_replicated(readings::Plan::on(plan), plan);
         let of_log = outcome.violations.iter().map(ToString::to_string);
         let of_data = data.violations.iter().map(ToString::to_string);
         if let Some(violation) = of_log.chain(of_data).next() {
@@ -207,9 +215,7 @@ fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {
         failovers += data.tally.crashes();
     }
     println!("no rule was broken: {tally:?}");
-    println!(
-        "caches, groups and commits answered {answered} requests across {failovers} failovers"
-    );
+    println!("all kinds of data answered {answered} requests across {failovers} failovers");
     ExitCode::SUCCESS
 }
 

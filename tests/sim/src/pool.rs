@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::WriteFailure;
+use felix_engine::{Input, WriteFailure};
 use felix_journal::{
     AppendFailed, CompactOptions, DiskError, DiskFile, Keep, Log, PrepareJob, RetainJob,
     RetentionPolicy, SealJob, SyncFailed, SyncJob,
@@ -30,6 +30,16 @@ pub(crate) enum Report {
     Written(Offset),
     Flushed(Offset),
     Failed(Offset, WriteFailure),
+}
+
+impl From<Report> for Input {
+    fn from(report: Report) -> Self {
+        match report {
+            Report::Written(end) => Self::Written { end },
+            Report::Flushed(end) => Self::Flushed { end },
+            Report::Failed(from, why) => Self::WriteFailed { from, why },
+        }
+    }
 }
 
 #[derive(Debug)]

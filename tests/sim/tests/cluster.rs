@@ -1,9 +1,11 @@
 //! Replication under a sample of seeds, with deliberate defects, and in the cases that shaped its rules.
 
+use std::collections::BTreeMap;
+
 use felix_engine::replica::{Event, MemberId, Phase};
 use felix_model::{Generation, Offset};
 use felix_sim::cluster::{Check, Cluster, Plan, Tally, Twin, run};
-use felix_sim::readings::run_replicated;
+use felix_sim::readings::{self, Kind, run_replicated};
 
 const A: MemberId = MemberId(1);
 const B: MemberId = MemberId(2);
@@ -28,6 +30,7 @@ fn three_and_five_brokers_keep_every_rule_under_a_sample_of_seeds() {
         tally.moves,
     ];
     assert!(counts.iter().all(|count| *count > 20), "{tally:?}");
+    assert!(tally.losses > 5, "{tally:?}");
     assert_eq!(run(Plan::of(7)), run(Plan::of(7)));
 }
 
@@ -43,6 +46,8 @@ fn every_check_catches_a_broken_twin() {
         (Twin::AltersRecords, Check::Equal),
         (Twin::Chatters, Check::Quiet),
         (Twin::HandsOverAtOnce, Check::Seamless),
+        (Twin::ForgetsLoss, Check::NoReuse),
+        (Twin::HidesGap, Check::GapReported),
     ] {
         let mut found = (1..500).flat_map(|seed| {
             run(Plan {
@@ -56,29 +61,32 @@ fn every_check_catches_a_broken_twin() {
 }
 
 #[test]
-fn caches_counters_groups_and_commits_keep_their_rules_across_failovers() {
-    let (mut answered, mut failovers) = ([0; 4], [0; 4]);
-    for seed in 0..24 {
-        let outcome = run_replicated(Plan::of(seed));
+fn every_kind_of_data_keeps_its_rules_across_failovers() {
+    let mut tallies = BTreeMap::<Kind, felix_sim::Tally>::new();
+    for seed in 0..32 {
+        let plan = readings::Plan::on(Plan::of(seed));
+        let outcome = run_replicated(plan, Plan::of(seed));
         assert_eq!(outcome.violations, [], "seed {seed}");
-        answered[seed as usize / 2 % 4] += outcome.tally.acked;
-        failovers[seed as usize / 2 % 4] += outcome.tally.crashes();
+        tallies.entry(plan.kind).or_default().add(&outcome.tally);
     }
-    assert!(answered.iter().all(|count| *count > 20), "{answered:?}");
-    assert!(failovers.iter().all(|count| *count > 5), "{failovers:?}");
+    for kind in Kind::ALL {
+        let tally = &tallies[&kind];
+        assert!(tally.acked > 20 && tally.crashes() > 5, "{kind}: {tally:?}");
+    }
 }
 
 #[test]
 fn the_clients_of_each_kind_of_data_notice_a_leader_that_acknowledges_alone() {
-    use felix_sim::Check::{Atomic, Group, Linear, Team};
-    for (kind, check) in (0..).zip([Linear, Group, Atomic, Team]) {
-        let mut found = (0..200).flat_map(|round| {
-            let twin = Some(Twin::AcksAlone);
-            run_replicated(Plan {
-                twin,
-                ..Plan::of(round * 8 + kind * 2)
-            })
-            .violations
+    use felix_sim::Check::{Atomic, Group, Idempotent, Linear, Schedule, Team, Watch};
+    let checks = [Linear, Group, Atomic, Team, Idempotent, Schedule, Watch];
+    for (kind, check) in Kind::ALL.into_iter().zip(checks) {
+        let mut found = (0..200).flat_map(|seed| {
+            let clusters = Plan {
+                twin: Some(Twin::AcksAlone),
+                ..Plan::of(seed)
+            };
+            let plan = readings::Plan::of(seed, kind, felix_sim::Mode::OnCommit);
+            run_replicated(plan, clusters).violations
         });
         assert!(found.any(|violation| violation.check == check), "{check:?}");
     }
@@ -187,6 +195,39 @@ fn an_operator_can_accept_the_loss_and_the_old_leader_then_follows() {
     cluster.run_for(100);
     assert_eq!(cluster.status(A).phase, Phase::Following);
     assert_eq!(cluster.tally().truncations, 1);
+}
+
+#[test]
+fn an_accepted_loss_keeps_the_survivors_log_and_goes_on_above_every_lost_offset() {
+    let mut cluster = led_by_a(3);
+    write(&mut cluster, A);
+    cluster.isolate(C);
+    (0..10).for_each(|_| write(&mut cluster, A));
+    cluster.accept_loss(&[C]);
+    cluster.run_for(100);
+    assert_eq!(cluster.status(C).committed, Offset(1_000_000_002));
+    assert_recovers(cluster);
+}
+
+#[test]
+fn a_majority_that_is_frozen_five_times_acknowledges_nothing_and_loses_nothing() {
+    let mut cluster = led_by_a(3);
+    for _ in 0..5 {
+        let before = cluster.tally().committed;
+        [B, C].into_iter().for_each(|id| cluster.pause(id, 45_000));
+        cluster.write(A);
+        cluster.run_for(44_000);
+        assert_eq!(cluster.tally().committed, before);
+        cluster.answer_requests();
+        cluster.run_for(10_000);
+        assert_eq!(
+            cluster.tally().committed,
+            before + 2,
+            "the write and a start record"
+        );
+    }
+    assert_eq!(cluster.tally().failed_writes, 5, "reported as unknown");
+    assert_recovers(cluster);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod ledger;
+mod lost_tail;
 mod readings;
 mod replica_races;
 mod seeds;

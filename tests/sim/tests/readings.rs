@@ -1,9 +1,9 @@
-//! Caches, counters, groups, commits and groups of the Kafka protocol: a sample of seeds, and the brokers that are broken on purpose.
+//! Each kind of data under a sample of seeds, and with deliberate defects.
 
 use std::collections::BTreeSet;
 
-use felix_sim::readings::{Campaign, Kind, Plan, Twin, run};
-use felix_sim::{Check, Mode};
+use felix_sim::readings::{Campaign, Kind, Plan, Twin, run, run_replicated};
+use felix_sim::{Check, Mode, cluster};
 
 #[test]
 fn no_rule_is_broken_in_a_sample_of_seeds() {
@@ -44,6 +44,10 @@ fn caught_by(twin: Twin) -> (Kind, Check) {
         | Twin::TwoOwners
         | Twin::ForgetMembers
         | Twin::EarlyHandover => (Kind::Teams, Check::Team),
+        Twin::ForgetProducers | Twin::IgnoreSequence => (Kind::Producers, Check::Idempotent),
+        Twin::FireAgain | Twin::AssumeFired => (Kind::Schedules, Check::Schedule),
+        Twin::WatchFromNow | Twin::WatchFromLastSeen => (Kind::Watches, Check::Watch),
+        Twin::KeepMemory | Twin::DropSilently => (Kind::Memory, Check::Memory),
     }
 }
 
@@ -65,26 +69,47 @@ fn words(twin: Twin) -> &'static [&'static str] {
         Twin::ForgetGeneration => &["after a restart"],
         Twin::TwoOwners => &["gives partition 0 to"],
         Twin::ForgetMembers | Twin::EarlyHandover => &["has not given it back"],
+        Twin::ForgetProducers => &["has forgotten"],
+        Twin::IgnoreSequence => &["and the log has"],
+        Twin::FireAgain => &["fired 2 times"],
+        Twin::AssumeFired => &["fired 0 times"],
+        Twin::WatchFromNow | Twin::WatchFromLastSeen => &["the watcher saw"],
+        Twin::KeepMemory => &["on a leader that began with"],
+        Twin::DropSilently => &["and lost 0"],
     }
 }
 
 #[test]
 fn every_broken_broker_is_caught_by_its_checker_and_for_what_it_does() {
     for twin in Twin::ALL {
-        let (kind, check) = caught_by(twin);
-        let mut fired = BTreeSet::new();
-        let caught = (0..200).any(|seed| {
-            let mut plan = Plan::of(seed, kind, Mode::OnCommit);
-            plan.twin = Some(twin);
-            let found = run(plan).violations;
-            fired.extend(found.iter().map(|violation| violation.what.clone()));
-            found.iter().any(|violation| {
-                violation.check == check
-                    && words(twin).iter().all(|word| violation.what.contains(word))
-            })
-        });
-        assert!(caught, "{twin:?} is not caught, only {fired:?}");
+        assert_caught(twin, |plan| run(plan).violations);
     }
+}
+
+#[test]
+fn a_new_leader_that_mishandles_producers_schedules_watches_or_memory_is_caught() {
+    for twin in Twin::ALL {
+        if caught_by(twin).0 >= Kind::Producers {
+            assert_caught(twin, |plan| {
+                run_replicated(plan, cluster::Plan::of(plan.seed)).violations
+            });
+        }
+    }
+}
+
+fn assert_caught(twin: Twin, run: impl Fn(Plan) -> Vec<felix_sim::Violation>) {
+    let (kind, check) = caught_by(twin);
+    let mut fired = BTreeSet::new();
+    let caught = (0..200).any(|seed| {
+        let mut plan = Plan::of(seed, kind, Mode::OnCommit);
+        plan.twin = Some(twin);
+        let found = run(plan);
+        fired.extend(found.iter().map(|violation| violation.what.clone()));
+        found.iter().any(|violation| {
+            violation.check == check && words(twin).iter().all(|word| violation.what.contains(word))
+        })
+    });
+    assert!(caught, "{twin:?} is not caught, only {fired:?}");
 }
 
 #[test]

@@ -81,7 +81,7 @@ impl Broker {
                 let value =
                     value.unwrap_or_else(|| world.random.next().to_be_bytes().to_vec().into());
                 Input::Propose(record(
-                    self.disk.log.len(),
+                    self.disk.offset(self.disk.log.len()),
                     self.disk.promise.generation,
                     &value,
                 ))
@@ -102,7 +102,10 @@ impl Broker {
     }
 
     fn learn(&mut self, world: &mut World) -> Option<Input> {
-        let assignment: Assignment = world.assignment.clone();
+        let mut assignment: Assignment = world.assignment.clone();
+        if world.is(Twin::ForgetsLoss) {
+            assignment.loss = None;
+        }
         if !assignment.members().contains(&self.id) {
             if self.replica.take().is_some() {
                 self.disk.cut(0);
@@ -151,7 +154,7 @@ impl Broker {
         if world.is(Twin::AcksAlone) && self.is_serving() {
             self.commit(world, self.disk.written);
         }
-        Input::Held(Offset(self.disk.written as u64))
+        Input::Held(self.disk.offset(self.disk.written))
     }
 
     fn read(&mut self, world: &mut World) {
@@ -209,9 +212,7 @@ impl Broker {
             Effect::Write(batch, _) => self.write(world, batch),
             Effect::Read(to, ticket, read) => {
                 let loaded = match read {
-                    Read::Batches(range) => {
-                        self.disk.read(range.start.0 as usize, range.end.0 as usize)
-                    }
+                    Read::Batches(range) => self.disk.read(&range),
                     Read::Chunk(index) => {
                         let end = self
                             .copies
@@ -225,8 +226,8 @@ impl Broker {
             }
             Effect::Send(to, message) => world.send(self.id, to, message),
             Effect::Trim(start) => self.shrink(world, start, Offset::ZERO),
-            Effect::Compact(list) => self.shrink(world, Offset::ZERO, Offset(list.len() as u64)),
-            Effect::Committed(end) => self.commit(world, end.0 as usize),
+            Effect::Compact(list) => self.shrink(world, Offset::ZERO, self.disk.offset(list.len())),
+            Effect::Committed(end) => self.commit(world, self.disk.length(end)),
             Effect::Confirmed(round) => self.answer_reads(world, round),
             Effect::Event(event) => {
                 world.tally.takeovers += u64::from(matches!(event, Event::Leading { .. }));
@@ -241,14 +242,18 @@ impl Broker {
 
     fn write(&mut self, world: &mut World, mut batch: Bytes) {
         let generation = self.disk.promise.generation;
-        let is_start =
-            |header: BatchHeader| header.is_control() && header.generation() == Some(generation);
+        let is_start = |batch: &Bytes| {
+            BatchHeader::parse(batch)
+                .is_ok_and(|header| header.is_control() && header.generation() == Some(generation))
+        };
+        // After several losses a generation starts with several records.
+        let has_started = |last: &Bytes| world.assignment.loss.is_some() && is_start(last);
         if self.disk.promise.leader != Some(self.id) {
             if world.is(Twin::AltersRecords) {
-                batch = record(self.disk.log.len(), generation, b"other");
+                batch = record(self.disk.offset(self.disk.log.len()), generation, b"other");
             }
-        } else if BatchHeader::parse(&batch).is_ok_and(is_start) {
-            world.checker.start(generation);
+        } else if is_start(&batch) && !self.disk.log.last().is_some_and(has_started) {
+            world.checker.start(generation, &self.disk.log);
             self.committed = 0;
             self.reads.clear();
         }
@@ -296,10 +301,10 @@ impl Broker {
     }
 }
 
-pub(super) fn record(offset: usize, generation: Generation, value: &[u8]) -> Bytes {
+pub(super) fn record(offset: Offset, generation: Generation, value: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let pushed = builder.push(0, None, Some(value), &[]);
     let mut batch = pushed.and_then(|()| builder.finish()).unwrap_or_default();
-    felix_model::patch(&mut batch, Offset(offset as u64), generation);
+    felix_model::patch(&mut batch, offset, generation);
     batch.freeze()
 }

@@ -10,6 +10,9 @@ use super::world::{Cluster, Plan, Step};
 /// Rounds of load in a run. About one in five has a fault or a repair.
 const ROUNDS: usize = 1_200;
 
+/// The rounds after which most disks may be lost.
+const LOSS_ROUNDS: [usize; 2] = [700, 950];
+
 /// What a run found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
@@ -36,6 +39,8 @@ pub struct Tally {
     pub set_changes: u64,
     /// Planned changes of the leader or the set that were begun under faults.
     pub moves: u64,
+    /// Losses accepted.
+    pub losses: u64,
     /// Writes that a leader had in flight when it was deposed.
     pub failed_writes: u64,
     /// Messages sent.
@@ -51,6 +56,7 @@ impl std::ops::AddAssign for Tally {
         self.copies += other.copies;
         self.set_changes += other.set_changes;
         self.moves += other.moves;
+        self.losses += other.losses;
         self.failed_writes += other.failed_writes;
         self.messages += other.messages;
     }
@@ -83,8 +89,11 @@ enum Action {
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
     let mut cluster = Cluster::faulty(plan);
-    for _ in 0..ROUNDS {
+    for round in 0..ROUNDS {
         cluster.round();
+        if LOSS_ROUNDS.contains(&round) && cluster.world.random.percent(30) {
+            cluster.lose_most_disks();
+        }
     }
     cluster.recover();
     Outcome {
@@ -102,7 +111,7 @@ impl Cluster {
         cluster
     }
 
-    fn ids(&self) -> Vec<MemberId> {
+    pub(super) fn ids(&self) -> Vec<MemberId> {
         self.brokers.keys().copied().collect()
     }
 
@@ -123,7 +132,7 @@ impl Cluster {
             .and_modify(|Broker { disk, .. }| {
                 disk.single_copy_generation = Generation(4);
                 disk.log = (0..30)
-                    .map(|offset| record(offset, Generation(4), b"old"))
+                    .map(|offset| record(Offset(offset), Generation(4), b"old"))
                     .collect();
                 (disk.written, disk.flushed) = (30, 30);
                 self.world.checker.committed = disk
@@ -214,11 +223,7 @@ impl Cluster {
                 broker.disk.fault =
                     (broker.disk.promise.generation > Generation::ZERO).then_some(fault);
             }
-            Action::SwapDisk if can_lose => {
-                let new = MemberId(self.brokers.keys().last().map_or(1, |last| last.0 + 1));
-                self.brokers.remove(&id);
-                self.brokers.insert(new, Broker::new(new));
-            }
+            Action::SwapDisk if can_lose => self.swap_disk(id),
             Action::BackUp => broker.backup = broker.disk.clone(),
             Action::Restore if can_lose => {
                 broker.disk = broker.backup.clone();
@@ -227,12 +232,9 @@ impl Cluster {
                     broker.disk.promise.forgotten.max(Forgotten::Suffix);
             }
             Action::Shrink if broker.is_serving() => {
-                let committed = broker.committed as u64;
-                broker.shrink(
-                    world,
-                    Offset(committed / 2),
-                    Offset(committed * (amount % 2)),
-                );
+                let start = broker.disk.offset(broker.committed / 2);
+                let cleaned_to = broker.disk.offset(broker.committed * (amount % 2) as usize);
+                broker.shrink(world, start, cleaned_to);
             }
             Action::Elect => self.elect(),
             Action::ChangeSet => self.change_set(),
@@ -322,8 +324,9 @@ impl Cluster {
     /// The control plane forgets the last generations. The brokers' shell recalls the sets, so those stay.
     fn restore_ledger(&mut self) {
         if self.assignment().joining.is_empty() {
-            let generation = &mut self.world.assignment.generation;
-            generation.0 = generation.0.saturating_sub(3);
+            let assignment = &mut self.world.assignment;
+            let oldest = assignment.loss.map_or(0, |loss| loss.generation.0);
+            assignment.generation.0 = assignment.generation.0.saturating_sub(3).max(oldest);
             self.elect();
         }
     }
@@ -380,6 +383,7 @@ impl Cluster {
         self.run_for(100);
         let after = self.tally();
         self.run_for(60_000);
+        self.check_readers();
         let world = &mut self.world;
         if after.committed <= before.committed || !world.assignment.joining.is_empty() {
             return world

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use felix_model::{BatchHeader, Generation};
+use felix_model::{BatchHeader, Generation, Offset};
+
+use super::disk::end_of;
 
 /// A rule of replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +24,10 @@ pub enum Check {
     Quiet,
     /// Without faults, a planned change of leader fails no write.
     Seamless,
+    /// After an accepted loss, no new record gets the offset of a lost one.
+    NoReuse,
+    /// After an accepted loss, a reader resumes at its offset and is told how many offsets it skips.
+    GapReported,
 }
 
 /// A broken rule.
@@ -55,12 +61,27 @@ pub enum Twin {
     Chatters,
     /// The next leader does not wait for the previous one.
     HandsOverAtOnce,
+    /// A leader does not know that a loss was accepted.
+    ForgetsLoss,
+    /// A reader is not told of skipped offsets.
+    HidesGap,
+}
+
+/// An accepted loss after which no leader has started yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingLoss {
+    pub(super) generation: Generation,
+    /// How many committed batches the survivors hold. These must stay.
+    pub(super) kept: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Checker {
-    /// By offset: the record, and the generation that first committed it.
+    /// In order: each batch, and the generation that first committed it.
     pub(super) committed: Vec<(Bytes, Generation)>,
+    pub(super) pending_loss: Option<PendingLoss>,
+    /// The generation of the latest loss, and the end of the offsets that were committed before it.
+    pub(super) lost: Option<(Generation, Offset)>,
     started: BTreeSet<Generation>,
     pub(super) violations: Vec<Violation>,
 }
@@ -72,7 +93,20 @@ impl Checker {
         }
     }
 
-    pub(super) fn start(&mut self, generation: Generation) {
+    pub(super) fn start(&mut self, generation: Generation, log: &[Bytes]) {
+        if let Some(loss) = self
+            .pending_loss
+            .take_if(|loss| loss.generation <= generation)
+        {
+            let end = self.committed.last().map(|(last, _)| end_of(last));
+            let end = end.max(self.lost.map(|(_, end)| end));
+            self.lost = end.map(|end| (loss.generation, end));
+            let pairs = self.committed.iter().zip(log);
+            let shared = pairs
+                .take_while(|((first, _), batch)| first == *batch)
+                .count();
+            self.committed.truncate(shared.max(loss.kept));
+        }
         if !self.started.insert(generation) {
             self.fail(
                 Check::OneWriter,
@@ -82,6 +116,15 @@ impl Checker {
     }
 
     pub(super) fn commit(&mut self, offset: usize, record: &Bytes, generation: Generation) {
+        if let Some((loss, end)) = self.lost
+            && let Ok(header) = BatchHeader::parse(record)
+            && !header.is_control()
+            && header.generation() >= Some(loss)
+            && header.base() < end
+        {
+            let detail = format!("offset {} was used before a loss", header.base());
+            self.fail(Check::NoReuse, detail);
+        }
         match self.committed.get(offset) {
             None => self.committed.push((record.clone(), generation)),
             Some((first, _)) if first == record => {}

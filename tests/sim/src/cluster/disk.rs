@@ -1,4 +1,6 @@
-//! A replica's disk: its promise, and a log with one batch per offset.
+//! A replica's disk: its promise, and a list of batches. Lengths and marks count batches, not offsets.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use felix_engine::replica::{
@@ -38,9 +40,25 @@ impl Disk {
         }
     }
 
-    /// Batches below this offset cannot be read one by one.
+    /// The offset at which the first `length` batches end.
+    pub(super) fn offset(&self, length: usize) -> Offset {
+        let last = self.log.get(..length).unwrap_or(&self.log).last();
+        last.map_or(Offset::ZERO, end_of)
+    }
+
+    /// How many batches end at or below an offset.
+    pub(super) fn length(&self, offset: Offset) -> usize {
+        // Until a loss is accepted, each batch has one offset.
+        let dense = self.log.len().min(offset.0 as usize);
+        if self.offset(dense).0 == dense as u64 {
+            return dense;
+        }
+        self.log.partition_point(|batch| end_of(batch) <= offset)
+    }
+
+    /// This many batches cannot be read one by one.
     pub(super) fn dense_from(&self) -> usize {
-        self.extent.start.max(self.extent.cleaned_to).0 as usize
+        self.length(self.extent.start.max(self.extent.cleaned_to))
     }
 
     pub(super) fn perform(&mut self, op: DiskOp, flushes: bool) -> Input {
@@ -50,10 +68,10 @@ impl Disk {
                 return Input::Failed(fault);
             }
             (DiskOp::Open | DiskOp::OpenIntact, _) => {}
-            (DiskOp::Truncate(end), _) if (end.0 as usize) < self.dense_from() => {
+            (DiskOp::Truncate(end), _) if self.length(end) < self.dense_from() => {
                 return Input::Failed(Fault::Damaged);
             }
-            (DiskOp::Truncate(end), _) => self.cut(end.0 as usize),
+            (DiskOp::Truncate(end), _) => self.cut(self.length(end)),
             (DiskOp::Stage(mut chunk), _) => {
                 if chunk.index == 0 {
                     self.staged.clear();
@@ -72,29 +90,30 @@ impl Disk {
         (self.written, self.flushed) = (self.log.len(), self.log.len());
         Input::Opened(Opened {
             extent: self.extent,
-            end: Offset(self.log.len() as u64),
+            end: self.offset(self.log.len()),
             last_generation: self.single_copy_generation,
             flushes,
         })
     }
 
-    pub(super) fn read(&self, from: usize, until: usize) -> Loaded {
+    pub(super) fn read(&self, offsets: &Range<Offset>) -> Loaded {
+        let (from, until) = (self.length(offsets.start), self.length(offsets.end));
         let until = until.min(self.written).min(from + READ_BATCHES);
         match self.log.get(from..until) {
             _ if from < self.dense_from() => Loaded::Gone,
             Some([]) | None => Loaded::Failed,
-            Some(batches) => Loaded::Batches(batches.to_vec(), Offset(until as u64)),
+            Some(batches) => Loaded::Batches(batches.to_vec(), self.offset(until)),
         }
     }
 
-    /// A chunk of the copy that ends at `end`.
+    /// A chunk of the copy of the first `end` batches.
     pub(super) fn chunk(&self, copy: u64, index: u32, end: usize) -> Loaded {
         let mut chunks = self
             .log
             .get(..end)
             .unwrap_or_default()
             .chunks(CHUNK_BATCHES);
-        let (count, end) = (chunks.len() as u32, Offset(end as u64));
+        let (count, end) = (chunks.len() as u32, self.offset(end));
         chunks
             .nth(index as usize)
             .map_or(Loaded::Failed, |batches| {
@@ -108,4 +127,8 @@ impl Disk {
                 })
             })
     }
+}
+
+pub(super) fn end_of(batch: &Bytes) -> Offset {
+    BatchHeader::parse(batch).map_or(Offset::ZERO, |header| header.next_offset())
 }

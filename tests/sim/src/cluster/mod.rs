@@ -7,6 +7,7 @@ mod broker;
 mod campaign;
 mod check;
 mod disk;
+mod loss;
 mod world;
 
 pub use campaign::{Outcome, Tally, run};

@@ -64,6 +64,8 @@ pub(super) struct World {
     /// While set, messages are lost, repeated and reordered, and disks are sometimes slow.
     pub(super) is_faulty: bool,
     pub(super) assignment: Assignment,
+    /// The highest generation that was given out, even if the control plane has forgotten it.
+    pub(super) highest: Generation,
     /// The latest generation that began while the previous leader was thought to be alive.
     pub(super) planned: Generation,
     /// Events on their way to the control plane.
@@ -98,6 +100,7 @@ impl Cluster {
                 joining: Vec::new(),
                 loss: None,
             },
+            highest: Generation::ZERO,
             planned: Generation::ZERO,
             requests: Vec::new(),
             checker: Checker::default(),
@@ -142,6 +145,7 @@ impl Cluster {
     pub fn assign(&mut self, change: impl FnOnce(&mut Assignment)) {
         self.world.assignment.generation.0 += 1;
         change(&mut self.world.assignment);
+        self.world.highest = self.world.highest.max(self.world.assignment.generation);
         self.announce();
     }
 
@@ -214,7 +218,7 @@ impl Cluster {
     }
 
     /// Writes a value at once, and returns how long the log is with it. `None` if the broker takes no write now.
-    pub(crate) fn propose(&mut self, id: MemberId, value: Bytes) -> Option<usize> {
+    pub fn propose(&mut self, id: MemberId, value: Bytes) -> Option<usize> {
         let broker = self.brokers.get_mut(&id)?;
         if !broker.takes_writes() || broker.paused_until > self.world.now {
             return None;
@@ -225,7 +229,8 @@ impl Cluster {
     }
 
     /// The batches that a serving broker has acknowledged or inherited.
-    pub(crate) fn committed(&self, id: MemberId) -> &[Bytes] {
+    #[must_use]
+    pub fn committed(&self, id: MemberId) -> &[Bytes] {
         let broker = self.brokers.get(&id);
         broker
             .and_then(|broker| broker.disk.log.get(..broker.committed))
@@ -249,6 +254,13 @@ impl Cluster {
             broker.disk.cut(broker.disk.flushed);
             broker.disk.promise.lose_unflushed();
         });
+    }
+
+    /// Gives a broker an empty disk, which makes it a new member.
+    pub(super) fn swap_disk(&mut self, id: MemberId) {
+        let new = MemberId(self.brokers.keys().last().map_or(1, |last| last.0 + 1));
+        self.brokers.remove(&id);
+        self.brokers.insert(new, Broker::new(new));
     }
 
     /// Starts a broker that is down.
@@ -312,6 +324,7 @@ impl Cluster {
     pub fn tally(&self) -> Tally {
         Tally {
             committed: self.world.checker.committed.len() as u64,
+            losses: self.assignment().loss.map_or(0, |loss| loss.count.into()),
             ..self.world.tally
         }
     }

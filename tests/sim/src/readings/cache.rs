@@ -8,9 +8,7 @@ use felix_engine::cache::{
     CacheTicket, Condition, Fold, Found, Tell,
 };
 use felix_engine::keyed::OnceBounds;
-use felix_engine::{
-    AppendRefused, CloseReason, Effect, Input, ProducerTable, Shard, ShardOptions, WriteFailure,
-};
+use felix_engine::{AppendRefused, CloseReason, Effect, Input, ProducerTable};
 use felix_journal::{Keep, LogReader};
 use felix_model::forms::Keyed;
 use felix_model::{BatchHeader, Offset, Record, TimeMs};
@@ -53,7 +51,6 @@ struct Serving {
     shard: CacheShard,
     pools: Vec<Pool>,
     log: LogReader,
-    has_failed: bool,
 }
 
 /// A call under way.
@@ -118,16 +115,11 @@ impl Reading for Cache {
         for record in &found {
             fold.observe(record).map_err(|error| error.to_string())?;
         }
-        let mut shard = ShardOptions::durable(machine.commit_when());
-        shard.start = lane.start;
-        shard.end = lane.end;
-        shard.generation = lane.generation;
-        let shard = Shard::new(shard, ProducerTable::new(8));
+        let shard = lane.shard(machine, ProducerTable::new(8));
         self.serving = Some(Serving {
             shard: CacheShard::new(shard, options, fold),
             pools: vec![lane.pool],
             log: lane.log,
-            has_failed: false,
         });
         Ok(())
     }
@@ -148,17 +140,7 @@ impl Reading for Cache {
     }
 
     fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
-        let input = match report {
-            Report::Written(end) => Input::Written { end },
-            Report::Flushed(end) => Input::Flushed { end },
-            Report::Failed(from, why) => {
-                if let Some(serving) = &mut self.serving {
-                    serving.has_failed |= why != WriteFailure::Full;
-                }
-                Input::WriteFailed { from, why }
-            }
-        };
-        self.tell(machine, CacheInput::Log(input));
+        self.tell(machine, CacheInput::Log(report.into()));
     }
 
     fn pools(&mut self) -> &mut [Pool] {
@@ -170,7 +152,7 @@ impl Reading for Cache {
     fn has_failed(&self) -> bool {
         self.serving
             .as_ref()
-            .is_some_and(|serving| serving.has_failed)
+            .is_some_and(|serving| serving.shard.shard().is_poisoned())
     }
 
     fn stop(&mut self, machine: &mut Machine) {

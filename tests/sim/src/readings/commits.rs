@@ -9,10 +9,7 @@ use felix_engine::state::{
     CommitOp, CommitRefused, Committed, Precondition, StateAnswer, StateFold, StateFound,
     StateOptions, StateView,
 };
-use felix_engine::{
-    AppendRefused, CloseReason, Effect, Input, ProducerTable, Shard, ShardOptions, Ticket,
-    WriteFailure,
-};
+use felix_engine::{AppendRefused, CloseReason, Effect, Input, ProducerTable, Shard, Ticket};
 use felix_journal::LogReader;
 use felix_model::Offset;
 use felix_model::forms::{Change, Commit};
@@ -52,7 +49,6 @@ struct Serving {
     view: StateView,
     pools: Vec<Pool>,
     log: LogReader,
-    has_failed: bool,
 }
 
 /// A commit, by its number.
@@ -96,21 +92,16 @@ impl Reading for Ledger {
             }
             fold.observe(&record).map_err(|error| error.to_string())?;
         }
-        let mut shard = ShardOptions::durable(machine.commit_when());
-        shard.start = lane.start;
-        shard.end = lane.end;
-        shard.generation = lane.generation;
         let options = StateOptions {
             commit_bytes_max: 1 << 20,
             value_bytes: 2_000,
             once,
         };
         self.serving = Some(Serving {
-            shard: Shard::new(shard, ProducerTable::new(8)),
+            shard: lane.shard(machine, ProducerTable::new(8)),
             view: StateView::new(options, fold),
             pools: vec![lane.pool],
             log: lane.log,
-            has_failed: false,
         });
         Ok(())
     }
@@ -125,17 +116,7 @@ impl Reading for Ledger {
     }
 
     fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
-        let input = match report {
-            Report::Written(end) => Input::Written { end },
-            Report::Flushed(end) => Input::Flushed { end },
-            Report::Failed(from, why) => {
-                if let Some(serving) = &mut self.serving {
-                    serving.has_failed |= why != WriteFailure::Full;
-                }
-                Input::WriteFailed { from, why }
-            }
-        };
-        self.tell(machine, input);
+        self.tell(machine, report.into());
     }
 
     fn pools(&mut self) -> &mut [Pool] {
@@ -147,7 +128,7 @@ impl Reading for Ledger {
     fn has_failed(&self) -> bool {
         self.serving
             .as_ref()
-            .is_some_and(|serving| serving.has_failed)
+            .is_some_and(|serving| serving.shard.is_poisoned())
     }
 
     fn stop(&mut self, machine: &mut Machine) {

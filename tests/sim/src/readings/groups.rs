@@ -175,12 +175,7 @@ impl Reading for Workers {
             return;
         };
         if group_log == 1 {
-            let input = match report {
-                Report::Written(end) => Input::LaneWritten { end },
-                Report::Flushed(end) => Input::LaneFlushed { end },
-                Report::Failed(_, why) => Input::LaneFailed { why },
-            };
-            self.tell(machine, input);
+            self.tell(machine, group_log_input(report));
             if let Some(serving) = &mut self.serving {
                 serving.has_failed |= serving.groups.is_stopped();
             }
@@ -461,7 +456,7 @@ impl Workers {
         };
         let found = wants
             .into_iter()
-            .map(|want| (want, found(serving, want)))
+            .map(|want| (want, found(&serving.data, &serving.group_log, want)))
             .collect();
         serving.inbox.push_back(Input::Read { read, found });
     }
@@ -694,10 +689,18 @@ fn settle(verb: Verb, items: &[(u64, u32)]) -> GroupRequest {
     })
 }
 
-fn found(serving: &Serving, want: Want) -> Found {
+pub(super) fn group_log_input(report: Report) -> Input {
+    match report {
+        Report::Written(end) => Input::LaneWritten { end },
+        Report::Flushed(end) => Input::LaneFlushed { end },
+        Report::Failed(_, why) => Input::LaneFailed { why },
+    }
+}
+
+pub(super) fn found(data: &LogReader, group_log: &LogReader, want: Want) -> Found {
     let log = match want.place {
-        LogKind::Data => &serving.data,
-        LogKind::Lane => &serving.group_log,
+        LogKind::Data => data,
+        LogKind::Lane => group_log,
     };
     let Ok(record) = log.record(want.at) else {
         return Found::Unreadable;

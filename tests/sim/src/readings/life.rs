@@ -1,6 +1,6 @@
 //! How a broker lives, crashes, and comes back, whatever it serves.
 
-pub(super) mod replicated;
+mod replicated;
 
 use felix_journal::Disk;
 use felix_journal::disk::{CallKind, Fault};
@@ -70,7 +70,10 @@ struct Life<R> {
 }
 
 /// Lives through what the plan says.
-pub(super) fn run<R: Reading>(plan: Plan) -> Outcome {
+pub(super) fn run<R: Reading>(plan: Plan, clusters: Option<crate::cluster::Plan>) -> Outcome {
+    if let Some(clusters) = clusters {
+        return replicated::run::<R>(plan, clusters);
+    }
     let mut life = Life::<R>::new(plan);
     let lives = life.machine.random.between(2, 6);
     for _ in 0..lives {

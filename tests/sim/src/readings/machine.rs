@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_engine::{Batch, CommitWhen};
+use bytes::BytesMut;
+use felix_engine::{Batch, CommitWhen, Effect, ProducerTable, Shard, ShardOptions};
 use felix_journal::{Disk, Log, LogOptions, LogReader, OpenFiles, OpenRefused, SimDisk};
-use felix_model::{Generation, Offset, Record, Records, TimeMs};
+use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Record, Records, TimeMs};
 
 use super::Plan;
-use crate::check::Findings;
+use crate::check::{Check, Findings};
 use crate::faults::Injector;
 use crate::plan::Mode;
 use crate::pool::Pool;
@@ -45,6 +46,16 @@ pub(super) struct Opened {
     pub(super) end: Offset,
     pub(super) generation: Generation,
     pub(super) batches: Vec<Arc<Batch>>,
+}
+
+impl Opened {
+    /// A shard that serves this log.
+    pub(super) fn shard(&self, machine: &Machine, producers: ProducerTable) -> Shard {
+        let mut options = ShardOptions::durable(machine.commit_when());
+        (options.start, options.end) = (self.start, self.end);
+        options.generation = self.generation;
+        Shard::new(options, producers)
+    }
 }
 
 /// Why a log was not opened.
@@ -150,6 +161,15 @@ impl Machine {
         })
     }
 
+    /// Every record of a log, once the faults are over.
+    pub(super) fn read(&mut self, log: &LogReader) -> Vec<Record> {
+        let batches = read_all(log, log.start(), log.end(), 1 << 16).unwrap_or_else(|why| {
+            self.findings.report(Check::Bytes, why);
+            Vec::new()
+        });
+        records(&batches).collect()
+    }
+
     /// Every file of a log.
     pub(super) fn files(&self, lane: &str) -> Vec<PathBuf> {
         let directory = directory(lane);
@@ -168,6 +188,27 @@ const ROOT: &str = "/data/streams/t/n/s@1/0";
 
 fn directory(lane: &str) -> PathBuf {
     Path::new(ROOT).join(lane)
+}
+
+/// Passes a shard's write to the first log.
+pub(super) fn store(pools: &mut [Pool], effect: &Effect) {
+    if let Effect::Write { batch, .. } = effect
+        && let Some((pool, log)) = pools.first_mut().zip(batch.log())
+    {
+        pool.push(log.clone());
+    }
+}
+
+/// A batch of one record whose value is this number.
+pub(super) fn batch_of(number: u64) -> BytesMut {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let pushed = builder.push(0, None, Some(&number.to_be_bytes()), &[]);
+    pushed.and_then(|()| builder.finish()).unwrap_or_default()
+}
+
+/// The number that a record's value begins with.
+pub(super) fn number_of(record: &Record) -> Option<u64> {
+    Some(u64::from_be_bytes(*record.value.as_ref()?.first_chunk()?))
 }
 
 /// The records of batches, in order.

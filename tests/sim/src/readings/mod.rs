@@ -1,5 +1,4 @@
-//! Brokers whose logs are read as caches, counters, groups, commits and groups of the
-//! Kafka protocol, under the same crashes and faults as streams.
+//! Runs each kind of data in [`Kind`] with its clients, on one broker that crashes or on a cluster.
 //!
 //! A reading is an engine with its logs and its clients; `machine.rs` is the disk, the clock and the chance below it;
 //! `life.rs` lets it live, crash and come back. What clients were told is held against the rules of [`crate::history`].
@@ -10,8 +9,13 @@ mod commits;
 mod groups;
 mod life;
 mod machine;
+mod memory;
+mod producers;
+mod schedules;
+mod subscription;
 mod teams;
 mod twin;
+mod watches;
 
 pub use campaign::{Campaign, Summary};
 pub use twin::Twin;
@@ -32,11 +36,28 @@ pub enum Kind {
     Commits,
     /// Groups of the Kafka protocol.
     Teams,
+    /// Idempotent producers.
+    Producers,
+    /// Single and recurring schedules.
+    Schedules,
+    /// Watches of a cache.
+    Watches,
+    /// In-memory streams.
+    Memory,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Cache, Self::Groups, Self::Commits, Self::Teams];
+    pub const ALL: [Self; 8] = [
+        Self::Cache,
+        Self::Groups,
+        Self::Commits,
+        Self::Teams,
+        Self::Producers,
+        Self::Schedules,
+        Self::Watches,
+        Self::Memory,
+    ];
 
     /// As it is written in commands.
     #[must_use]
@@ -46,6 +67,10 @@ impl Kind {
             Self::Groups => "groups",
             Self::Commits => "commits",
             Self::Teams => "teams",
+            Self::Producers => "producers",
+            Self::Schedules => "schedules",
+            Self::Watches => "watches",
+            Self::Memory => "memory",
         }
     }
 }
@@ -84,33 +109,44 @@ impl Plan {
         }
     }
 
+    /// The data that runs on a cluster. Consecutive seeds cover every kind on three and five brokers.
+    #[must_use]
+    pub fn on(clusters: crate::cluster::Plan) -> Self {
+        let turn = (clusters.seed / 2) as usize % Kind::ALL.len();
+        let kind = Kind::ALL.get(turn).copied().unwrap_or(Kind::Cache);
+        Self {
+            is_printed: clusters.is_printed,
+            ..Self::of(clusters.seed, kind, Mode::OnCommit)
+        }
+    }
+
     pub(crate) fn is(&self, twin: Twin) -> bool {
         self.twin == Some(twin)
     }
 }
 
-/// Runs what the plan says.
+/// Runs the plan on one broker.
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
-    match plan.kind {
-        Kind::Cache => life::run::<cache::Cache>(plan),
-        Kind::Groups => life::run::<groups::Workers>(plan),
-        Kind::Commits => life::run::<commits::Ledger>(plan),
-        Kind::Teams => life::run::<teams::Teams>(plan),
-    }
+    run_on(plan, None)
 }
 
-/// Runs one kind of data on replicated logs. Consecutive seeds cover every kind on three and five brokers.
+/// Runs the plan on replicated logs.
 #[must_use]
-pub fn run_replicated(clusters: crate::cluster::Plan) -> Outcome {
-    let of = |kind| Plan {
-        is_printed: clusters.is_printed,
-        ..Plan::of(clusters.seed, kind, Mode::OnCommit)
+pub fn run_replicated(plan: Plan, clusters: crate::cluster::Plan) -> Outcome {
+    run_on(plan, Some(clusters))
+}
+
+fn run_on(plan: Plan, clusters: Option<crate::cluster::Plan>) -> Outcome {
+    let run = match plan.kind {
+        Kind::Cache => life::run::<cache::Cache>,
+        Kind::Groups => life::run::<groups::Workers>,
+        Kind::Commits => life::run::<commits::Ledger>,
+        Kind::Teams => life::run::<teams::Teams>,
+        Kind::Producers => life::run::<producers::Producers>,
+        Kind::Schedules => life::run::<schedules::Schedules>,
+        Kind::Watches => life::run::<watches::Watches>,
+        Kind::Memory => life::run::<memory::Memory>,
     };
-    match clusters.seed / 2 % 4 {
-        0 => life::replicated::run::<cache::Cache>(of(Kind::Cache), clusters),
-        1 => life::replicated::run::<groups::Workers>(of(Kind::Groups), clusters),
-        2 => life::replicated::run::<commits::Ledger>(of(Kind::Commits), clusters),
-        _ => life::replicated::run::<teams::Teams>(of(Kind::Teams), clusters),
-    }
+    run(plan, clusters)
 }

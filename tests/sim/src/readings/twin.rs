@@ -39,11 +39,27 @@ pub enum Twin {
     ForgetMembers,
     /// A coordinator tells some members of a partition before another gave it back.
     EarlyHandover,
+    /// A new leader does not read the producers from its log.
+    ForgetProducers,
+    /// A stream appends every batch of a native producer, also a repeated one.
+    IgnoreSequence,
+    /// A new leader appends every scheduled record that was in doubt.
+    FireAgain,
+    /// A new leader appends no scheduled record that was in doubt.
+    AssumeFired,
+    /// A watch resumes at the end of the log.
+    WatchFromNow,
+    /// A watch resumes one offset too early.
+    WatchFromLastSeen,
+    /// An in-memory stream keeps the records of its previous leader.
+    KeepMemory,
+    /// An in-memory stream does not report the records that it drops.
+    DropSilently,
 }
 
 impl Twin {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 26] = [
         Self::StaleRead,
         Self::ForgetLast,
         Self::IgnoreCondition,
@@ -62,5 +78,13 @@ impl Twin {
         Self::TwoOwners,
         Self::ForgetMembers,
         Self::EarlyHandover,
+        Self::ForgetProducers,
+        Self::IgnoreSequence,
+        Self::FireAgain,
+        Self::AssumeFired,
+        Self::WatchFromNow,
+        Self::WatchFromLastSeen,
+        Self::KeepMemory,
+        Self::DropSilently,
     ];
 }

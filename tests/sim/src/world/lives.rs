@@ -408,7 +408,7 @@ impl World {
 }
 
 /// What a batch in the log says about its producer.
-fn observed(batch: &Batch) -> Option<Observed> {
+pub(crate) fn observed(batch: &Batch) -> Option<Observed> {
     let log = batch.log()?;
     let (headers, digest) = (internal_headers(log).ok()?, digest_from_records(log).ok()?);
     let sent = headers.sequence?;

@@ -39,7 +39,7 @@ struct Lane {
     in_flight: VecDeque<(usize, Offset)>,
 }
 
-pub(in crate::readings) fn run<R: Reading>(plan: Plan, clusters: cluster::Plan) -> Outcome {
+pub(super) fn run<R: Reading>(plan: Plan, clusters: cluster::Plan) -> Outcome {
     let mut life = Life::<R>::new(plan);
     let lane = |index: usize| Lane {
         cluster: Cluster::faulty(cluster::Plan {
