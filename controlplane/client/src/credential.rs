@@ -4,6 +4,7 @@
 //! refused is told loudly and leaves everything else as it is: what the process knows of the catalogue goes on being used.
 
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -91,6 +92,9 @@ impl Given {
         url: &str,
         trust: &Trust,
     ) -> Result<(TokenSource, Option<Credential>), NoCredential> {
+        for file in self.exposed_files() {
+            tracing::warn!(file = %file.display(), "every user of this machine can read this credential; run `chmod 600` on it");
+        }
         let Some(refresh) = self.refresh_token_file else {
             let source = match (self.token, self.token_file) {
                 (Some(held), _) => TokenSource::Held(held),
@@ -118,6 +122,15 @@ impl Given {
         };
         let credential = Credential::new(held.clone(), files, renewal);
         Ok((TokenSource::Held(held), Some(credential)))
+    }
+
+    /// The files that everybody can read. They are not refused, because Kubernetes mounts secrets that way by default.
+    fn exposed_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let files = self.token_file.iter().chain(&self.refresh_token_file);
+        files.filter(|file| {
+            file.metadata()
+                .is_ok_and(|found| found.permissions().mode() & 0o004 != 0)
+        })
     }
 }
 
@@ -310,9 +323,25 @@ fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
+
+    #[test]
+    fn a_credential_that_everybody_can_read_is_noticed_until_it_is_renewed() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("refresh");
+        let given = Given {
+            token: None,
+            token_file: Some(directory.path().join("absent")),
+            refresh_token_file: Some(file.clone()),
+        };
+        std::fs::write(&file, "spent").unwrap();
+        for (mode, exposed) in [(0o600, 0), (0o640, 0), (0o644, 1)] {
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(given.exposed_files().count(), exposed, "{mode:o}");
+        }
+        write_private(&file, b"next").unwrap();
+        assert_eq!(given.exposed_files().count(), 0);
+    }
 
     #[test]
     fn the_next_refresh_token_takes_the_place_of_the_spent_one_for_nobody_else_to_read() {
