@@ -13,7 +13,7 @@ before(async () => {
 
 after(end);
 
-test('a new stream gets three copies, and the cluster page shows their lag and then the loss of a broker', async () => {
+test('a new stream gets three copies, and the cluster page shows their lag, the disks and then the loss of a broker', async () => {
   await setEditing(page, true);
   await page.fill('input[name=name]', 'payments');
   await page.fill('input[name=shards]', '3');
@@ -27,6 +27,10 @@ test('a new stream gets three copies, and the cluster page shows their lag and t
   await page.getByText('All brokers are up').waitFor();
   const badges = (text) => page.locator(`tr:has-text("default/payments") .badge:has-text("${text}")`);
   await badges('in sync').nth(5).waitFor();
+  const disks = page.getByText(/^[\d.]+ \w?i?B of [\d.]+ \w?i?B$/);
+  await disks.nth(2).waitFor();
+  const { disk_free_bytes: free, disk_total_bytes: total } = JSON.parse(await felixctl(['broker', 'info', ready().nodes[0].name, '--json']));
+  assert.ok(0 < free && free < total, `${free} of ${total}`);
 
   await felixctl(['shard', 'pause']);
   await page.waitForSelector('.card-title:has-text("Moves") .badge:text("paused")');
@@ -38,6 +42,7 @@ test('a new stream gets three copies, and the cluster page shows their lag and t
   await badges('in sync').nth(2).waitFor();
   assert.equal(await badges(`${lost.name}: unreachable`).count(), 3);
   assert.equal(await page.textContent('.stat-value'), '2 of 3');
+  assert.equal(await disks.count(), 2);
   await picture(page, 'cluster');
   assert.deepEqual(await accessibilityProblems(page), []);
   assert.deepEqual(complaints, []);

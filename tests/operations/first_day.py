@@ -19,6 +19,11 @@ def follow_the_guide(network):
     assert (stream["replication_factor"], stream["consistency"].lower()) == (3, "quorum"), stream
     assert three.run("felixctl sub orders --from earliest --count 1") == "hello\n"
     two.await_health()
+    secrets = [file for host in (one, two) for file in host.dir.iterdir() if file.is_file() and file.suffix != ".lock"]
+    assert {file.stat().st_mode & 0o777 for file in secrets} == {0o600}, secrets
+    # Each host asks its own member of the control plane, which hears only some of the heartbeats.
+    for host in (one, two, three):
+        until("disk space", lambda host=host: all(row["disk_free_bytes"] for row in host.items("felixctl broker ls")))
     two.refused("felixctl cluster invite --replace one", 7, "one is running")
 
     one.lose()

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use felix_meta::http::{Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
+use felix_meta::http::{
+    DiskSpace, Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer,
+};
 use felix_meta::limits::SHARD_REQUESTS_MAX;
 use felix_meta::{BrokerId, BrokerSpec, BrokerState, Registration, Revision, ShardRequest};
 use felix_model::NodeId;
@@ -30,11 +32,11 @@ impl Membership {
     /// [`CallFailed`] at once for a bad registration or missing rights. An unreachable control plane, or a name still
     /// in use with another disk, is tried for about half a minute first.
     pub async fn join(api: Api, spec: BrokerSpec) -> Result<Self, CallFailed> {
-        Self::start(api, spec.into(), None).await
+        Self::start(api, spec.into(), None, || None).await
     }
 
     /// As [`Membership::join`], for a broker that helps a restored control plane to recover. It claims the id that it
-    /// had, and its heartbeats say how far `follower` has come.
+    /// had, and its heartbeats say how far `follower` has come and what `disk` returns.
     ///
     /// # Errors
     /// As [`Membership::join`].
@@ -43,6 +45,7 @@ impl Membership {
         spec: BrokerSpec,
         broker_id: Option<BrokerId>,
         follower: Follower,
+        disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
     ) -> Result<Self, CallFailed> {
         Self::start(
             api,
@@ -51,6 +54,7 @@ impl Membership {
                 ..spec.into()
             },
             Some(follower),
+            disk,
         )
         .await
     }
@@ -59,6 +63,7 @@ impl Membership {
         api: Api,
         mut registration: Registration,
         follower: Option<Follower>,
+        disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
     ) -> Result<Self, CallFailed> {
         let mut attempts = 1..REGISTER_ATTEMPTS;
         let registered = loop {
@@ -71,7 +76,7 @@ impl Membership {
         };
         let node_id = registration.spec.node_id.clone();
         registration.broker_id = Some(registered.broker_id);
-        let task = tokio::spawn(send_heartbeats(api.clone(), registration, follower));
+        let task = tokio::spawn(send_heartbeats(api.clone(), registration, follower, disk));
         Ok(Self {
             api,
             node_id,
@@ -133,10 +138,16 @@ impl Api {
 }
 
 /// The control plane sets the pace: it holds each answer for one interval.
-async fn send_heartbeats(api: Api, registration: Registration, follower: Option<Follower>) {
+async fn send_heartbeats(
+    api: Api,
+    registration: Registration,
+    follower: Option<Follower>,
+    disk: impl Fn() -> Option<DiskSpace>,
+) {
     let mut failing = false;
     loop {
-        let outcome = heartbeat(&api, &registration, follower.as_ref()).await;
+        let space = disk();
+        let outcome = heartbeat(&api, &registration, follower.as_ref(), space).await;
         if let Err(error) = &outcome {
             if !failing {
                 tracing::warn!(%error, "a heartbeat failed; other brokers may take over this broker's shards");
@@ -156,10 +167,15 @@ async fn heartbeat(
     api: &Api,
     registration: &Registration,
     follower: Option<&Follower>,
+    disk: Option<DiskSpace>,
 ) -> Result<(), CallFailed> {
     let spec = &registration.spec;
     let (disk_id, seen) = (spec.disk_id.clone(), follower.map(Follower::furthest));
-    let mut request = post(&spec.node_id, "heartbeat").body(&Heartbeat { disk_id, seen });
+    let mut request = post(&spec.node_id, "heartbeat").body(&Heartbeat {
+        disk_id,
+        seen,
+        disk,
+    });
     request.timeout = HEARTBEAT_TIMEOUT;
     let (_, answer): (_, HeartbeatAnswer) = api.caller.call(request).await?;
     if answer.lifecycle != BrokerState::Live {

@@ -14,7 +14,7 @@ use crate::event::Entry;
 use crate::identity::{IssuerRecord, QuotaLimits, RevokedKind, kind_schema};
 use crate::record::{CacheRecord, CacheSpec, Grouping, Policy, StreamRecord, StreamSpec};
 
-pub use cluster::{Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
+pub use cluster::{DiskSpace, Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
 pub use tokens::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers, RefreshSpec,
     RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,

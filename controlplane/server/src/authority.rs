@@ -15,7 +15,9 @@ use felix_model::TenantId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::history::History;
-use crate::ledger::{ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing};
+use crate::ledger::{
+    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing,
+};
 use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX};
 use crate::request;
 use crate::vault::{Secret, Vault};
@@ -168,6 +170,13 @@ impl Authority {
     pub(crate) async fn pool_heartbeats(&self, heard: Vec<BrokerId>) -> Option<HeartbeatCounts> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Heartbeats(heard, answer)).await.ok()?;
+        answered.await.ok()?
+    }
+
+    /// See [`Ledger::pool_disks`].
+    pub(crate) async fn pool_disks(&self, reports: DiskReports) -> Option<DiskReports> {
+        let (answer, answered) = oneshot::channel();
+        self.asks.send(Ask::Disks(reports, answer)).await.ok()?;
         answered.await.ok()?
     }
 

@@ -197,6 +197,9 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// How often heartbeats are pooled and judged.
 pub const LIVENESS_ROUND: Duration = Duration::from_millis(100);
 
+/// How often the brokers' disk space is pooled.
+pub const DISK_ROUND: Duration = Duration::from_secs(2);
+
 /// Silence after which a broker is down: five heartbeats.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
 

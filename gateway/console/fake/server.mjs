@@ -46,7 +46,7 @@ CACHES.set("pipelines", new Map([["big-orders/1", [{ version: 1, value: JSON.str
 const shardKey = (shard) => ({ tenant_id: "acme", namespace: "default", stream: "orders", kind: "stream", shard });
 const CLUSTER = {
   brokers: ["live", "draining", "down", "live"].map((lifecycle, i) => ({
-    node: { node_id: `b${i}`, spec: { client_addr: `broker-${i}.example:5000`, zone: `zone-${i % 3}` }, status: { lifecycle } },
+    node: { node_id: `b${i}`, spec: { client_addr: `broker-${i}.example:5000`, zone: `zone-${i % 3}` }, status: { lifecycle, disk: lifecycle === "down" ? null : { free_bytes: (8 + 40 * i) * 2 ** 30, total_bytes: 200 * 2 ** 30 } } },
     placement: { reasons: [], load: { leaders: [1, 1, 0, 0][i], replicas: [2, 2, 1, 2][i], mib: 900 * i }, moves_left: 1 },
   })),
   shards: [

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use felix_controlplane_client::{Api, Membership};
 use felix_journal::{Disk, DiskError, data_dir, durable};
+use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardChange, ShardRequest};
 use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
@@ -72,7 +73,16 @@ pub(super) async fn join(
     };
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
-    let membership = Membership::rejoin(api, spec, id, follower.clone())
+    // Weak, so that the heartbeats do not keep the journal of a stopped broker open.
+    let journal = Arc::downgrade(&store.journal);
+    let disk_space = move || {
+        let space = journal.upgrade()?.space();
+        Some(DiskSpace {
+            free_bytes: space.available,
+            total_bytes: space.total,
+        })
+    };
+    let membership = Membership::rejoin(api, spec, id, follower.clone(), disk_space)
         .await
         .map_err(StartRefused::Register)?;
     if id != Some(membership.id()) {

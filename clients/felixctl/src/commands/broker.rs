@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::App;
 use super::shard::wait_until;
+use super::stream::show_bytes;
 use crate::api::{Api, quote};
 use crate::cli::BrokerCommand;
 use crate::confirm;
@@ -19,12 +20,14 @@ const INFO_FIELDS: &[Field] = &[
     Field::plain("leaders"),
     Field::plain("replicas"),
     Field::plain("mib"),
+    Field::shown("disk_free_bytes", show_bytes),
+    Field::shown("disk_total_bytes", show_bytes),
     Field::plain("peer_address"),
     Field::plain("kafka_address"),
     Field::plain("disk_id"),
     Field::plain("fingerprint"),
 ];
-const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(8).0;
+const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(10).0;
 
 pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
     let api = app.controlplane(&app.settings()?).await?;
@@ -146,6 +149,8 @@ fn row(broker: &Value) -> Value {
         "leaders": broker.pointer("/placement/load/leaders"),
         "replicas": broker.pointer("/placement/load/replicas"),
         "mib": broker.pointer("/placement/load/mib"),
+        "disk_free_bytes": broker.pointer("/node/status/disk/free_bytes"),
+        "disk_total_bytes": broker.pointer("/node/status/disk/total_bytes"),
         "peer_address": broker.pointer("/node/spec/advertise_addr"),
         "kafka_address": broker.pointer("/node/spec/kafka_addr"),
         "disk_id": broker.pointer("/node/spec/disk_id"),

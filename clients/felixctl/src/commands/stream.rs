@@ -316,7 +316,7 @@ fn show_seconds(value: &Value) -> String {
     )
 }
 
-fn show_bytes(value: &Value) -> String {
+pub(super) fn show_bytes(value: &Value) -> String {
     value.as_u64().map_or_else(|| "-".into(), show_size)
 }
 

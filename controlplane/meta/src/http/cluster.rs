@@ -25,6 +25,18 @@ pub struct Heartbeat {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub seen: Option<Position>,
+    /// The space on its disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskSpace>,
+}
+
+/// The space on the file system that holds a broker's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DiskSpace {
+    /// What the broker can still use.
+    pub free_bytes: u64,
+    /// The size of the file system.
+    pub total_bytes: u64,
 }
 
 /// The answer to a heartbeat.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use felix_meta::{BrokerId, Revision};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ledger::{ConfirmFailed, HeartbeatCounts, Ledger, ReadFailed};
+use crate::ledger::{ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, ReadFailed};
 
 /// What is asked.
 #[derive(Debug)]
@@ -13,6 +13,8 @@ pub(super) enum Ask {
     Confirm(oneshot::Sender<Result<Revision, ConfirmFailed>>),
     /// The heartbeats of all instances, after adding those heard here.
     Heartbeats(Vec<BrokerId>, oneshot::Sender<Option<HeartbeatCounts>>),
+    /// The same for disk space.
+    Disks(DiskReports, oneshot::Sender<Option<DiskReports>>),
     /// Records.
     Read {
         after: Revision,
@@ -30,6 +32,7 @@ pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
             match ask {
                 Ask::Confirm(answer) => confirms.push(answer),
                 Ask::Heartbeats(heard, answer) => drop(answer.send(ledger.pool_heartbeats(&heard))),
+                Ask::Disks(reports, answer) => drop(answer.send(ledger.pool_disks(&reports))),
                 Ask::Read {
                     after,
                     bytes_max,

@@ -56,7 +56,11 @@ pub(crate) async fn heartbeat(
     body: Raw,
 ) -> Result<Json<HeartbeatAnswer>, Refusal> {
     app.caller(&ticket)?.must_manage_node(&node)?;
-    let Heartbeat { disk_id, seen } = body.read()?;
+    let Heartbeat {
+        disk_id,
+        seen,
+        disk,
+    } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
         // Usually another instance was a moment ahead of this one, and nothing is written.
         let restored = ClusterCommand::Restored {
@@ -75,6 +79,9 @@ pub(crate) async fn heartbeat(
     let catalogue = app.authority.catalogue();
     let lifecycle = match with_disk(catalogue.cluster(), &node, &disk_id) {
         Some(broker) if broker.is_live() => {
+            if let Some(disk) = disk {
+                app.heartbeats.disks.report(broker.id, disk);
+            }
             let interval = tokio::time::timeout(HEARTBEAT_INTERVAL, app.stopping.cancelled());
             app.heartbeats.hold(broker.id, interval).await;
             BrokerState::Live
@@ -99,12 +106,13 @@ pub(crate) async fn list(
     let cluster = catalogue.cluster();
     let by_name: std::collections::BTreeMap<_, _> = cluster
         .brokers()
-        .map(|broker| (broker.spec.node_id.to_string(), item(cluster, broker)))
+        .map(|broker| (broker.spec.node_id.to_string(), item(&app, cluster, broker)))
         .collect();
     Ok(Json(paging.read()?.cut(by_name.into_iter())))
 }
 
-/// One broker. Needs `node.view` over the cluster.
+/// One broker. `node.status.disk` has `free_bytes` and `total_bytes`, or is null while they are unknown. Needs
+/// `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "get_broker",
     params(("node_id" = String, Path)), responses((status = 200, body = Object, description = "node, placement")))]
 pub(crate) async fn get(
@@ -183,7 +191,7 @@ fn show(app: &App, node: &str) -> Result<Json<Value>, Refusal> {
     let catalogue = app.authority.catalogue();
     let broker = catalogue.cluster().broker_named(node);
     let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
-    Ok(Json(item(catalogue.cluster(), broker)))
+    Ok(Json(item(app, catalogue.cluster(), broker)))
 }
 
 fn with_disk<'a>(cluster: &'a Cluster, name: &str, disk_id: &str) -> Option<&'a BrokerRecord> {
@@ -192,7 +200,7 @@ fn with_disk<'a>(cluster: &'a Cluster, name: &str, disk_id: &str) -> Option<&'a 
         .filter(|broker| broker.spec.disk_id == disk_id)
 }
 
-fn item(cluster: &Cluster, broker: &BrokerRecord) -> Value {
+fn item(app: &App, cluster: &Cluster, broker: &BrokerRecord) -> Value {
     let reasons = [
         (!broker.is_live()).then_some("down"),
         (broker.state == BrokerState::Lost).then_some("lost"),
@@ -207,12 +215,17 @@ fn item(cluster: &Cluster, broker: &BrokerRecord) -> Value {
         BrokerMode::Draining => "draining",
         BrokerMode::Removed => "left",
     };
+    let disk = app
+        .heartbeats
+        .disks
+        .get(broker.id)
+        .filter(|_| broker.is_live());
     json!({
         "node": {
             "node_id": broker.spec.node_id,
             "broker_id": broker.id,
             "spec": broker.spec,
-            "status": { "lifecycle": lifecycle, "features": broker.features },
+            "status": { "lifecycle": lifecycle, "features": broker.features, "disk": disk },
         },
         "placement": {
             "eligible": reasons.is_empty(),

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
+use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, Revision};
 
-use super::{AppendRefused, Ledger, ReadFailed};
+use super::{AppendRefused, DiskReports, Ledger, ReadFailed};
 
 /// Somewhere to keep a ledger.
 pub(crate) trait Stand {
@@ -269,12 +270,23 @@ pub(crate) fn a_heartbeat_at_one_instance_is_seen_by_another(stand: &dyn Stand) 
             })
             .unwrap()
     };
-    for (hears, watches) in [(&*ledger, &*other), (&*other, &*ledger)] {
+    for (hears, watches, free_bytes) in [(&*ledger, &*other, 7), (&*other, &*ledger, 5)] {
         let before = pool(watches, &[]);
         pool(hears, &[BrokerId(1)]);
         let after = pool(watches, &[]);
         assert_ne!(before, after);
         assert!(after.keys().eq([&BrokerId(1)]));
+        let disk = DiskSpace {
+            free_bytes,
+            total_bytes: u64::MAX,
+        };
+        let reports = DiskReports::from([(BrokerId(1), disk)]);
+        let pooled = (0..100).find_map(|_| {
+            hears.confirm().ok()?;
+            hears.pool_disks(&reports)?;
+            watches.pool_disks(&DiskReports::new())
+        });
+        assert_eq!(pooled, Some(reports));
     }
     assert_eq!(
         ledger.confirm(),

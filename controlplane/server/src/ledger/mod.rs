@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, Revision};
 use tokio::sync::watch;
 
@@ -27,6 +28,9 @@ pub use whole::NotWhole;
 
 /// A number per broker that changes whenever any instance hears from it.
 pub type HeartbeatCounts = BTreeMap<BrokerId, u64>;
+
+/// The disk space that each broker last reported.
+pub type DiskReports = BTreeMap<BrokerId, DiskSpace>;
 
 /// Keeps one record per revision, durably, for any number of writers. Blocking: called from threads of their own, never
 /// from a task.
@@ -84,6 +88,11 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// cannot be reached. Nothing of it is durable. A ledger of one process has nothing to pool.
     fn pool_heartbeats(&self, _heard: &[BrokerId]) -> Option<HeartbeatCounts> {
         Some(HeartbeatCounts::new())
+    }
+
+    /// As [`Ledger::pool_heartbeats`], for the disk space that brokers have reported here.
+    fn pool_disks(&self, _reports: &DiskReports) -> Option<DiskReports> {
+        Some(DiskReports::new())
     }
 
     /// How it stands now. Cheap and without waiting: asked by every probe.

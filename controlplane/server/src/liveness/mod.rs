@@ -4,6 +4,7 @@
 //! those counters on its own clock. Only verdicts are written to the ledger.
 
 mod detector;
+mod disks;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,13 +13,18 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::detector::{Detector, Round};
+use self::disks::Disks;
 use crate::authority::Authority;
 use crate::ledger::HeartbeatCounts;
 use crate::limits::{LIVENESS_ROUND, SILENCE_MAX};
 
-/// The heartbeats that reached this instance since the last round.
+/// What the heartbeats have told this instance.
 #[derive(Debug, Default)]
-pub(crate) struct Heartbeats(Mutex<Round>);
+pub(crate) struct Heartbeats {
+    /// Those since the last round.
+    round: Mutex<Round>,
+    pub(crate) disks: Disks,
+}
 
 impl Heartbeats {
     pub(crate) fn heard(&self, id: BrokerId) {
@@ -43,7 +49,7 @@ impl Heartbeats {
     }
 
     fn round(&self) -> MutexGuard<'_, Round> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -56,7 +62,8 @@ pub(crate) async fn run(
     stop.run_until_cancelled(async {
         let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
         if authority.watch().wait_for(has_brokers).await.is_ok() {
-            judge(&authority, &heartbeats).await;
+            let disks = heartbeats.disks.keep_sharing(&authority);
+            tokio::join!(judge(&authority, &heartbeats), disks);
         }
     })
     .await;

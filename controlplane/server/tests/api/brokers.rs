@@ -234,7 +234,7 @@ async fn an_operator_moves_cancels_drains_and_removes_by_the_published_routes() 
 async fn a_heartbeat_from_ahead_of_the_ledger_starts_one_new_epoch_that_followers_take() {
     let world = World::new().await;
     let follower = Follower::start(world.api()).await.unwrap();
-    let _broker = Membership::rejoin(world.api(), spec(1), None, follower.clone())
+    let _broker = Membership::rejoin(world.api(), spec(1), None, follower.clone(), || None)
         .await
         .unwrap();
     let ahead = json!({"disk_id": "disk-1", "seen": {"epoch": 0, "revision": 1000}});

@@ -10,6 +10,7 @@ import { state } from "../state.js";
 const HEALTH = ["leader down", "no majority", "replica down", "moving", "healthy"];
 const TONES = ["bad", "bad", "warn", "accent", "good"];
 const SHARDS_SHOWN = 200;
+const DISK_LOW = 0.1;
 const MIB = 2 ** 20;
 export const cluster = () => ({ title: "Cluster", show });
 async function show({ root, signal }) {
@@ -50,6 +51,10 @@ function countOf(shards, ...wanted) {
 function isDown({ node }) {
     return node.status.lifecycle === "down";
 }
+function isFilling({ node }) {
+    const { disk } = node.status;
+    return !!disk && disk.free_bytes < disk.total_bytes * DISK_LOW;
+}
 function verdict(brokers, shards) {
     const down = brokers.filter(isDown).map(({ node }) => node.node_id);
     const [leaderless, minority, degraded] = [countOf(shards, "leader down"), countOf(shards, "no majority"), countOf(shards, "replica down")];
@@ -60,9 +65,11 @@ function verdict(brokers, shards) {
         degraded > 0 && `A copy is unreachable for ${plural(degraded, "shard")}. Reads and writes continue.`,
         brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
     ].filter((problem) => problem !== false);
+    const filling = brokers.filter(isFilling).map(({ node }) => node.node_id);
+    const disks = filling.length > 0 && `Little disk space is left on ${filling.join(", ")}. Add space, shorten retention or move shards away.`;
     if (problems.length === 0)
-        return h("p", { class: "notice good" }, "All brokers are up, and every shard has a leader.");
-    return h("div", { class: "problem" }, problems.map((problem) => h("p", {}, problem)));
+        return h("p", { class: disks ? "notice" : "notice good" }, "All brokers are up, and every shard has a leader. ", disks);
+    return h("div", { class: "problem" }, problems.map((problem) => h("p", {}, problem)), disks && h("p", {}, disks));
 }
 function numbers(brokers, shards) {
     const zones = new Set(brokers.flatMap(({ node }) => node.spec.zone ?? []));
@@ -71,6 +78,13 @@ function numbers(brokers, shards) {
 }
 function size(mib) {
     return mib === undefined ? "–" : mib === 0 ? "small" : `about ${bytes(mib * MIB)}`;
+}
+function freeSpace(broker) {
+    const { disk } = broker.node.status;
+    if (!disk)
+        return "–";
+    const text = `${bytes(disk.free_bytes)} of ${bytes(disk.total_bytes)}`;
+    return isFilling(broker) ? badge(text, "warn") : text;
 }
 function brokerTable(brokers) {
     const most = Math.max(1, ...brokers.map(({ placement }) => placement.load.leaders));
@@ -88,6 +102,7 @@ function brokerTable(brokers) {
         { name: "", kind: "pic", cell: ({ node, placement }) => meter(placement.load.leaders / most, undefined, `shards that ${node.node_id} leads`) },
         { name: "Replicas", kind: "num", cell: ({ placement }) => count(placement.load.replicas) },
         { name: "Data on disk", kind: "num", cell: ({ placement }) => size(placement.load.mib) },
+        { name: "Free disk space", kind: "num", cell: freeSpace },
     ], brokers);
 }
 function moves({ moves: all }) {

@@ -1,4 +1,4 @@
-/** Shows the health of the cluster: brokers, zones, leaders, replica lag, moves and stored data. */
+/** Shows the health of the cluster: brokers, zones, leaders, replica lag, moves and disks. */
 
 import { get } from "../api.js";
 import { meter } from "../charts.js";
@@ -12,8 +12,13 @@ import { state } from "../state.js";
 
 /** The control plane's JSON. Optional fields are absent from older control planes. */
 interface Broker {
-  node: { node_id: string; spec: { client_addr: string; zone?: string }; status: { lifecycle: string } };
+  node: { node_id: string; spec: { client_addr: string; zone?: string }; status: { lifecycle: string; disk?: Disk | null } };
   placement: { reasons: string[]; load: { leaders: number; replicas: number; mib?: number }; moves_left?: number };
+}
+
+interface Disk {
+  free_bytes: number;
+  total_bytes: number;
 }
 
 interface ShardKey {
@@ -55,6 +60,8 @@ const HEALTH = ["leader down", "no majority", "replica down", "moving", "healthy
 type Health = (typeof HEALTH)[number];
 const TONES = ["bad", "bad", "warn", "accent", "good"];
 const SHARDS_SHOWN = 200;
+/** The free share of a disk below which its broker logs a warning. */
+const DISK_LOW = 0.1;
 const MIB = 2 ** 20;
 
 export const cluster = (): View => ({ title: "Cluster", show });
@@ -99,6 +106,11 @@ function isDown({ node }: Broker): boolean {
   return node.status.lifecycle === "down";
 }
 
+function isFilling({ node }: Broker): boolean {
+  const { disk } = node.status;
+  return !!disk && disk.free_bytes < disk.total_bytes * DISK_LOW;
+}
+
 /** Says what is wrong and what to do. */
 function verdict(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
   const down = brokers.filter(isDown).map(({ node }) => node.node_id);
@@ -110,8 +122,10 @@ function verdict(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElem
     degraded > 0 && `A copy is unreachable for ${plural(degraded, "shard")}. Reads and writes continue.`,
     brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
   ].filter((problem) => problem !== false);
-  if (problems.length === 0) return h("p", { class: "notice good" }, "All brokers are up, and every shard has a leader.");
-  return h("div", { class: "problem" }, problems.map((problem) => h("p", {}, problem)));
+  const filling = brokers.filter(isFilling).map(({ node }) => node.node_id);
+  const disks = filling.length > 0 && `Little disk space is left on ${filling.join(", ")}. Add space, shorten retention or move shards away.`;
+  if (problems.length === 0) return h("p", { class: disks ? "notice" : "notice good" }, "All brokers are up, and every shard has a leader. ", disks);
+  return h("div", { class: "problem" }, problems.map((problem) => h("p", {}, problem)), disks && h("p", {}, disks));
 }
 
 function numbers(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
@@ -133,6 +147,13 @@ function size(mib: number | undefined): string {
   return mib === undefined ? "–" : mib === 0 ? "small" : `about ${bytes(mib * MIB)}`;
 }
 
+function freeSpace(broker: Broker): Child {
+  const { disk } = broker.node.status;
+  if (!disk) return "–";
+  const text = `${bytes(disk.free_bytes)} of ${bytes(disk.total_bytes)}`;
+  return isFilling(broker) ? badge(text, "warn") : text;
+}
+
 function brokerTable(brokers: readonly Broker[]): HTMLElement {
   const most = Math.max(1, ...brokers.map(({ placement }) => placement.load.leaders));
   const status = (broker: Broker): Child => {
@@ -150,6 +171,7 @@ function brokerTable(brokers: readonly Broker[]): HTMLElement {
       { name: "", kind: "pic", cell: ({ node, placement }) => meter(placement.load.leaders / most, undefined, `shards that ${node.node_id} leads`) },
       { name: "Replicas", kind: "num", cell: ({ placement }) => count(placement.load.replicas) },
       { name: "Data on disk", kind: "num", cell: ({ placement }) => size(placement.load.mib) },
+      { name: "Free disk space", kind: "num", cell: freeSpace },
     ],
     brokers,
   );

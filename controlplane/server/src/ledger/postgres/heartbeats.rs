@@ -1,14 +1,16 @@
-//! Pools broker heartbeats in an unlogged table.
+//! Pools broker heartbeats and disk space in unlogged tables.
 //!
-//! The table holds nothing worth keeping, so it is created on first use and is not part of the schema's version.
+//! They hold nothing worth keeping, so they are created on first use and are not part of the schema's version.
 
 use felix_meta::BrokerId;
+use felix_meta::http::DiskSpace;
 use sqlx::{Error, PgConnection};
 
-use crate::ledger::HeartbeatCounts;
+use crate::ledger::{DiskReports, HeartbeatCounts};
 
 const UNDEFINED_TABLE: &str = "42P01";
 const CREATE: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_heartbeat (broker bigint PRIMARY KEY, beats bigint NOT NULL)";
+const CREATE_DISKS: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_disk (broker bigint PRIMARY KEY, free bigint NOT NULL, total bigint NOT NULL)";
 
 pub(super) async fn pool(
     connection: &mut PgConnection,
@@ -43,4 +45,48 @@ async fn count(
         .into_iter()
         .map(|(id, beats)| (BrokerId(id as u32), beats as u64))
         .collect())
+}
+
+pub(super) async fn pool_disks(
+    connection: &mut PgConnection,
+    reports: &DiskReports,
+) -> Result<DiskReports, Error> {
+    match merge_disks(connection, reports).await {
+        Err(Error::Database(error)) if error.code().as_deref() == Some(UNDEFINED_TABLE) => {
+            sqlx::query(CREATE_DISKS).execute(&mut *connection).await?;
+            merge_disks(connection, reports).await
+        }
+        merged => merged,
+    }
+}
+
+async fn merge_disks(
+    connection: &mut PgConnection,
+    reports: &DiskReports,
+) -> Result<DiskReports, Error> {
+    let brokers: Vec<i64> = reports.keys().map(|id| id.0.into()).collect();
+    let (free, total): (Vec<i64>, Vec<i64>) = reports
+        .values()
+        .map(|disk| (disk.free_bytes as i64, disk.total_bytes as i64))
+        .unzip();
+    sqlx::query(
+        "INSERT INTO felix_disk SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::bigint[]) ORDER BY 1 \
+         ON CONFLICT (broker) DO UPDATE SET free = excluded.free, total = excluded.total",
+    )
+    .bind(brokers)
+    .bind(free)
+    .bind(total)
+    .execute(&mut *connection)
+    .await?;
+    let rows: Vec<(i64, i64, i64)> = sqlx::query_as("SELECT broker, free, total FROM felix_disk")
+        .fetch_all(connection)
+        .await?;
+    let reports = rows.into_iter().map(|(id, free, total)| {
+        let disk = DiskSpace {
+            free_bytes: free as u64,
+            total_bytes: total as u64,
+        };
+        (BrokerId(id as u32), disk)
+    });
+    Ok(reports.collect())
 }

@@ -19,7 +19,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{AppendRefused, ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing};
+use super::{
+    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, Measure, ReadFailed,
+    Standing,
+};
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_RECORDS_KEPT,
     POSTGRES_SETTLE_TIME, POSTGRES_START_TIME, POSTGRES_WRITE_TIME,
@@ -403,6 +406,14 @@ impl Ledger for PostgresLedger {
         let pooled = self.read(async |connection| heartbeats::pool(connection, heard).await);
         self.block_on(pooled)?
             .inspect_err(|error| tracing::debug!(%error, "heartbeats were not pooled"))
+            .ok()
+    }
+
+    fn pool_disks(&self, reports: &DiskReports) -> Option<DiskReports> {
+        let pooled =
+            self.read(async |connection| heartbeats::pool_disks(connection, reports).await);
+        self.block_on(pooled)?
+            .inspect_err(|error| tracing::debug!(%error, "disk space was not pooled"))
             .ok()
     }
 

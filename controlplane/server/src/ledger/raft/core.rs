@@ -156,6 +156,8 @@ pub struct Core {
     pub(crate) counts: Counts,
     /// Broker heartbeats, pooled here while this member leads.
     pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
+    /// The same for the brokers' disk space.
+    pub(crate) disks: Mutex<crate::ledger::DiskReports>,
     /// When openraft last answered. One that waits for its disk answers nothing, and what it said before is no news.
     pulse: Mutex<Instant>,
     pub(crate) stopping: CancellationToken,
@@ -213,6 +215,7 @@ impl Core {
             incoming: Arc::default(),
             counts: Counts::default(),
             heartbeats: Mutex::default(),
+            disks: Mutex::default(),
             pulse: Mutex::new(Instant::now()),
             stopping: CancellationToken::new(),
         });

@@ -17,7 +17,8 @@ use super::core::{Core, MemberFailed, MemberOptions};
 use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRefused};
 use super::transport::Transport;
 use crate::ledger::{
-    AppendRefused, ConfirmFailed, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing,
+    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, Measure, ReadFailed,
+    Standing,
 };
 
 /// Threads of a member's runtime: its log, its records and its calls each may wait for something else.
@@ -295,6 +296,10 @@ impl Ledger for RaftLedger {
 
     fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
         self.wait(self.core.pool_heartbeats(heard))
+    }
+
+    fn pool_disks(&self, reports: &DiskReports) -> Option<DiskReports> {
+        self.wait(self.core.pool_disks(reports))
     }
 
     fn standing(&self) -> Standing {

@@ -1,46 +1,65 @@
-//! Pools broker heartbeats in the memory of the raft leader.
+//! Pools broker heartbeats and disk space in the memory of the raft leader.
 
-use std::sync::PoisonError;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_meta::BrokerId;
 use felix_meta::limits::BROKERS_MAX;
 
 use super::core::Core;
 use super::message::{Ask, Refused, Said};
-use crate::ledger::HeartbeatCounts;
+use crate::ledger::{DiskReports, HeartbeatCounts};
 
 impl Core {
     pub(crate) async fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
-        let leader = self.leader()?;
-        if leader == self.options.member {
-            return self.pool_heartbeats_here(heard).ok();
+        if let Ok(counts) = self.pool_heartbeats_here(heard) {
+            return Some(counts);
         }
-        let (peer, ask) = (self.peer(leader)?, Ask::Heartbeats(heard.to_vec()));
-        match self
-            .caller
-            .ask(&peer, None, ask, &[], self.options.timing.election_min)
-            .await
-        {
-            Ok(Said::Heartbeats(counts)) => Some(counts),
-            _ => None,
+        let Said::Heartbeats(counts) = self.ask_pool(Ask::Heartbeats(heard.to_vec())).await? else {
+            return None;
+        };
+        Some(counts)
+    }
+
+    pub(crate) async fn pool_disks(&self, reports: &DiskReports) -> Option<DiskReports> {
+        if let Ok(pooled) = self.pool_disks_here(reports) {
+            return Some(pooled);
         }
+        let Said::Disks(pooled) = self.ask_pool(Ask::Disks(reports.clone())).await? else {
+            return None;
+        };
+        Some(pooled)
     }
 
     pub(crate) fn pool_heartbeats_here(
         &self,
         heard: &[BrokerId],
     ) -> Result<HeartbeatCounts, Refused> {
-        let leader = self.leader();
-        if leader != Some(self.options.member) {
-            return Err(Refused::NotLeader { leader });
-        }
-        let mut counts = self
-            .heartbeats
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.lock_pool(&self.heartbeats)?;
         for id in heard.iter().filter(|id| id.0 as usize <= BROKERS_MAX) {
             *counts.entry(*id).or_default() += 1;
         }
         Ok(counts.clone())
+    }
+
+    pub(crate) fn pool_disks_here(&self, reports: &DiskReports) -> Result<DiskReports, Refused> {
+        let mut pooled = self.lock_pool(&self.disks)?;
+        pooled.extend(reports.range(..=BrokerId(BROKERS_MAX as u32)));
+        Ok(pooled.clone())
+    }
+
+    /// Refuses unless this member leads.
+    fn lock_pool<'a, T>(&self, pool: &'a Mutex<T>) -> Result<MutexGuard<'a, T>, Refused> {
+        let leader = self.leader();
+        if leader != Some(self.options.member) {
+            return Err(Refused::NotLeader { leader });
+        }
+        Ok(pool.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Asks the leader, if that is another member.
+    async fn ask_pool(&self, ask: Ask) -> Option<Said> {
+        let leader = self.leader().filter(|id| *id != self.options.member)?;
+        let (peer, wait) = (self.peer(leader)?, self.options.timing.election_min);
+        self.caller.ask(&peer, None, ask, &[], wait).await.ok()
     }
 }

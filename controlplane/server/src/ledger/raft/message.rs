@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::Malformed;
 use super::machine::Meta;
 use super::types::{Answer, LogId, StorageId, Vote};
-use crate::ledger::HeartbeatCounts;
+use crate::ledger::{DiskReports, HeartbeatCounts};
 
 /// The head of a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,6 +62,8 @@ pub(crate) enum Ask {
     Change(Change),
     /// The brokers that the caller has heard from, for the leader.
     Heartbeats(Vec<BrokerId>),
+    /// The disk space that brokers have reported to the caller, for the leader.
+    Disks(DiskReports),
 }
 
 /// A change of members.
@@ -110,6 +112,8 @@ pub(crate) enum Said {
     Changed,
     /// To heartbeats: what all members have heard.
     Heartbeats(HeartbeatCounts),
+    /// To disk space: what all members have heard.
+    Disks(DiskReports),
     /// Not done.
     Refused(Refused),
 }

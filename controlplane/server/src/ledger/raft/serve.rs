@@ -97,6 +97,7 @@ impl Core {
             }
             Ask::ReadIndex => Ok(Said::Index(self.read_index_here().await?)),
             Ask::Heartbeats(heard) => self.pool_heartbeats_here(&heard).map(Said::Heartbeats),
+            Ask::Disks(reports) => self.pool_disks_here(&reports).map(Said::Disks),
             Ask::Hello => Ok(Said::Here(self.here())),
             Ask::Change(change) => {
                 self.change_here(change).await?;
@@ -240,8 +241,11 @@ fn is_protocol(ask: &Ask) -> bool {
         | Ask::SnapshotBegin { .. }
         | Ask::SnapshotChunk { .. }
         | Ask::SnapshotEnd { .. } => true,
-        Ask::Propose { .. } | Ask::ReadIndex | Ask::Hello | Ask::Change(_) | Ask::Heartbeats(_) => {
-            false
-        }
+        Ask::Propose { .. }
+        | Ask::ReadIndex
+        | Ask::Hello
+        | Ask::Change(_)
+        | Ask::Heartbeats(_)
+        | Ask::Disks(_) => false,
     }
 }

@@ -306,6 +306,13 @@ impl Ledger for Shared {
         self.0.pool_heartbeats(heard)
     }
 
+    fn pool_disks(
+        &self,
+        reports: &crate::ledger::DiskReports,
+    ) -> Option<crate::ledger::DiskReports> {
+        self.0.pool_disks(reports)
+    }
+
     fn standing(&self) -> Standing {
         self.0.standing()
     }
