@@ -83,3 +83,29 @@ impl From<OpenFailed> for Failure {
         failed.failure()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_that_is_not_served_gives_its_reason_and_is_never_called_missing() {
+        let not_served = |why| OpenFailed::NotServed(why).failure();
+        for (failure, reason) in [
+            (closed(CloseReason::Moved), "moving"),
+            (closed(CloseReason::Reopening), "not_ready"),
+            (OpenFailed::Stopping.failure(), "not_ready"),
+            (OpenFailed::Interrupted.failure(), "not_ready"),
+            (not_served(NotServed::TakingOver), "not_ready"),
+            (not_served(NotServed::Unassigned), "not_assigned"),
+            (not_served(NotServed::CutOff), "fenced"),
+            (
+                not_served(NotServed::LeaderDown("b1".into())),
+                "owner_unavailable",
+            ),
+        ] {
+            assert_eq!(failure.code(), Some(Code::ShardUnavailable), "{reason}");
+            assert_eq!(failure.reason(), Some(reason));
+        }
+    }
+}
