@@ -35,6 +35,7 @@ use overlay::Overlay;
 use upkeep::Removed;
 
 pub use fold::Fold;
+pub use upkeep::Compaction;
 
 /// Longest key, in bytes; the shortest has one. A key is held in memory as long as it is there.
 pub const KEY_BYTES_MAX: usize = 4096;
@@ -123,6 +124,20 @@ pub enum CacheOp {
         /// Which.
         key: Bytes,
     },
+    /// Remove a counter. Its idempotency keys stay remembered.
+    DeleteCounter {
+        /// The counter's key.
+        key: Bytes,
+    },
+    /// Counters in the order of their keys.
+    ListCounters {
+        /// Only keys with this prefix.
+        prefix: Bytes,
+        /// Only keys greater than this one.
+        after: Option<Bytes>,
+        /// At most this many, and [`LIST_MAX`].
+        limit: u32,
+    },
 }
 
 /// A live entry as it was found.
@@ -168,7 +183,14 @@ pub enum CacheAnswer {
         /// The version of the live entry, if there is one.
         current: Option<Offset>,
     },
-    /// To an add or a sum.
+    /// To a list of counters.
+    Counters {
+        /// Keys and sums, in the order of the keys.
+        rows: Vec<(Key, i64)>,
+        /// Whether more counters follow the last one.
+        more: bool,
+    },
+    /// To an add, a sum, or the deletion of a counter, which reports the sum that it had.
     Sum {
         /// `None`: never added to.
         sum: Option<i64>,
@@ -321,6 +343,7 @@ pub struct CacheShard {
     building: Option<Building>,
     next_ticket: u64,
     removed: Removed,
+    removed_counters: Removed,
     live_bytes: u64,
     log_effects: Vec<Effect>,
     stats: CacheStats,
@@ -356,6 +379,9 @@ enum Staged {
         key: Key,
         sum: i64,
     },
+    DeleteCounter {
+        key: Key,
+    },
 }
 
 impl CacheShard {
@@ -383,6 +409,7 @@ impl CacheShard {
             building: None,
             next_ticket: 0,
             removed: Removed::default(),
+            removed_counters: Removed::default(),
             log_effects: Vec::new(),
             stats: CacheStats::default(),
         }
@@ -477,6 +504,7 @@ impl CacheShard {
     fn log(&mut self, now: TimeMs, input: Input, effects: &mut Vec<CacheEffect>) {
         if let Input::Flushed { end } = input {
             self.removed.flushed(end);
+            self.removed_counters.flushed(end);
         }
         self.advance(now, input, effects);
     }

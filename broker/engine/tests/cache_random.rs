@@ -8,7 +8,7 @@ mod tests {
     use bytes::Bytes;
     use felix_engine::cache::{
         CacheAnswer, CacheEffect, CacheInput, CacheOp, CacheOptions, CacheRefused, CacheShard,
-        CacheTicket, Condition, Fold, Tell,
+        CacheTicket, Compaction, Condition, Fold, Tell,
     };
     use felix_engine::keyed::{Key, OnceBounds, snapshot};
     use felix_engine::{
@@ -109,7 +109,11 @@ mod tests {
                     )
                 }
                 CacheOp::Sum { key } => (Expected::Sum(self.sums.get(key).copied()), 0),
-                CacheOp::List { .. } => (Expected::Any, 0),
+                CacheOp::DeleteCounter { key } => {
+                    let sum = self.sums.remove(key);
+                    (Expected::Sum(sum), u64::from(sum.is_some()))
+                }
+                CacheOp::List { .. } | CacheOp::ListCounters { .. } => (Expected::Any, 0),
             }
         }
     }
@@ -145,6 +149,7 @@ mod tests {
     fn options() -> CacheOptions {
         CacheOptions {
             value_bytes: 4_000,
+            tombstone_grace_ms: 20,
             once: OnceBounds {
                 age_ms: 0,
                 keys_min: 1_000,
@@ -183,7 +188,8 @@ mod tests {
         fn random_op(&mut self) -> CacheOp {
             let key = self.key();
             let version = Offset(self.cache.shard().end().0.saturating_sub(self.dice.roll(8)));
-            match self.dice.roll(9) {
+            match self.dice.roll(10) {
+                9 => CacheOp::DeleteCounter { key },
                 0 => CacheOp::Get { key },
                 1 => CacheOp::Sum { key },
                 2 | 3 => CacheOp::Put {
@@ -421,13 +427,14 @@ mod tests {
             }
             let now = TimeMs(self.now);
             let mut kept = BTreeMap::new();
+            let mut pass = Compaction::default();
             for (base, batch) in self.journal.range(..end) {
                 let stays: Vec<Record> = records(batch)
                     .into_iter()
                     .filter(|record| {
                         let form = Keyed::read(record).unwrap();
                         let time = TimeMs(record.timestamp_ms as u64);
-                        self.cache.keeps(&form, record.offset, time, now)
+                        pass.keeps(&self.cache, &form, record.offset, time, now)
                     })
                     .collect();
                 kept.insert(*base, stays);
@@ -495,7 +502,7 @@ mod tests {
             Ok(CacheAnswer::Put { version }) => Expected::Put(version.0),
             Ok(CacheAnswer::Unmet { current }) => Expected::Unmet(current.map(|at| at.0)),
             Ok(CacheAnswer::Sum { sum, .. }) => Expected::Sum(sum),
-            Ok(CacheAnswer::Page { .. }) => Expected::Any,
+            Ok(CacheAnswer::Page { .. } | CacheAnswer::Counters { .. }) => Expected::Any,
             Err(CacheRefused::Overflow { .. }) => Expected::Overflow,
             Err(CacheRefused::IdReused { .. }) => Expected::Reused,
             // Whatever was decided upon a write that failed fails with it.

@@ -19,7 +19,7 @@ mod tests {
     use bytes::Bytes;
     use felix_engine::cache::{
         CacheAnswer, CacheEffect, CacheInput, CacheOp, CacheOptions, CacheShard, CacheTicket,
-        Condition, Fold, Found, Tell,
+        Compaction, Condition, Fold, Found, Tell,
     };
     use felix_engine::{
         Batch, CommitWhen, Effect, Input, Overflow, ProducerTable, Shard, ShardOptions,
@@ -49,6 +49,12 @@ mod tests {
         match words[0] {
             "get" => CacheOp::Get { key },
             "sum" => CacheOp::Sum { key },
+            "delcounter" => CacheOp::DeleteCounter { key },
+            "counters" => CacheOp::ListCounters {
+                prefix: key,
+                after: named(words, "after").map(bytes),
+                limit: named(words, "limit").map_or(100, |limit| limit.parse().unwrap()),
+            },
             "put" => CacheOp::Put {
                 key,
                 value: bytes(words[2]),
@@ -106,6 +112,11 @@ mod tests {
                 let again = if *repeated { " (repeated)" } else { "" };
                 sum.map_or("never added to".into(), |sum| format!("sum={sum}{again}"))
             }
+            CacheAnswer::Counters { rows, more } => {
+                let rows = rows.iter().map(|(key, sum)| format!("{}={sum}", text(key)));
+                let more = if *more { " and more" } else { "" };
+                format!("[{}]{more}", rows.collect::<Vec<_>>().join(" "))
+            }
             CacheAnswer::Page { rows, more, .. } => {
                 let keys: Vec<String> = rows.iter().map(|(key, _)| text(key)).collect();
                 format!(
@@ -124,6 +135,7 @@ mod tests {
             Keyed::Delete { .. } => format!("delete {key}"),
             Keyed::Add { delta, .. } => format!("add {key}{delta:+}"),
             Keyed::Checkpoint { sum, .. } => format!("checkpoint {key}={sum}"),
+            Keyed::DeleteCounter { .. } => format!("delete counter {key}"),
         }
     }
 
@@ -153,6 +165,7 @@ mod tests {
                 }
                 "state" => vec![self.state()],
                 "keeps" => vec![self.keeps(Offset(number(1)))],
+                "compaction" => vec![self.compaction()],
                 "expire" => self.handle(CacheInput::Expire),
                 "checkpoint" => {
                     let mut effects = Vec::new();
@@ -244,6 +257,21 @@ mod tests {
             let keeps = cache.keeps(form, offset, *time, TimeMs(self.now));
             let what = if keeps { "stays" } else { "goes" };
             format!("{} at {offset} {what}", record(form))
+        }
+
+        /// The records that a whole pass of compaction would leave.
+        fn compaction(&self) -> String {
+            let (cache, mut pass) = (self.cache.as_ref().unwrap(), Compaction::default());
+            let left: Vec<String> = self
+                .journal
+                .values()
+                .flat_map(|batch| forms(batch))
+                .filter(|(offset, time, form)| {
+                    pass.keeps(cache, form, *offset, *time, TimeMs(self.now))
+                })
+                .map(|(_, _, form)| record(&form))
+                .collect();
+            format!("left: {}", left.join(", "))
         }
 
         fn state(&self) -> String {

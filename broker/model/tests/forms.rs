@@ -34,6 +34,7 @@ mod tests {
                 batch.add(key, *delta, once)
             }
             Keyed::Checkpoint { key, sum } => batch.checkpoint(key, *sum),
+            Keyed::DeleteCounter { key } => batch.delete_counter(key),
         }
         .unwrap();
     }
@@ -335,6 +336,7 @@ mod tests {
                 expires
             }),
             bytes(0..50).prop_map(|key| Keyed::Delete { key }),
+            bytes(0..50).prop_map(|key| Keyed::DeleteCounter { key }),
             (bytes(0..50), any::<i64>(), once).prop_map(|(key, delta, once)| Keyed::Add {
                 key,
                 delta,

@@ -65,8 +65,8 @@ pub use self::groups::{
 };
 pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{
-    Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, Entry, KeyEntry,
-    ListOptions, Schedule, ScheduledRecord, State, StateEntry, StateRead, Waiting, Watch,
+    Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, CounterPage, Entry,
+    KeyEntry, ListOptions, Schedule, ScheduledRecord, State, StateEntry, StateRead, Waiting, Watch,
     WatchFrom, WatchSignal, WatchStart, Watched,
 };
 pub use self::publish::{Ack, IdempotentProducer, Published, Publisher, Receipt};

@@ -5,6 +5,7 @@ mod caches;
 mod certificates;
 mod commits;
 mod compaction;
+mod counters;
 mod credentials;
 mod damage;
 mod disk;

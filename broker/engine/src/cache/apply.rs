@@ -77,6 +77,14 @@ impl CacheShard {
                 self.sums.add(key, sum, offset);
             }
             Staged::Checkpoint { key, sum } => self.sums.checkpoint(key, sum, offset),
+            Staged::DeleteCounter { key } => {
+                if self.sums.remove(&key) {
+                    self.live_bytes -= live_bytes(&key, 0);
+                    if self.is_durable() {
+                        self.removed_counters.push(offset, key);
+                    }
+                }
+            }
         }
     }
 

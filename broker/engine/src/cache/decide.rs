@@ -72,6 +72,14 @@ impl CacheShard {
                 let repeated = false;
                 Some(Ok(CacheAnswer::Sum { sum, repeated }))
             }
+            CacheOp::ListCounters {
+                prefix,
+                after,
+                limit,
+            } => Some(Ok(self.list_counters(&prefix, after.as_deref(), limit))),
+            CacheOp::DeleteCounter { key } => check_key(&key)
+                .map(|()| self.delete_counter(now, ticket, &key, effects))
+                .map_or_else(|refused| Some(Err(refused)), |()| None),
             CacheOp::Put {
                 key,
                 value,
@@ -258,14 +266,11 @@ impl CacheShard {
                 }
             }
         }
-        let pending = self.overlay.sum(key);
-        let before = match pending {
-            Some((sum, _)) => sum,
-            None => self.sums.get(key).map_or(0, |held| held.sum),
-        };
+        let (before, seen) = self.sum_at_tail(key);
+        let before = before.unwrap_or(0);
         let Some(sum) = before.checked_add(delta) else {
             let refused = Err(CacheRefused::Overflow { sum: before, delta });
-            return self.answer(ticket, refused, pending.map(|(_, seen)| seen), effects);
+            return self.answer(ticket, refused, seen, effects);
         };
         let key = self.sum_key(key);
         let record = Staged::Add { key, sum };
@@ -276,6 +281,44 @@ impl CacheShard {
             repeated: false,
         };
         self.answer_with_batch(ticket, answer);
+    }
+
+    fn list_counters(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> CacheAnswer {
+        let mut counters = self.sums.with_prefix(prefix, after);
+        let page = counters.by_ref().take(limit.min(LIST_MAX) as usize);
+        let rows = page
+            .map(|(key, held)| (Key::clone(key), held.sum))
+            .collect();
+        let more = counters.next().is_some();
+        CacheAnswer::Counters { rows, more }
+    }
+
+    fn delete_counter(
+        &mut self,
+        now: TimeMs,
+        ticket: CacheTicket,
+        key: &[u8],
+        effects: &mut Vec<CacheEffect>,
+    ) {
+        let (sum, seen) = self.sum_at_tail(key);
+        let answer = CacheAnswer::Sum {
+            sum,
+            repeated: false,
+        };
+        if sum.is_none() {
+            return self.answer(ticket, Ok(answer), seen, effects);
+        }
+        let key = self.sum_key(key);
+        self.stage(now, Staged::DeleteCounter { key }, None);
+        self.answer_with_batch(ticket, answer);
+    }
+
+    /// A counter's sum with the writes in flight, and the offset of the newest of them.
+    pub(super) fn sum_at_tail(&self, key: &[u8]) -> (Option<i64>, Option<Offset>) {
+        match self.overlay.sum(key) {
+            Some((sum, offset)) => (sum, Some(offset)),
+            None => (self.sums.get(key).map(|held| held.sum), None),
+        }
     }
 
     fn check_put(&self, key: &[u8], value: &[u8]) -> Result<(), CacheRefused> {
@@ -373,6 +416,7 @@ impl CacheShard {
                 builder.add(key, delta, once.map(|once| (once.id.as_ref(), *sum)))
             }
             Staged::Checkpoint { key, sum } => builder.checkpoint(key, *sum),
+            Staged::DeleteCounter { key } => builder.delete_counter(key),
         };
         debug_assert!(
             pushed.is_ok(),

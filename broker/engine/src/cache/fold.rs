@@ -98,6 +98,11 @@ impl Fold {
                     self.once.forget(at);
                 }
             }
+            Keyed::DeleteCounter { key } => {
+                if self.sums.get(&key).is_some_and(|held| held.offset < offset) {
+                    self.sums.remove(&key);
+                }
+            }
             Keyed::Checkpoint { key, sum } => {
                 if self.sums.get(&key).is_none_or(|held| held.offset < offset) {
                     self.sums.checkpoint(Key::from(key.as_ref()), sum, offset);

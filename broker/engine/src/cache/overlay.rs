@@ -12,7 +12,7 @@ use crate::keyed::Key;
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     entries: HashMap<Key, Pending>,
-    sums: HashMap<Key, (i64, Offset)>,
+    sums: HashMap<Key, (Option<i64>, Offset)>,
 }
 
 /// The newest record in flight of a cache entry.
@@ -51,8 +51,8 @@ impl Overlay {
             .map(|(key, _)| Key::clone(key))
     }
 
-    /// The sum in flight and the offset that made it.
-    pub(super) fn sum(&self, key: &[u8]) -> Option<(i64, Offset)> {
+    /// The sum in flight, which a deletion leaves absent, and the offset that made it.
+    pub(super) fn sum(&self, key: &[u8]) -> Option<(Option<i64>, Offset)> {
         self.sums.get(key).copied()
     }
 
@@ -78,7 +78,10 @@ impl Overlay {
                     .insert(Key::clone(key), Pending { offset, value });
             }
             Staged::Add { key, sum } | Staged::Checkpoint { key, sum } => {
-                self.sums.insert(Key::clone(key), (*sum, offset));
+                self.sums.insert(Key::clone(key), (Some(*sum), offset));
+            }
+            Staged::DeleteCounter { key } => {
+                self.sums.insert(Key::clone(key), (None, offset));
             }
         }
     }
@@ -95,7 +98,9 @@ impl Overlay {
                     self.entries.remove(key);
                 }
             }
-            Staged::Add { key, .. } | Staged::Checkpoint { key, .. } => {
+            Staged::Add { key, .. }
+            | Staged::Checkpoint { key, .. }
+            | Staged::DeleteCounter { key } => {
                 if self.sums.get(key).is_some_and(|(_, held)| *held == offset) {
                     self.sums.remove(key);
                 }

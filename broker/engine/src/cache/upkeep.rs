@@ -1,6 +1,6 @@
 //! What a shard does by itself: expiry, eviction, checkpoints; and what compaction may drop.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use felix_model::forms::Keyed;
 use felix_model::{Offset, TimeMs};
@@ -42,6 +42,42 @@ impl Removed {
 
     fn holds(&self, key: &[u8]) -> bool {
         self.by_key.contains_key(key)
+    }
+}
+
+/// One pass of compaction over a cache's log, from its first record on.
+#[derive(Debug, Default)]
+pub struct Compaction {
+    /// Counters with an idempotent add that stays. Without their deletion, that add would bring them back.
+    pinned: HashSet<Key>,
+}
+
+impl Compaction {
+    /// Whether the next record of the log must stay.
+    pub fn keeps(
+        &mut self,
+        cache: &CacheShard,
+        record: &Keyed,
+        offset: Offset,
+        time: TimeMs,
+        now: TimeMs,
+    ) -> bool {
+        if !cache.keeps(record, offset, time, now) {
+            return false;
+        }
+        if let Keyed::Add {
+            key, once: Some(_), ..
+        } = record
+        {
+            self.pinned.insert(Key::from(key.as_ref()));
+        }
+        let Keyed::DeleteCounter { key } = record else {
+            return true;
+        };
+        let key: &[u8] = key;
+        !cache.is_deleted(key, offset)
+            || self.pinned.contains(key)
+            || now.since(time) < cache.options.tombstone_grace_ms
     }
 }
 
@@ -100,18 +136,19 @@ impl CacheShard {
             .map(|(key, sum)| (Key::clone(key), sum))
             .collect();
         let last = seen.last().map(|(key, _)| Key::clone(key));
-        for (key, held) in seen.into_iter().filter(|(_, sum)| needs(sum)) {
+        for (key, _) in seen.into_iter().filter(|(_, sum)| needs(sum)) {
             self.submit_full(now, effects);
             // The checkpoint stands behind what is in flight, so it has that in it.
-            let sum = self.overlay.sum(&key).map_or(held.sum, |(sum, _)| sum);
-            self.stage_own(now, Staged::Checkpoint { key, sum }, effects);
+            if let (Some(sum), _) = self.sum_at_tail(&key) {
+                self.stage_own(now, Staged::Checkpoint { key, sum }, effects);
+            }
         }
         self.submit(now, effects);
         last
     }
 
     /// Whether compaction must keep a record. A record goes only when the one that replaces it is on
-    /// disk.
+    /// disk. Only a [`Compaction`] drops the last deletion of a counter.
     #[must_use]
     pub fn keeps(&self, record: &Keyed, offset: Offset, time: TimeMs, now: TimeMs) -> bool {
         let on_disk = |at: Offset| at < self.removed.flushed;
@@ -128,16 +165,30 @@ impl CacheShard {
                 let needed = once
                     .as_ref()
                     .is_some_and(|once| self.once.needs(&once.id, offset));
-                needed || !self.is_in_checkpoint(key, offset)
+                needed || !(self.is_in_checkpoint(key, offset) || self.is_deleted(key, offset))
             }
-            Keyed::Checkpoint { key, .. } => !self.is_in_checkpoint(key, offset),
+            Keyed::Checkpoint { key, .. } => {
+                !(self.is_in_checkpoint(key, offset) || self.is_deleted(key, offset))
+            }
+            Keyed::DeleteCounter { key } => !self.is_in_checkpoint(key, offset),
         }
+    }
+
+    /// Whether the counter of the record at `offset` no longer exists, and its deletion is on disk.
+    fn is_deleted(&self, key: &[u8], offset: Offset) -> bool {
+        offset < self.removed.flushed && !self.has_counter(key) && !self.removed_counters.holds(key)
     }
 
     /// Whether a later checkpoint that is on disk holds what the counter's record at `offset` says.
     fn is_in_checkpoint(&self, key: &[u8], offset: Offset) -> bool {
         let checkpoint = self.sums.get(key).and_then(|sum| sum.checkpoint);
         checkpoint.is_some_and(|at| at > offset && at < self.removed.flushed)
+    }
+
+    /// Whether a committed counter has this key.
+    #[must_use]
+    pub fn has_counter(&self, key: &[u8]) -> bool {
+        self.sums.get(key).is_some()
     }
 
     /// The committed counters above `after`.

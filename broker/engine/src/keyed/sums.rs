@@ -96,11 +96,27 @@ impl Sums {
         );
     }
 
+    /// Removes a counter. Returns whether it existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.0.remove(key).is_some()
+    }
+
     /// The counters above `after`, in order of their keys.
     pub fn walk<'a>(&'a self, after: Option<&'a [u8]>) -> impl Iterator<Item = (&'a Key, Sum)> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.with_prefix(b"", after)
+    }
+
+    /// Like [`Self::walk`], for the keys that begin with `prefix`.
+    pub fn with_prefix<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, Sum)> {
+        let after = after.filter(|after| *after >= prefix);
+        let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
         self.0
             .range::<[u8], _>((from, Bound::Unbounded))
+            .take_while(move |(key, _)| key.starts_with(prefix))
             .map(|(key, sum)| (key, *sum))
     }
 }

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    HEADER_DELTA, HEADER_EXPIRY, HEADER_IDEMPOTENCY, HEADER_SUM, HEADER_SUM_AFTER, idempotency_key,
-    malformed, number,
+    HEADER_DELETED, HEADER_DELTA, HEADER_EXPIRY, HEADER_IDEMPOTENCY, HEADER_SUM, HEADER_SUM_AFTER,
+    idempotency_key, malformed, number,
 };
 use crate::TimeMs;
 use crate::batch::{BatchBuilder, BatchOptions, BatchRefused, BuildRefused, Record};
@@ -42,6 +42,11 @@ pub enum Keyed {
         /// Its sum.
         sum: i64,
     },
+    /// The counter does not exist from here on.
+    DeleteCounter {
+        /// The counter's key.
+        key: Bytes,
+    },
 }
 
 /// What an add that may be sent again is known by.
@@ -74,14 +79,18 @@ impl Keyed {
             Self::Put { key, .. }
             | Self::Delete { key }
             | Self::Add { key, .. }
-            | Self::Checkpoint { key, .. } => key,
+            | Self::Checkpoint { key, .. }
+            | Self::DeleteCounter { key } => key,
         }
     }
 
     /// Whether it is a counter's record and not a cache entry's.
     #[must_use]
     pub fn is_counter(&self) -> bool {
-        matches!(self, Self::Add { .. } | Self::Checkpoint { .. })
+        matches!(
+            self,
+            Self::Add { .. } | Self::Checkpoint { .. } | Self::DeleteCounter { .. }
+        )
     }
 }
 
@@ -93,6 +102,7 @@ struct Found {
     sum: Option<i64>,
     id: Option<Bytes>,
     sum_after: Option<i64>,
+    is_deleted: bool,
 }
 
 impl Found {
@@ -106,6 +116,7 @@ impl Found {
             HEADER_SUM => self.sum = Some(number("=", value.as_ref())?),
             HEADER_IDEMPOTENCY => self.id = Some(idempotency_key(value)?),
             HEADER_SUM_AFTER => self.sum_after = Some(number("s", value.as_ref())?),
+            HEADER_DELETED => self.is_deleted = true,
             _ => {}
         }
         Ok(())
@@ -125,6 +136,9 @@ impl Found {
             }),
             (None, None, None, None, None) => Ok(Keyed::Delete { key }),
             (None, Some(delta), None, None, once) => Ok(Keyed::Add { key, delta, once }),
+            (None, None, Some(0), None, None) if self.is_deleted => {
+                Ok(Keyed::DeleteCounter { key })
+            }
             (None, None, Some(sum), None, None) => Ok(Keyed::Checkpoint { key, sum }),
             (_, Some(_), _, _, _) => Err(malformed("+")),
             (_, None, Some(_), _, _) => Err(malformed("=")),
@@ -224,6 +238,16 @@ impl KeyedBuilder {
     pub fn checkpoint(&mut self, key: &[u8], sum: i64) -> Result<(), BuildRefused> {
         let sum = sum.to_be_bytes();
         self.push(key, None, &[(HEADER_SUM, Some(sum.as_slice()))])
+    }
+
+    /// Adds the deletion of a counter. A release that cannot delete counters reads it as a reset to 0.
+    ///
+    /// # Errors
+    /// When the batch would pass a limit.
+    pub fn delete_counter(&mut self, key: &[u8]) -> Result<(), BuildRefused> {
+        let zero = 0_i64.to_be_bytes();
+        let headers = [(HEADER_SUM, Some(zero.as_slice())), (HEADER_DELETED, None)];
+        self.push(key, None, &headers)
     }
 
     /// The batch: base offset 0, leader epoch 0, checksum in place.

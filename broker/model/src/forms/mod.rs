@@ -10,6 +10,7 @@
 //! counter add         counter key   null     "+" delta, i64; with an idempotency key also "i" and
 //!                                            "s" sum after it, i64
 //! counter checkpoint  counter key   null     "=" sum, i64
+//! counter delete      counter key   null     "=" 0, i64; "-" null
 //! commit              entity key    event    for each change in order "p" + state key -> value or
 //!                                            "d" + state key -> null; "c" -> null without changes;
 //!                                            "i" idempotency key, if any
@@ -41,6 +42,7 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 const HEADER_EXPIRY: &[u8] = b"x";
 const HEADER_DELTA: &[u8] = b"+";
 const HEADER_SUM: &[u8] = b"=";
+const HEADER_DELETED: &[u8] = b"-";
 const HEADER_IDEMPOTENCY: &[u8] = b"i";
 const HEADER_SUM_AFTER: &[u8] = b"s";
 const HEADER_SCHEDULE: &[u8] = b"s";

@@ -72,6 +72,9 @@ impl Gather {
 impl Parts {
     /// One page of what several shards listed.
     fn merge(&mut self) -> Outcome {
+        if matches!(self.pages.first(), Some(Ok(CacheAnswer::Counters { .. }))) {
+            return self.merge_counters();
+        }
         let mut all: Vec<(Key, Found)> = Vec::new();
         let mut more = false;
         // How far the shard came that came least far: behind it, rows of that shard may be missing.
@@ -114,6 +117,21 @@ impl Parts {
             upto,
             with_values,
         })
+    }
+
+    /// Every shard sent a full page or all that it has, so the first `limit` rows have no gap.
+    fn merge_counters(&mut self) -> Outcome {
+        let (mut all, mut more) = (Vec::new(), false);
+        for part in self.pages.drain(..) {
+            if let CacheAnswer::Counters { rows, more: others } = part? {
+                all.extend(rows);
+                more |= others;
+            }
+        }
+        all.sort_unstable();
+        more |= all.len() > self.limit;
+        all.truncate(self.limit);
+        Ok(CacheAnswer::Counters { rows: all, more })
     }
 }
 
@@ -246,7 +264,9 @@ fn go_on(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
         | CacheOp::Put { .. }
         | CacheOp::Delete { .. }
         | CacheOp::Add { .. }
-        | CacheOp::Sum { .. } => None,
+        | CacheOp::Sum { .. }
+        | CacheOp::DeleteCounter { .. }
+        | CacheOp::ListCounters { .. } => None,
     }
 }
 
@@ -264,10 +284,12 @@ async fn list_once(
         CacheOp::List {
             limit, value_bytes, ..
         } => (*limit, *value_bytes),
+        CacheOp::ListCounters { limit, .. } => (*limit, 0),
         CacheOp::Get { .. }
         | CacheOp::Put { .. }
         | CacheOp::Delete { .. }
         | CacheOp::Add { .. }
+        | CacheOp::DeleteCounter { .. }
         | CacheOp::Sum { .. } => (0, 0),
     };
     let gather = Arc::new(Gather(Mutex::new(Parts {
@@ -293,8 +315,9 @@ pub(crate) fn shard_of(op: &CacheOp, shards: u32) -> ShardIndex {
         | CacheOp::Put { key, .. }
         | CacheOp::Delete { key, .. }
         | CacheOp::Add { key, .. }
+        | CacheOp::DeleteCounter { key }
         | CacheOp::Sum { key } => shard_of_key(key, shards),
-        CacheOp::List { .. } => ShardIndex(0),
+        CacheOp::List { .. } | CacheOp::ListCounters { .. } => ShardIndex(0),
     }
 }
 
@@ -309,13 +332,16 @@ pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
 /// `tenant_quota` or `quota_exceeded`, with when it is worth trying again.
 pub(crate) fn admit(used: &TenantUse, by: User<'_>, op: &CacheOp) -> Result<(), Exceeded> {
     let (bytes, adds) = match op {
-        CacheOp::Get { .. } | CacheOp::List { .. } | CacheOp::Sum { .. } => return Ok(()),
+        CacheOp::Get { .. }
+        | CacheOp::List { .. }
+        | CacheOp::Sum { .. }
+        | CacheOp::ListCounters { .. } => return Ok(()),
         CacheOp::Put { key, value, .. } => {
             let bytes = key.len() + value.len();
             (bytes, bytes)
         }
         CacheOp::Add { key, .. } => (key.len() + size_of::<i64>(), key.len()),
-        CacheOp::Delete { key, .. } => (key.len(), 0),
+        CacheOp::Delete { key, .. } | CacheOp::DeleteCounter { key } => (key.len(), 0),
     };
     used.write_to_cache(by, bytes as u64, adds as u64)
 }

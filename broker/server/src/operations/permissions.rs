@@ -113,10 +113,13 @@ pub(crate) fn check_cache(
     op: &CacheOp,
 ) -> Result<(), Failure> {
     let (action, name) = match op {
-        CacheOp::Get { .. } | CacheOp::List { .. } | CacheOp::Sum { .. } => {
-            (Action::CacheRead, "cache.read")
+        CacheOp::Get { .. }
+        | CacheOp::List { .. }
+        | CacheOp::Sum { .. }
+        | CacheOp::ListCounters { .. } => (Action::CacheRead, "cache.read"),
+        CacheOp::Put { .. } | CacheOp::Delete { .. } | CacheOp::DeleteCounter { .. } => {
+            (Action::CacheWrite, "cache.write")
         }
-        CacheOp::Put { .. } | CacheOp::Delete { .. } => (Action::CacheWrite, "cache.write"),
         CacheOp::Add { .. } => (Action::CounterAdd, "counter.add"),
     };
     let allowed = match op {
@@ -124,8 +127,11 @@ pub(crate) fn check_cache(
         | CacheOp::Put { key, .. }
         | CacheOp::Delete { key, .. }
         | CacheOp::Add { key, .. }
+        | CacheOp::DeleteCounter { key }
         | CacheOp::Sum { key } => may_key(principal, action, id, key),
-        CacheOp::List { prefix, .. } => may_prefix(principal, action, id, prefix),
+        CacheOp::List { prefix, .. } | CacheOp::ListCounters { prefix, .. } => {
+            may_prefix(principal, action, id, prefix)
+        }
     };
     if allowed {
         Ok(())

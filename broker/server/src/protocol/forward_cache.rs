@@ -10,7 +10,7 @@ use felix_model::{Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
     Ask, CacheDelete, CacheGet, CacheList, CachePut, Call, Condition as WireCondition, CounterAdd,
-    CounterGet, Entry, Reply, Text,
+    CounterDelete, CounterGet, CounterList, Entry, Reply, Text,
 };
 use felix_wire::extension::{Refused, VERSION_MISMATCH};
 use felix_wire::publish::Names;
@@ -103,6 +103,18 @@ fn encode(op: CacheOp, shard: ShardIndex) -> Ask {
         }
         .into(),
         CacheOp::Sum { key } => CounterGet { key: text(key) }.into(),
+        CacheOp::DeleteCounter { key } => CounterDelete { key: text(key) }.into(),
+        CacheOp::ListCounters {
+            prefix,
+            after,
+            limit,
+        } => CounterList {
+            prefix: text(prefix),
+            limit,
+            after: after.map(text),
+            shard: Some(shard.0),
+        }
+        .into(),
     }
 }
 
@@ -113,10 +125,22 @@ fn decode(reply: Result<Reply, Refused>) -> Outcome {
             version: Offset(stored.version),
         },
         Ok(Reply::CacheDelete(deleted)) => CacheAnswer::Deleted(deleted.removed.map(found)),
-        Ok(Reply::CounterAdd(counter) | Reply::CounterGet(counter)) => CacheAnswer::Sum {
+        Ok(
+            Reply::CounterAdd(counter) | Reply::CounterGet(counter) | Reply::CounterDelete(counter),
+        ) => CacheAnswer::Sum {
             sum: counter.value,
             repeated: counter.repeated,
         },
+        Ok(Reply::CounterList(page)) => {
+            let rows = page
+                .counters
+                .iter()
+                .map(|row| (Key::from(row.key.as_str().as_bytes()), row.value));
+            CacheAnswer::Counters {
+                rows: rows.collect(),
+                more: page.more,
+            }
+        }
         Ok(Reply::CacheList(page)) => {
             let rows = page
                 .entries

@@ -200,7 +200,7 @@ fn a_refused_condition_says_what_is_there() {
 #[test]
 fn a_reply_to_another_call_is_no_answer() {
     use felix_wire::extension::requests::Asks as _;
-    let polled = samples::replies(&Parts::most()).remove(10);
+    let polled = samples::replies(&Parts::most()).remove(12);
     assert!(GroupPoll::reply(polled.clone()).is_some());
     assert!(felix_wire::extension::requests::GroupAck::reply(polled).is_none());
 }

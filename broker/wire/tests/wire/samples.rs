@@ -5,15 +5,16 @@ use felix_model::{GroupSettings, MissedRuns, Rate, Recurrence, RetryPolicy};
 use felix_wire::extension::requests::{
     Ask, CacheDelete, CacheDeleted, CacheGet, CacheGetMany, CacheGot, CacheGotMany, CacheList,
     CacheListed, CachePut, CacheStored, Change, Claim, Claimed, Commit, Committed, Condition,
-    CounterAdd, CounterGet, CounterValue, DeadLetter, DeadLetters, Entry, GroupAck, GroupClaim,
-    GroupConfigured, GroupDeadLetters, GroupDelete, GroupDeleted, GroupDescribe, GroupDescribed,
-    GroupDiscard, GroupExtend, GroupExtended, GroupFail, GroupFailed, GroupList, GroupListed,
-    GroupListing, GroupNack, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupPoll, GroupPolled,
-    GroupRedrive, GroupRelease, GroupSeek, GroupSetAside, GroupSettingsGet, GroupSettingsSet,
-    GroupSought, GroupStanding, GroupWait, GroupWaited, Header, LettersMoved, List, Listed,
-    MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft, MemberList, MemberListed,
-    MemberListing, Precondition, RecurringAdd, RecurringList, RecurringListed, RecurringListing,
-    Reply, ScheduleAdd, ScheduleCancel, ScheduleCancelled, ScheduleList, ScheduleListed, Scheduled,
+    CounterAdd, CounterDelete, CounterGet, CounterList, CounterListed, CounterListing,
+    CounterValue, DeadLetter, DeadLetters, Entry, GroupAck, GroupClaim, GroupConfigured,
+    GroupDeadLetters, GroupDelete, GroupDeleted, GroupDescribe, GroupDescribed, GroupDiscard,
+    GroupExtend, GroupExtended, GroupFail, GroupFailed, GroupList, GroupListed, GroupListing,
+    GroupNack, GroupPolicy, GroupPolicyGet, GroupPolicySet, GroupPoll, GroupPolled, GroupRedrive,
+    GroupRelease, GroupSeek, GroupSetAside, GroupSettingsGet, GroupSettingsSet, GroupSought,
+    GroupStanding, GroupWait, GroupWaited, Header, LettersMoved, List, Listed, MemberAssigned,
+    MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft, MemberList, MemberListed, MemberListing,
+    Precondition, RecurringAdd, RecurringList, RecurringListed, RecurringListing, Reply,
+    ScheduleAdd, ScheduleCancel, ScheduleCancelled, ScheduleList, ScheduleListed, Scheduled,
     Settled, Slot, StateEntry, StateGet, StateGot, StateList, StateListed, Text, Unsettled,
     Versioned, Waiting,
 };
@@ -163,6 +164,7 @@ repeats!(
     Text,
     Slot,
     Listed,
+    CounterListing,
     StateEntry,
     Change,
     Precondition,
@@ -229,6 +231,14 @@ fn keyed_asks(p: &Parts) -> Vec<Ask> {
         }
         .into(),
         CounterGet { key: p.text() }.into(),
+        CounterDelete { key: p.text() }.into(),
+        CounterList {
+            prefix: p.text(),
+            limit: p.narrow,
+            after: p.maybe(p.text()),
+            shard: p.maybe(p.narrow),
+        }
+        .into(),
         StateGet {
             entity: p.key(),
             key: p.text(),
@@ -434,7 +444,15 @@ fn keyed_replies(p: &Parts) -> Vec<Reply> {
             more: p.set,
         }),
         Reply::CounterAdd(counter.clone()),
-        Reply::CounterGet(counter),
+        Reply::CounterGet(counter.clone()),
+        Reply::CounterDelete(counter),
+        Reply::CounterList(CounterListed {
+            counters: p.list(CounterListing {
+                key: p.text(),
+                value: p.signed,
+            }),
+            more: p.set,
+        }),
         Reply::StateGet(StateGot {
             as_of: p.number(),
             value: p.maybe(versioned),

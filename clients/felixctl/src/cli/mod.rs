@@ -41,8 +41,8 @@ pub use operate::{
 pub use help::with_short_help;
 pub use host::{ClusterCommand, HostDir, NewHost, Passed};
 pub use readings::{
-    CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, ScheduleCommand, StateCommand,
-    ValueSource,
+    CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, KeyRange, ScheduleCommand,
+    StateCommand, ValueSource,
 };
 pub(crate) use spelling::{same_word, suggest_option};
 pub use template::{TemplateCommand, TemplateSet};
@@ -258,7 +258,7 @@ pub enum Command {
     /// Read, set and watch keys; list, show, create and remove caches
     #[command(subcommand)]
     Cache(CacheCommand),
-    /// Add to counters and read them
+    /// Add to counters, and read, list and delete them
     #[command(subcommand)]
     Counter(CounterCommand),
     /// Work with consumer groups

@@ -45,9 +45,9 @@ pub struct CachePut {
     pub if_version: Option<u64>,
 }
 
-/// List the keys of a cache.
+/// The keys that a list shows.
 #[derive(Clone, Debug, Args)]
-pub struct CacheKeys {
+pub struct KeyRange {
     /// The cache
     pub cache: String,
     /// Only keys with this prefix
@@ -59,6 +59,14 @@ pub struct CacheKeys {
     /// Show at most this many
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub limit: u64,
+}
+
+/// List the keys of a cache.
+#[derive(Clone, Debug, Args)]
+pub struct CacheKeys {
+    /// The keys to show.
+    #[command(flatten)]
+    pub range: KeyRange,
     /// Show the values too
     #[arg(long)]
     pub values: bool,
@@ -108,6 +116,15 @@ pub enum CounterCommand {
     },
     /// Print the sum of a counter
     Get {
+        /// The cache
+        cache: String,
+        /// The key
+        key: String,
+    },
+    /// List the counters of a cache with their sums
+    Ls(KeyRange),
+    /// Delete a counter; the next add starts at 0
+    Rm {
         /// The cache
         cache: String,
         /// The key

@@ -1,4 +1,4 @@
-//! `cache get | put | rm KEY | ls-keys | watch` and `counter add | get`.
+//! `cache get | put | rm KEY | ls-keys | watch`.
 
 use std::io::{self, Write as _};
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::App;
 use super::connect::{connect, failure, is_unknown_name};
-use crate::cli::{CacheKeys, CachePut, CacheWatch, CounterCommand, ValueSource};
+use crate::cli::{CacheKeys, CachePut, CacheWatch, KeyRange, ValueSource};
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Listing, Report, Shape, escape, escape_line, json_text};
 use crate::parse::show_time;
@@ -36,14 +36,14 @@ const KEY_FIELDS: &[Field] = &[
 ];
 
 /// One cache, for as long as a command needs it.
-struct Open {
+pub(super) struct Open {
     settings: Settings,
-    client: Client,
+    pub(super) client: Client,
     cache: Cache,
     name: String,
 }
 
-async fn open(app: &App, cache: &str) -> Result<Open, Failure> {
+pub(super) async fn open(app: &App, cache: &str) -> Result<Open, Failure> {
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
     let opened = client
@@ -59,7 +59,7 @@ async fn open(app: &App, cache: &str) -> Result<Open, Failure> {
 
 impl Open {
     /// Closes the connection. A cache that does not exist is told with the names close to it.
-    async fn done<T>(self, app: &App, result: Result<T, Failure>) -> Result<T, Failure> {
+    pub(super) async fn done<T>(self, app: &App, result: Result<T, Failure>) -> Result<T, Failure> {
         self.client.close().await;
         match result {
             Err(failure) if is_unknown_name(&failure) => {
@@ -184,7 +184,6 @@ pub(super) async fn remove(
     key: &str,
     if_version: Option<u64>,
 ) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[Field::plain("key"), Field::plain("removed")];
     let open = open(app, cache).await?;
     let removed = match if_version {
         Some(version) => open.cache.delete_if(key, version).await.map(|()| true),
@@ -196,9 +195,19 @@ pub(super) async fn remove(
     };
     let removed = removed.map_err(|error| failure(&error.into()));
     let removed = open.done(app, removed).await?;
+    report_removal(app, "felixctl.cache.rm/1", key, removed)
+}
+
+pub(super) fn report_removal(
+    app: &App,
+    schema: &'static str,
+    key: &str,
+    removed: bool,
+) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[Field::plain("key"), Field::plain("removed")];
     if app.output.is_json() {
         let report = json!({"key": key, "removed": removed});
-        let report = Report::one("felixctl.cache.rm/1", FIELDS, &report);
+        let report = Report::one(schema, FIELDS, &report);
         return Ok(app.output.report(&report)?);
     }
     let key = escape_line(key.as_bytes());
@@ -211,41 +220,57 @@ pub(super) async fn remove(
 }
 
 pub(super) async fn keys(app: &App, args: &CacheKeys) -> Result<(), Failure> {
-    let open = open(app, &args.cache).await?;
-    let listed = list(app, &open.cache, args).await;
-    open.done(app, listed).await
-}
-
-async fn list(app: &App, cache: &Cache, args: &CacheKeys) -> Result<(), Failure> {
     let fields = if args.values {
         ENTRY_FIELDS
     } else {
         KEY_FIELDS
     };
-    let mut listing = Listing::new(app.output, "felixctl.cache.keys/1", fields);
-    let mut left = usize::try_from(args.limit).unwrap_or(usize::MAX);
-    let mut after = args.after.clone();
+    let open = open(app, &args.range.cache).await?;
+    let (cache, values) = (&open.cache, args.values);
+    let listing = Listing::new(app.output, "felixctl.cache.keys/1", fields);
+    let listed = list(app, listing, &args.range, |options| async move {
+        let page = cache.list(ListOptions { values, ..options }).await?;
+        let rows = page
+            .entries
+            .iter()
+            .map(|listed| object(&listed.key, &listed.entry).into());
+        Ok((rows.collect(), page.next))
+    })
+    .await;
+    open.done(app, listed).await
+}
+
+/// Prints a range of keys. `page` fetches some rows, and the key after which the next page starts.
+pub(super) async fn list<F>(
+    app: &App,
+    mut listing: Listing,
+    range: &KeyRange,
+    page: impl Fn(ListOptions) -> F,
+) -> Result<(), Failure>
+where
+    F: Future<Output = Result<(Vec<Value>, Option<String>), Error>>,
+{
+    let mut left = usize::try_from(range.limit).unwrap_or(usize::MAX);
+    let mut after = range.after.clone();
     let more = loop {
         let options = ListOptions {
-            prefix: args.prefix.clone(),
+            prefix: range.prefix.clone(),
             after,
             // One key beyond the limit shows that there are more.
             limit: u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX),
-            values: args.values,
+            values: false,
         };
-        let page = cache.list(options).await;
-        let page = page.map_err(|error| failure(&error.into()))?;
-        let entries = page.entries.iter().take(left);
-        listing.push(entries.map(|listed| object(&listed.key, &listed.entry)))?;
-        if page.entries.len() > left || page.next.is_none() {
-            break page.entries.len() > left;
+        let (rows, next) = page(options).await.map_err(|error| failure(&error))?;
+        listing.push(rows.iter().take(left))?;
+        if rows.len() > left || next.is_none() {
+            break rows.len() > left;
         }
-        left -= page.entries.len();
-        after = page.next;
+        left -= rows.len();
+        after = next;
     };
     listing.finish()?;
     if more {
-        app.output.warn_of_more(args.limit);
+        app.output.warn_of_more(range.limit);
     }
     Ok(())
 }
@@ -319,53 +344,4 @@ fn change_line(app: &App, cache: &str, change: &Change) -> String {
         "retained": change.retained,
     });
     format!("{object}\n")
-}
-
-pub(super) async fn counter(app: &App, command: &CounterCommand) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("key"),
-        Field::plain("value"),
-        Field::plain("repeated"),
-    ];
-    let (cache, key) = match command {
-        CounterCommand::Add { cache, key, .. } | CounterCommand::Get { cache, key } => (cache, key),
-    };
-    let open = open(app, cache).await?;
-    let sum = sum(&open.client, command).await;
-    let sum = sum.map_err(|error| failure(&error));
-    let (value, repeated) = open.done(app, sum).await?;
-    if app.output.is_json() {
-        let report = json!({"key": key, "value": value, "repeated": repeated});
-        let report = Report::one("felixctl.counter/1", FIELDS, &report);
-        return Ok(app.output.report(&report)?);
-    }
-    // Nothing was ever added: people and scripts alike count from zero.
-    Ok(app
-        .output
-        .text(&format!("{}\n", value.unwrap_or_default()))?)
-}
-
-async fn sum(client: &Client, command: &CounterCommand) -> Result<(Option<i64>, bool), Error> {
-    Ok(match command {
-        CounterCommand::Get { cache, key } => (client.counter(cache)?.get(key).await?, false),
-        CounterCommand::Add {
-            cache,
-            key,
-            delta,
-            once: None,
-        } => {
-            let sum = client.counter(cache)?.add(key, *delta).await?;
-            (Some(sum), false)
-        }
-        CounterCommand::Add {
-            cache,
-            key,
-            delta,
-            once: Some(once),
-        } => {
-            let counter = client.counter(cache)?;
-            let added = counter.add_once(key, *delta, once.clone()).await?;
-            (Some(added.value), added.repeated)
-        }
-    })
 }

@@ -10,6 +10,7 @@ mod commit;
 mod completions;
 mod connect;
 mod context;
+mod counter;
 mod credential;
 mod doctor;
 mod group;
@@ -101,7 +102,7 @@ impl App {
             Command::Tenant(command) => tenant::run(self, command).await,
             Command::Namespace(command) => namespace::run(self, command).await,
             Command::Cache(command) => cache::run(self, command).await,
-            Command::Counter(command) => keys::counter(self, &command).await,
+            Command::Counter(command) => counter::run(self, &command).await,
             Command::Group(command) => group::run(self, command).await,
             Command::Commit(command) => commit::run(self, &command).await,
             Command::State(command) => commit::state(self, &command).await,

@@ -1,9 +1,9 @@
 //! Counters: sums by key, beside the entries of a cache.
 
 use bytes::Bytes;
-use felix_wire::extension::requests::{CounterAdd, CounterGet};
+use felix_wire::extension::requests::{CounterAdd, CounterDelete, CounterGet, CounterList, Text};
 
-use super::cache::Cache;
+use super::cache::{Cache, ListOptions};
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
 use crate::rpc::Repeat;
@@ -20,6 +20,16 @@ pub struct Added {
     pub value: i64,
     /// It had been added before, and the sum is what the counter stands at now.
     pub repeated: bool,
+}
+
+/// One page of a list of counters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CounterPage {
+    /// Keys and sums of all shards, ascending by key.
+    pub counters: Vec<(String, i64)>,
+    /// The `after` of the next page; `None` on the last one.
+    pub next: Option<String>,
 }
 
 impl Client {
@@ -77,6 +87,39 @@ impl Counter {
     pub async fn get(&self, key: &str) -> Result<Option<i64>, CacheFailed> {
         let ask = CounterGet { key: key.into() };
         Ok(self.0.ask(ask, Repeat::Always).await?.value)
+    }
+
+    /// Deletes a counter and returns the sum that it had; `None` if it did not exist. The next add starts at 0.
+    /// Needs a broker with the `requests` extension.
+    ///
+    /// # Errors
+    /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) it may have been
+    /// deleted. The call is not repeated, because that could delete later adds.
+    pub async fn delete(&self, key: &str) -> Result<Option<i64>, CacheFailed> {
+        let ask = CounterDelete { key: key.into() };
+        Ok(self.0.ask(ask, Repeat::Unapplied).await?.value)
+    }
+
+    /// One page of counters in the order of their keys. It has their sums, whatever [`ListOptions::values`] says.
+    /// Needs a broker with the `requests` extension.
+    ///
+    /// # Errors
+    /// [`CacheFailed::Call`].
+    pub async fn list(&self, options: ListOptions) -> Result<CounterPage, CacheFailed> {
+        let ask = CounterList {
+            prefix: options.prefix.into(),
+            limit: options.limit,
+            after: options.after.map(Text::from),
+            shard: None,
+        };
+        let listed = self.0.ask(ask, Repeat::Always).await?;
+        let counters = listed.counters.iter();
+        let counters: Vec<_> = counters
+            .map(|row| (row.key.to_string(), row.value))
+            .collect();
+        let last = counters.last().filter(|_| listed.more);
+        let next = last.map(|(key, _)| key.clone());
+        Ok(CounterPage { counters, next })
     }
 }
 

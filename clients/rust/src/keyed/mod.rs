@@ -10,7 +10,7 @@ use felix_wire::publish::Names;
 
 pub use self::cache::{Cache, CachePage, Condition, Entry, KeyEntry, ListOptions};
 pub use self::commit::{Commit, Committed, State, StateEntry, StateRead};
-pub use self::counter::{Added, Counter};
+pub use self::counter::{Added, Counter, CounterPage};
 pub(crate) use self::schedule::headers;
 pub use self::schedule::{Schedule, ScheduledRecord, Waiting};
 pub use self::watch::{Change, Watch, WatchFrom, WatchSignal, WatchStart, Watched};

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use felix_engine::Input;
+use felix_engine::cache::Compaction;
 use felix_engine::keyed::Key;
 use felix_journal::{CompactOptions, Keep};
 use felix_model::forms::Keyed;
@@ -72,6 +73,7 @@ impl Caches {
         }
         let mut keeper = Keeper {
             actor,
+            pass: Compaction::default(),
             deletions_below: Offset::ZERO,
         };
         let options = CompactOptions {
@@ -99,6 +101,7 @@ impl Caches {
 /// Says what stays, by what the shard knows.
 struct Keeper<'a> {
     actor: &'a CacheActor,
+    pass: Compaction,
     deletions_below: Offset,
 }
 
@@ -112,7 +115,7 @@ impl Keep for Keeper<'_> {
         let Some(forms) = records.iter().map(read).collect::<Option<Vec<_>>>() else {
             return;
         };
-        let fates = self.actor.sift(&forms);
+        let fates = self.actor.sift(&mut self.pass, &forms);
         for (fate, (_, offset, _)) in fates.iter().zip(&forms) {
             if *fate == Fate::LastDeletion {
                 self.deletions_below = self.deletions_below.max(offset.plus(1));

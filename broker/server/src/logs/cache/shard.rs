@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use felix_engine::cache::{
     CacheAnswer, CacheEffect, CacheInput, CacheOp, CacheRefused, CacheShard, CacheStats,
-    CacheTicket,
+    CacheTicket, Compaction,
 };
 use felix_engine::keyed::{Entry, Key, Remembered, Sum};
 use felix_engine::{CloseReason, Effect, Input, ReaderId, Start};
@@ -233,15 +233,22 @@ impl CacheActor {
     }
 
     /// What compaction is to do with records, which are one batch's.
-    pub(crate) fn sift(&self, records: &[(Keyed, Offset, TimeMs)]) -> Vec<Fate> {
+    pub(crate) fn sift(
+        &self,
+        pass: &mut Compaction,
+        records: &[(Keyed, Offset, TimeMs)],
+    ) -> Vec<Fate> {
         let (inner, now) = (self.lock(), steady_now());
         let fate = |(form, offset, time): &(Keyed, Offset, TimeMs)| {
-            if inner.core.keeps(form, *offset, *time, now) {
+            if pass.keeps(&inner.core, form, *offset, *time, now) {
                 return Fate::Stays;
             }
             match form {
                 Keyed::Delete { key } if inner.core.entry(key).is_none() => Fate::LastDeletion,
+                // A replica that missed it must not keep the counter.
+                Keyed::DeleteCounter { key } if !inner.core.has_counter(key) => Fate::LastDeletion,
                 Keyed::Delete { .. }
+                | Keyed::DeleteCounter { .. }
                 | Keyed::Put { .. }
                 | Keyed::Add { .. }
                 | Keyed::Checkpoint { .. } => Fate::Superseded,
@@ -324,7 +331,9 @@ impl Inner {
                     CacheOp::List { .. }
                     | CacheOp::Put { .. }
                     | CacheOp::Add { .. }
-                    | CacheOp::Sum { .. } => None,
+                    | CacheOp::Sum { .. }
+                    | CacheOp::DeleteCounter { .. }
+                    | CacheOp::ListCounters { .. } => None,
                 };
                 (CacheTicket(self.asked.insert((done, key)) as u64), op)
             })

@@ -49,7 +49,10 @@ fn wants_values(answer: &CacheAnswer) -> bool {
         CacheAnswer::Page {
             rows, with_values, ..
         } => *with_values && rows.iter().any(|(_, found)| found.value.is_none()),
-        CacheAnswer::Put { .. } | CacheAnswer::Unmet { .. } | CacheAnswer::Sum { .. } => false,
+        CacheAnswer::Put { .. }
+        | CacheAnswer::Unmet { .. }
+        | CacheAnswer::Sum { .. }
+        | CacheAnswer::Counters { .. } => false,
     }
 }
 
@@ -95,6 +98,7 @@ fn fill_values(
         | CacheAnswer::Deleted(None)
         | CacheAnswer::Put { .. }
         | CacheAnswer::Unmet { .. }
+        | CacheAnswer::Counters { .. }
         | CacheAnswer::Sum { .. }) => Ok(other),
     }
 }

@@ -8,8 +8,9 @@ use felix_model::{Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
-    Ask, CacheDeleted, CacheGetMany, CacheGot, CacheGotMany, CacheListed, CacheStored,
-    Condition as Demanded, CounterValue, Entry, List, Listed, Reply, Slot, Text,
+    Ask, CacheDeleted, CacheGetMany, CacheGot, CacheGotMany, CacheList, CacheListed, CacheStored,
+    Condition as Demanded, CounterList, CounterListed, CounterListing, CounterValue, Entry, List,
+    Listed, Reply, Slot, Text,
 };
 
 use super::calls::{Caller, Turn};
@@ -44,6 +45,8 @@ enum Kind {
     Add,
     Sum,
     List,
+    DeleteCounter,
+    ListCounters,
 }
 
 /// Carries out a turn's calls on one cache.
@@ -137,10 +140,12 @@ enum To {
 }
 
 fn shard(ask: &Ask, op: &CacheOp, shards: u32) -> Result<To, Failure> {
-    let Ask::CacheList(list) = ask else {
+    let (Ask::CacheList(CacheList { shard, .. }) | Ask::CounterList(CounterList { shard, .. })) =
+        ask
+    else {
         return Ok(To::Shard(shard_of(op, shards)));
     };
-    match list.shard {
+    match *shard {
         Some(shard) if shard >= shards => Err(Failure::new(
             Code::InvalidRequest,
             format!("shard {shard} is out of range: the cache has {shards} shards"),
@@ -187,14 +192,10 @@ fn op(ask: &Ask) -> Option<(CacheOp, Kind)> {
             (op, Kind::Delete(delete.key.clone()))
         }
         Ask::CacheList(list) => {
-            let limit = match list.limit {
-                0 => LIST_MAX,
-                limit => limit,
-            };
             let op = CacheOp::List {
                 prefix: text_bytes(&list.prefix),
                 after: list.after.as_ref().map(text_bytes),
-                limit,
+                limit: page_limit(list.limit),
                 value_bytes: if list.want_values { PAGE_BYTES } else { 0 },
             };
             (op, Kind::List)
@@ -211,8 +212,25 @@ fn op(ask: &Ask) -> Option<(CacheOp, Kind)> {
             let key = text_bytes(&get.key);
             (CacheOp::Sum { key }, Kind::Sum)
         }
+        Ask::CounterDelete(delete) => {
+            let key = text_bytes(&delete.key);
+            (CacheOp::DeleteCounter { key }, Kind::DeleteCounter)
+        }
+        Ask::CounterList(list) => {
+            let op = CacheOp::ListCounters {
+                prefix: text_bytes(&list.prefix),
+                after: list.after.as_ref().map(text_bytes),
+                limit: page_limit(list.limit),
+            };
+            (op, Kind::ListCounters)
+        }
         _ => return None,
     })
+}
+
+/// A limit of 0 asks for a full page.
+fn page_limit(asked: u32) -> u32 {
+    if asked == 0 { LIST_MAX } else { asked }
 }
 
 impl Waiting {
@@ -262,9 +280,29 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
             value: sum,
             repeated: false,
         }),
+        (Kind::DeleteCounter, CacheAnswer::Sum { sum, .. }) => Reply::CounterDelete(CounterValue {
+            value: sum,
+            repeated: false,
+        }),
+        (Kind::ListCounters, CacheAnswer::Counters { rows, more }) => {
+            let listed = rows.into_iter().map(|(key, value)| CounterListing {
+                key: String::from_utf8_lossy(&key).as_ref().into(),
+                value,
+            });
+            let counters = List::build(listed).map_err(|error| too_long(&error))?;
+            Reply::CounterList(CounterListed { counters, more })
+        }
         (
-            Kind::Get | Kind::Put(_) | Kind::Delete(_) | Kind::Add | Kind::Sum | Kind::List,
+            Kind::Get
+            | Kind::Put(_)
+            | Kind::Delete(_)
+            | Kind::Add
+            | Kind::Sum
+            | Kind::List
+            | Kind::DeleteCounter
+            | Kind::ListCounters,
             CacheAnswer::Value(_)
+            | CacheAnswer::Counters { .. }
             | CacheAnswer::Page { .. }
             | CacheAnswer::Put { .. }
             | CacheAnswer::Deleted(_)
@@ -321,6 +359,7 @@ async fn get_some(
         match outcome.await.map_err(lost)?? {
             CacheAnswer::Value(value) => found.push(value),
             CacheAnswer::Page { .. }
+            | CacheAnswer::Counters { .. }
             | CacheAnswer::Put { .. }
             | CacheAnswer::Deleted(_)
             | CacheAnswer::Unmet { .. }

@@ -149,6 +149,8 @@ impl Family {
             | Ask::CacheDelete(_)
             | Ask::CacheList(_)
             | Ask::CounterAdd(_)
+            | Ask::CounterDelete(_)
+            | Ask::CounterList(_)
             | Ask::CounterGet(_) => Self::Caches,
             Ask::StateGet(_) | Ask::StateList(_) | Ask::Commit(_) => Self::Commits,
             Ask::GroupPoll(_)

@@ -131,7 +131,10 @@ fn conditional(answer: &CacheAnswer, request_id: u64) -> Answered {
         CacheAnswer::Put { version } => (true, Some(*version)),
         CacheAnswer::Deleted(_) => (true, None),
         CacheAnswer::Unmet { current } => (false, *current),
-        CacheAnswer::Value(_) | CacheAnswer::Page { .. } | CacheAnswer::Sum { .. } => {
+        CacheAnswer::Value(_)
+        | CacheAnswer::Page { .. }
+        | CacheAnswer::Counters { .. }
+        | CacheAnswer::Sum { .. } => {
             return Err(out_of_turn());
         }
     };

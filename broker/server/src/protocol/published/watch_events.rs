@@ -56,7 +56,7 @@ pub(super) fn events(
                 expires,
             } => out.push(event(&key, Some((value, expires)), record.offset, now)),
             Keyed::Delete { key } => out.push(event(&key, None, record.offset, now)),
-            Keyed::Add { .. } | Keyed::Checkpoint { .. } => {}
+            Keyed::Add { .. } | Keyed::Checkpoint { .. } | Keyed::DeleteCounter { .. } => {}
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::field::{Text, layout};
+use super::field::{List, Text, item, layout};
 
 layout! {
     /// Adds to a counter.
@@ -31,5 +31,47 @@ layout! {
         value: Option<i64> = 0x0001,
         /// The add had been applied before, and the value is what the counter stood at then.
         repeated: bool = 0x0002,
+    }
+}
+
+layout! {
+    /// Deletes a counter. The reply has the sum that it had.
+    CounterDelete {
+        /// The key.
+        key: Text,
+    }
+}
+
+layout! {
+    /// Lists counters in the order of their keys.
+    CounterList {
+        /// Only keys with this prefix; empty for all.
+        prefix: Text,
+        /// At most this many counters; 0 for a full page.
+        limit: u32,
+        /// Only keys greater than this one.
+        after: Option<Text> = 0x0001,
+        /// Only keys of this shard; absent for all shards, merged.
+        shard: Option<u32> = 0x0002,
+    }
+}
+
+item! {
+    /// One counter of a list.
+    CounterListing {
+        /// The key.
+        key: Text,
+        /// The sum.
+        value: i64,
+    }
+}
+
+layout! {
+    /// One page of counters.
+    CounterListed {
+        /// Ascending by key.
+        counters: List<CounterListing>,
+        /// Whether more counters follow the last one.
+        more: bool = 0x0001,
     }
 }

@@ -31,7 +31,9 @@ pub use self::cache::{
     CacheListed, CachePut, CacheStored, Condition, Entry, Listed, Slot,
 };
 pub use self::commit::{Change, Commit, Committed, Precondition};
-pub use self::counter::{CounterAdd, CounterGet, CounterValue};
+pub use self::counter::{
+    CounterAdd, CounterDelete, CounterGet, CounterList, CounterListed, CounterListing, CounterValue,
+};
 pub use self::field::{Item, List, Text};
 pub use self::group::{
     Claim, Claimed, DeadLetter, DeadLetters, GroupAck, GroupDeadLetters, GroupDelete, GroupDeleted,
@@ -200,6 +202,10 @@ calls! {
     0x0211 CounterAdd => CounterValue,
     /// Reads a counter.
     0x0212 CounterGet => CounterValue,
+    /// Deletes a counter.
+    0x0213 CounterDelete => CounterValue,
+    /// Lists counters.
+    0x0214 CounterList => CounterListed,
     /// Reads a key of an entity's state.
     0x0221 StateGet => StateGot,
     /// Lists an entity's state.

@@ -113,6 +113,8 @@ impl Inner {
             Ask::CacheGetMany(_)
             | Ask::CacheList(_)
             | Ask::CounterAdd(_)
+            | Ask::CounterDelete(_)
+            | Ask::CounterList(_)
             | Ask::StateList(_)
             | Ask::Commit(_)
             | Ask::GroupList(_)

@@ -1,0 +1,89 @@
+//! `counter add | get | ls | rm`.
+
+use felix_client::{Counter, Error};
+use serde_json::json;
+
+use super::App;
+use super::connect::failure;
+use super::keys::{list, open, report_removal};
+use crate::cli::{CounterCommand, KeyRange};
+use crate::exit::Failure;
+use crate::output::{Field, Listing, Report};
+
+pub(super) async fn run(app: &App, command: &CounterCommand) -> Result<(), Failure> {
+    let (CounterCommand::Add { cache, .. }
+    | CounterCommand::Get { cache, .. }
+    | CounterCommand::Rm { cache, .. }
+    | CounterCommand::Ls(KeyRange { cache, .. })) = command;
+    let open = open(app, cache).await?;
+    let counter = open.client.counter(cache).map_err(failed)?;
+    let result = run_on(app, &counter, command).await;
+    open.done(app, result).await
+}
+
+async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Result<(), Failure> {
+    match command {
+        CounterCommand::Get { key, .. } => {
+            print_sum(app, key, counter.get(key).await.map_err(failed)?, false)
+        }
+        CounterCommand::Add {
+            key,
+            delta,
+            once: None,
+            ..
+        } => {
+            let sum = counter.add(key, *delta).await.map_err(failed)?;
+            print_sum(app, key, Some(sum), false)
+        }
+        CounterCommand::Add {
+            key,
+            delta,
+            once: Some(once),
+            ..
+        } => {
+            let added = counter
+                .add_once(key, *delta, once.clone())
+                .await
+                .map_err(failed)?;
+            print_sum(app, key, Some(added.value), added.repeated)
+        }
+        CounterCommand::Rm { key, .. } => {
+            let sum = counter.delete(key).await.map_err(failed)?;
+            report_removal(app, "felixctl.counter.rm/1", key, sum.is_some())
+        }
+        CounterCommand::Ls(range) => {
+            const FIELDS: &[Field] = &[Field::plain("key"), Field::plain("value")];
+            let listing = Listing::new(app.output, "felixctl.counters/1", FIELDS);
+            list(app, listing, range, |options| async move {
+                let page = counter.list(options).await?;
+                let rows = page
+                    .counters
+                    .iter()
+                    .map(|(key, value)| json!({"key": key, "value": value}));
+                Ok((rows.collect(), page.next))
+            })
+            .await
+        }
+    }
+}
+
+fn print_sum(app: &App, key: &str, value: Option<i64>, repeated: bool) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[
+        Field::plain("key"),
+        Field::plain("value"),
+        Field::plain("repeated"),
+    ];
+    if app.output.is_json() {
+        let report = json!({"key": key, "value": value, "repeated": repeated});
+        let report = Report::one("felixctl.counter/1", FIELDS, &report);
+        return Ok(app.output.report(&report)?);
+    }
+    // A counter that does not exist is shown as 0.
+    Ok(app
+        .output
+        .text(&format!("{}\n", value.unwrap_or_default()))?)
+}
+
+fn failed(error: impl Into<Error>) -> Failure {
+    failure(&error.into())
+}
