@@ -12,7 +12,7 @@ from aiokafka.admin import AIOKafkaAdminClient, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.helpers import create_ssl_context
 from aiokafka.errors import KafkaError
-from clients import rows
+from clients import relay, rows
 from clients.logins import Logins
 
 TITLE = "aiokafka"
@@ -150,6 +150,11 @@ class Client(Logins):
             assert [one.offset for one in await self.read(topic, 7, partition=1, offset=3)] == list(range(3, 10))
 
         asyncio.run(run())
+
+    def waits_at_the_end(self):
+        relay.waits_at_the_end(
+            self.node, lambda node, topic: asyncio.run(Client(node).read(topic, 1, offset=1))[0].offset
+        )
 
     def seeks_by_time(self):
         async def run():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 import confluent_kafka
-from clients import rows
+from clients import relay, rows
 from clients.logins import Logins
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
@@ -140,6 +140,9 @@ class Client(Logins):
             producer.produce(topic, str(number).encode(), partition=1)
         assert producer.flush(30) == 0
         assert [one.offset() for one in self.read(topic, 7, partition=1, offset=3)] == list(range(3, 10))
+
+    def waits_at_the_end(self):
+        relay.waits_at_the_end(self.node, lambda node, topic: Client(node).read(topic, 1, offset=1)[0].offset())
 
     def seeks_by_time(self):
         topic = self.node.create_stream()

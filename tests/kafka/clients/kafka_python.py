@@ -6,7 +6,7 @@ import threading
 import time
 
 import kafka
-from clients import rows
+from clients import relay, rows
 from clients.logins import Logins
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
@@ -175,6 +175,9 @@ class Client(Logins):
             producer.send(topic, str(number).encode(), partition=1).get(30)
         producer.close()
         assert [one.offset for one in self.read(topic, 7, partition=1, offset=3)] == list(range(3, 10))
+
+    def waits_at_the_end(self):
+        relay.waits_at_the_end(self.node, lambda node, topic: Client(node).read(topic, 1, offset=1)[0].offset)
 
     def seeks_by_time(self):
         topic, place = self.node.create_stream(), None

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 
-from clients import rows
+from clients import relay, rows
 from clients.logins import Logins
 
 TITLE = "kcat (Debian)"
@@ -140,6 +140,10 @@ class Client(Logins):
         assert self.consume(topic, "-p", "1", "-o", "beginning") == [b"one", b"two"]
         assert self.consume(topic, "-p", "1", "-o", "1") == [b"two"]
         assert self.consume(topic, "-p", "1", "-o", "-1") == [b"two"]
+
+    def waits_at_the_end(self):
+        options = ["-C", "-o", "end", "-c", "1", "-f", "%o"]
+        relay.waits_at_the_end(self.node, lambda node, topic: int(Client(node).kcat(*options, "-t", topic)))
 
     def seeks_by_time(self):
         topic = self.node.create_stream()

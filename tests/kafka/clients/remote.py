@@ -14,7 +14,7 @@ import selectors
 import subprocess
 import time
 
-from clients import rows
+from clients import relay, rows
 from clients.logins import Logins
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -183,6 +183,13 @@ class Remote(Logins):
         self.produce(topic, [{"value": str(number), "partition": 1} for number in range(10)])
         found = self.read(topic, 7, partition=1, offset=3)
         assert [one["offset"] for one in found] == list(range(3, 10)), found
+
+    def waits_at_the_end(self):
+        def read_one(node, topic):
+            at = {"bootstrap": node.kafka_bootstrap}
+            return self.driver.ask("read", at=at, topic=topic, partition=0, offset=1, count=1)[0]["offset"]
+
+        relay.waits_at_the_end(self.node, read_one)
 
     def seeks_by_time(self):
         topic = self.node.create_stream()

@@ -25,6 +25,7 @@ ROWS = {
     "sends_large_messages": "a message of 900 KB",
     "is_slowed_by_a_quota": "slowed by a quota, told so, and nothing refused",
     "consumes_assigned": "consume assigned partitions from the beginning",
+    "waits_at_the_end": "wait at the end: empty answers, then the next record",
     "seeks_by_time": "seek by time",
     "sees_the_ends": "beginning, end and lag",
     "commits_and_resumes": "group: commit and go on",
