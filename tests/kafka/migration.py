@@ -2,65 +2,128 @@
 
     python tests/kafka/migration.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 
-Needs tests/kafka/requirements.txt, and the Java part of tests/kafka/install in $FELIX_KAFKA_CLIENTS.
+Needs tests/kafka/requirements.txt, and what tests/kafka/install builds in $FELIX_KAFKA_CLIENTS.
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 
 import harness
-from clients.rows import fresh
+from clients.rows import fresh, until
+from confluent_kafka import Consumer, ConsumerGroupType, TopicPartition
+from confluent_kafka.admin import AdminClient
 from harness import check
 from node import Node
 
-from clients import confluent, java, remote
+from clients import confluent, franz, java, kafkajs, remote, sarama
 
-PROTOCOLS = ["consumer", "classic"]
+CONSUMER = {"group_protocol": "consumer"}
 
 
-@check
-def librdkafka_changes_its_group_protocol_in_a_rolling_restart(node: Node) -> None:
-    client, topic, group = confluent.Client(node), node.create_stream(shards=4), fresh("group")
-    old = client.members(topic, group, 2)
-    client.settled(old, [2, 2])
-    for protocol in PROTOCOLS:
-        new = []
-        for wanted in ([4, 0], [2, 2]):
-            old.pop().close()
-            new += client.members(topic, group, 1, group_protocol=protocol, debug="cgrp", logger=(log := Log()))
-            while old and log.attempts < 3:
-                for member in old + new:
-                    client.good(member.consume(1, 0.1))
-            client.settled(old + new, wanted)
-        old = new
-    for member in old:
+class Group:
+    """Members on librdkafka. One thread runs all their callbacks, so a second owner of a partition is always seen."""
+
+    def __init__(self, node: Node) -> None:
+        self.client, self.topic, self.name = confluent.Client(node), node.create_stream(shards=4), fresh("group")
+        self.admin = AdminClient(self.client.base)
+        self.members: list[Consumer] = []
+        self.owned: set[int] = set()
+        self.faults: list[str] = []
+
+    def join(self, **settings: object) -> None:
+        self.members.append(self.client.consumer(self.name, **settings))
+        self.members[-1].subscribe([self.topic], self.assigned, self.revoked, self.lost)
+
+    def assigned(self, _member: Consumer, partitions: list[TopicPartition]) -> None:
+        numbers = {one.partition for one in partitions}
+        self.faults += [f"{number} has two owners" for number in numbers & self.owned]
+        self.owned |= numbers
+
+    def revoked(self, _member: Consumer, partitions: list[TopicPartition]) -> None:
+        self.owned -= {one.partition for one in partitions}
+
+    def lost(self, _member: Consumer, partitions: list[TopicPartition]) -> None:
+        self.faults += [f"{one.partition} was lost" for one in partitions]
+
+    def settle(self, kind: ConsumerGroupType) -> None:
+        """Waits until the group is of this kind and each of two members has two partitions and can commit them."""
+
+        def is_settled() -> bool:
+            self.client.settled(self.members, [2, 2])
+            (found,) = self.admin.describe_consumer_groups([self.name]).values()
+            return (found.result().type, found.result().state.name) == (kind, "STABLE")
+
+        until(is_settled)
+        self.client.settled(self.members, [2, 2])
+        assert not self.faults, self.faults
+        for member in self.members:
+            offsets = [TopicPartition(self.topic, one.partition, 0) for one in member.assignment()]
+            assert not any(one.error for one in member.commit(offsets=offsets, asynchronous=False))
+
+
+def rolling_restart(node: Node, assignor: str, identity: Callable[[int], dict[str, str]] = lambda _: {}) -> None:
+    classic = {"partition_assignment_strategy": assignor, "heartbeat_interval_ms": 200}
+    group = Group(node)
+    for number in range(2):
+        group.join(**classic, **identity(number))
+    group.settle(ConsumerGroupType.CLASSIC)
+    for number, settings in enumerate([CONSUMER, CONSUMER, classic, classic]):
+        group.members.pop(0).close()
+        group.join(**settings, **identity(number % 2))
+        group.settle(ConsumerGroupType.CLASSIC if number == 3 else ConsumerGroupType.CONSUMER)
+    for member in group.members:
         member.close()
 
 
-class Log:
-    """Counts librdkafka's attempts to join, which it repeats without telling the application."""
+@check
+def eager_members_share_partitions_during_a_rolling_restart(node: Node) -> None:
+    rolling_restart(node, "range")
 
-    attempts = 0
 
-    def log(self, _level: int, form: str, *values: object) -> None:
-        self.attempts += any(text in form % values for text in ("ConsumerGroupHeartbeat of", "JoinGroup response"))
+@check
+def cooperative_members_share_partitions_during_a_rolling_restart(node: Node) -> None:
+    rolling_restart(node, "cooperative-sticky")
+
+
+@check
+def static_members_keep_their_place_during_a_rolling_restart(node: Node) -> None:
+    rolling_restart(node, "range", lambda number: {"group_instance_id": f"pod-{number}"})
 
 
 @check
 def java_changes_its_group_protocol_in_a_rolling_restart(node: Node) -> None:
-    topic, group = node.create_stream(shards=4), fresh("group")
-    settings = [{"strategy": "consumer"} if protocol == "consumer" else {} for protocol in PROTOCOLS]
+    topic, group = node.create_stream(shards=6), fresh("group")
     with contextlib.closing(java.Client(node)) as client:
-        old = [client.join(topic, group) for _ in range(2)]
-        remote.settled(old, [2, 2])
-        for after in settings:
-            new = []
-            for wanted in ([4, 0], [2, 2]):
-                new.append(client.join(topic, group, **after))
-                old.pop().leave()
-                remote.settled(old + new, wanted)
-            old = new
+        members = [client.join(topic, group, strategy="cooperative") for _ in range(2)]
+        remote.settled(members, [3, 3])
+        for strategy in ("consumer", "consumer", "eager", "eager"):
+            members.append(client.join(topic, group, strategy=strategy))
+            remote.settled(members, [2, 2, 2])
+            members.pop(0).leave()
+            remote.settled(members, [3, 3])
+
+
+@check
+def other_classic_clients_read_beside_a_member_of_the_consumer_protocol(node: Node) -> None:
+    for module in (franz, sarama, kafkajs):
+        with contextlib.closing(module.Client(node)) as client:
+            share(Group(node), client)
+
+
+def share(group: Group, client: remote.Remote) -> None:
+    classic = client.join(group.topic, group.name)
+    remote.settled([classic], [4])
+    group.join(**CONSUMER)
+    group.client.settled(group.members, [2])
+    until(lambda: set(classic.partitions()) == {0, 1, 2, 3} - group.owned)
+    partition = classic.partitions()[0]
+    client.produce(group.topic, [{"value": "v", "partition": partition}])
+    until(classic.taken)
+    group.members.pop().close()
+    remote.settled([classic], [4])
+    classic.leave()
 
 
 if __name__ == "__main__":

@@ -286,6 +286,7 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
         TimeMs(now),
         &group_id(),
         ClassicInput::Join { ticket, join },
+        &|_| None,
         &mut effects,
     );
     let mut generation = 0;

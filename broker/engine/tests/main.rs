@@ -8,6 +8,7 @@ mod consumer_restart;
 mod groups;
 mod kafka_groups;
 mod membership;
+mod mixed_groups;
 #[cfg(test)]
 mod model;
 mod producer_snapshot;

@@ -4,12 +4,14 @@
 //! revision u64, is_stable u8, protocol name?, leader name?,
 //! members u32 times: id text, instance name?, client text, host text, session_ms u64, rebalance_ms u64,
 //!                    protocols u32 times: name text, metadata bytes;  assignment bytes
+//! a classic member of a KIP-848 group: session_ms u64, protocols and assignment as above
 //! name?: u8 (0 absent), then text     bytes: length u32, content
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::change::{BadChange, text};
+use super::consumer::ClassicSession;
 use super::member_record::{BAD, number, put_count, put_text};
 use crate::membership::{ClassicSnapshot, Client, MemberId, MemberSnapshot, Protocol, Who};
 
@@ -42,6 +44,20 @@ pub(super) fn read(from: &mut &[u8]) -> Result<ClassicSnapshot, BadChange> {
     })
 }
 
+pub(super) fn write_session(to: &mut BytesMut, session: &ClassicSession) {
+    to.put_u64(session.timeout_ms);
+    put_protocols(to, &session.protocols);
+    put_bytes(to, &session.assignment);
+}
+
+pub(super) fn read_session(from: &mut &[u8]) -> Result<ClassicSession, BadChange> {
+    Ok(ClassicSession {
+        timeout_ms: from.try_get_u64().map_err(|_| BAD)?,
+        protocols: list(from, protocol)?,
+        assignment: bytes(from)?,
+    })
+}
+
 fn put_member(to: &mut BytesMut, member: &MemberSnapshot) {
     put_text(to, member.who.member.as_str());
     put_name(to, member.who.instance.as_ref());
@@ -49,11 +65,7 @@ fn put_member(to: &mut BytesMut, member: &MemberSnapshot) {
     put_text(to, &member.client.host);
     to.put_u64(member.session_ms);
     to.put_u64(member.rebalance_ms);
-    put_count(to, member.protocols.len());
-    for protocol in &member.protocols {
-        put_text(to, protocol.name.as_str());
-        put_bytes(to, &protocol.metadata);
-    }
+    put_protocols(to, &member.protocols);
     put_bytes(to, &member.assignment);
 }
 
@@ -69,13 +81,23 @@ fn member(from: &mut &[u8]) -> Result<MemberSnapshot, BadChange> {
         },
         session_ms: from.try_get_u64().map_err(|_| BAD)?,
         rebalance_ms: from.try_get_u64().map_err(|_| BAD)?,
-        protocols: list(from, |from| {
-            Ok(Protocol {
-                name: text(from)?.into(),
-                metadata: bytes(from)?,
-            })
-        })?,
+        protocols: list(from, protocol)?,
         assignment: bytes(from)?,
+    })
+}
+
+fn put_protocols(to: &mut BytesMut, protocols: &[Protocol]) {
+    put_count(to, protocols.len());
+    for protocol in protocols {
+        put_text(to, protocol.name.as_str());
+        put_bytes(to, &protocol.metadata);
+    }
+}
+
+fn protocol(from: &mut &[u8]) -> Result<Protocol, BadChange> {
+    Ok(Protocol {
+        name: text(from)?.into(),
+        metadata: bytes(from)?,
     })
 }
 

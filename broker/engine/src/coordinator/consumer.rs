@@ -9,6 +9,7 @@
 //! has, so the group must not have forgotten that it does. Whoever runs this takes what was [`Consumer::touched`] into the log
 //! before a member hears of it.
 
+mod classic;
 mod member;
 mod native;
 mod types;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use felix_model::TimeMs;
 
+pub use self::classic::ClassicSession;
 use self::member::Member;
 pub use self::member::MemberRecord;
 pub use self::native::{NativeAssignment, NativeCall, NativeRequest, NativeSession, Origin};
@@ -190,6 +192,10 @@ impl Consumer {
             .members
             .get(&who.member)
             .ok_or(MembershipRefused::UnknownMember)?;
+        if member.kept.classic.is_some() && epoch != i64::from(member.kept.epoch) {
+            let (current, named) = (member.kept.epoch, u32::try_from(epoch).unwrap_or(u32::MAX));
+            return Err(MembershipRefused::IllegalGeneration { current, named }.into());
+        }
         let known = [member.kept.epoch, member.kept.epoch_before].map(i64::from);
         if known.contains(&epoch) {
             return Ok(());
@@ -209,13 +215,12 @@ impl Consumer {
             who,
             reads,
             rebalance_ms,
-            held,
             ..
         } = &beat;
         let (Some(reads), Some(rebalance_ms)) = (reads, *rebalance_ms) else {
             return Err(HeartbeatRefused::Incomplete);
         };
-        if held.as_ref().is_some_and(|held| !held.is_empty()) || who.member.is_empty() {
+        if !beat.is_complete_join() {
             return Err(HeartbeatRefused::Incomplete);
         }
         let reads = found(reads, find);
@@ -225,8 +230,10 @@ impl Consumer {
             .and_then(|instance| self.instances.get(instance))
             .cloned();
         let away = before.filter(|before| *before != who.member);
+        // A classic instance does not say that it stops.
+        let is_released = |it: &MemberRecord| it.is_away || it.classic.is_some();
         if let Some(before) = &away
-            && !self.members.get(before).is_some_and(|it| it.kept.is_away)
+            && !self.kept(before).is_some_and(is_released)
         {
             return Err(HeartbeatRefused::Unreleased);
         }
@@ -271,6 +278,7 @@ impl Consumer {
                     epoch_before: 0,
                     is_away: false,
                     native: None,
+                    classic: None,
                     // It holds nothing: what it had is free.
                     assigned: BTreeSet::new(),
                     revoking: BTreeSet::new(),
@@ -304,6 +312,7 @@ impl Consumer {
         let member = self
             .members
             .get_mut(&beat.who.member)
+            .filter(|member| member.kept.classic.is_none())
             .ok_or(MembershipRefused::UnknownMember)?;
         member.hear_epoch(beat.epoch, beat.held.as_ref())?;
         member.expires = now.plus(session_ms);

@@ -10,6 +10,7 @@ use super::consumer::{
     Beat, Consumer, HeartbeatRefused, MemberAssignment, NativeAssignment, NativeCall,
     NativeRequest, Topic, TopicName,
 };
+use super::consumer_protocol::{CONSUMERS, FindTopic};
 use super::group::{Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Version};
 use super::offsets::{NotCommitted, OffsetCommit, Position};
 use crate::input::Ticket;
@@ -184,12 +185,13 @@ impl Coordinator {
         }
     }
 
-    /// A call of a member of a group whose members share out. A join makes a group that is not there.
+    /// Handles a call of the classic protocol. A join creates the group. `find` is used only in a KIP-848 group.
     pub fn classic(
         &mut self,
         now: TimeMs,
         id: &GroupId,
         input: ClassicInput,
+        find: FindTopic<'_>,
         effects: &mut Vec<GroupEffect>,
     ) {
         let ticket = ticket(&input);
@@ -218,8 +220,14 @@ impl Coordinator {
         {
             known.members = Members::after(&options, Kind::Classic, consumer.epoch());
         }
-        let Members::Classic(classic) = &mut known.members else {
-            return refuse(MembershipRefused::InconsistentProtocol, effects);
+        let classic = match &mut known.members {
+            Members::Classic(classic) => classic,
+            Members::Consumer(consumer) => {
+                let told = Told::caller(&input);
+                let answer = consumer.classic(now, options.classic, input, find);
+                effects.extend(ticket.map(|ticket| GroupEffect::Answer { ticket, answer }));
+                return self.follow(now, id, &told, effects);
+            }
         };
         let mut answers = Vec::new();
         classic.handle(now, input, &mut answers);
@@ -229,6 +237,34 @@ impl Coordinator {
         }
         let told = Told::of(effects);
         self.follow(now, id, &told, effects);
+    }
+
+    /// Converts a classic group of consumers to KIP-848 if `beat` is a join. Call it before [`Self::beat`].
+    pub fn upgrade(
+        &mut self,
+        now: TimeMs,
+        id: &GroupId,
+        beat: &Beat,
+        find: FindTopic<'_>,
+        effects: &mut Vec<GroupEffect>,
+    ) {
+        if beat.epoch == 0
+            && beat.is_complete_join()
+            && let Some(known) = self.groups.get_mut(id)
+            && let Members::Classic(classic) = &mut known.members
+            && let Some(consumer) =
+                Consumer::from_classic(self.options.consumer, now, classic, find)
+        {
+            // Joins and syncs that wait for the others are sent again.
+            let mut waiting = Vec::new();
+            classic.close(&mut waiting);
+            effects.extend(waiting.into_iter().map(|effect| GroupEffect::Answer {
+                ticket: effect.ticket,
+                answer: Err(MembershipRefused::RebalanceInProgress),
+            }));
+            known.members = Members::Consumer(consumer);
+            self.follow(now, id, &Told::Nobody, effects);
+        }
     }
 
     /// A member of a group in which the broker shares out is heard. One that joins makes a group that is not there.
@@ -305,7 +341,7 @@ impl Coordinator {
             && classic.is_empty()
         {
             known.members = Members::after(&options, Kind::Consumer, classic.generation());
-            known.protocol_type = "consumer".to_owned();
+            known.protocol_type = CONSUMERS.to_owned();
         }
         Ok(match &mut known.members {
             Members::Consumer(consumer) => Some(consumer),
@@ -348,6 +384,7 @@ impl Coordinator {
         let Some(known) = self.groups.get_mut(id) else {
             return;
         };
+        known.downgrade(now, self.options.classic);
         if let Some(before) = known.deadline.take() {
             self.deadlines.remove(&(before, id.clone()));
         }
@@ -513,6 +550,18 @@ enum Told {
 }
 
 impl Told {
+    /// The classic member of a KIP-848 group that makes a call.
+    fn caller(input: &ClassicInput) -> Self {
+        match input {
+            ClassicInput::Join { join, .. } => Self::Member(join.member().clone()),
+            ClassicInput::Sync { sync, .. } => Self::Member(sync.who.member.clone()),
+            ClassicInput::Beat { .. }
+            | ClassicInput::Leave { .. }
+            | ClassicInput::Tick
+            | ClassicInput::Close => Self::Nobody,
+        }
+    }
+
     fn of(effects: &[GroupEffect]) -> Self {
         let mut effects = effects.iter();
         match effects.any(|effect| {

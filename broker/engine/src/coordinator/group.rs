@@ -7,6 +7,7 @@ use felix_model::TimeMs;
 use super::assign::Partition;
 use super::change::{Change, GroupRecord};
 use super::consumer::{Consumer, ConsumerOptions, ConsumerState, MemberRecord};
+use super::consumer_protocol::CONSUMERS;
 use super::offsets::Position;
 use crate::input::Ticket;
 use crate::membership::{
@@ -200,6 +201,20 @@ impl Group {
         }
     }
 
+    /// Makes the group classic again once only members of that protocol are left.
+    pub(super) fn downgrade(&mut self, now: TimeMs, options: ClassicOptions) {
+        if let Members::Consumer(consumer) = &mut self.members
+            && let Some(saved) = consumer.to_classic()
+        {
+            self.unsure.extend(consumer.touched());
+            self.unsure
+                .extend(saved.members.iter().map(|it| it.who.member.clone()));
+            let mut classic = ClassicGroup::restore(options, consumer.epoch(), CONSUMERS, saved);
+            classic.resume(now);
+            self.members = Members::Classic(classic);
+        }
+    }
+
     fn as_classic(&self) -> Option<&ClassicGroup> {
         match &self.members {
             Members::Classic(classic) => Some(classic),
@@ -214,9 +229,14 @@ impl Group {
         told: Option<&MemberId>,
     ) -> Vec<(MemberId, Option<MemberRecord>)> {
         let Members::Consumer(consumer) = &mut self.members else {
-            return Vec::new();
+            // A classic group's members are in its own record.
+            return self.unsure.iter().map(|id| (id.clone(), None)).collect();
         };
         let mut ids = consumer.touched();
+        // The record that ends a classic group in the log must bring all of its members.
+        if self.durable.is_some_and(|it| it.kind == Kind::Classic) {
+            ids.extend(self.unsure.iter().cloned());
+        }
         self.unsure.extend(ids.iter().cloned());
         ids.extend(told.filter(|id| self.unsure.contains(id)).cloned());
         let kept = ids.into_iter().map(|id| {

@@ -1,12 +1,13 @@
 //! Encodes the record of one member of a KIP-848 or native group.
 //!
 //! ```text
-//! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range, 32 native), instance text, rack text,
+//! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range, 32 native, 64 classic), instance text, rack text,
 //! rebalance_ms u64, client text, host text, epoch u32, epoch_before u32,
 //! reads u32 times: namespace text, stream text, is_known u8, number u64 and width u32 if so,
 //! then what it may hold, what it has to give back and what it is to hold, each:
 //! streams u32 times: number u64, shards u32 times: shard u32
 //! then for a native member: session timeout ms u64, epoch of its join u32
+//! then for a member of the classic protocol: what `classic_record.rs` says
 //! text: length u16, UTF-8
 //! ```
 //!
@@ -18,6 +19,7 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::assign::{Assignor, Partition};
 use super::change::{BadChange, text};
+use super::classic_record;
 use super::consumer::{MemberRecord, NativeSession, Topic, TopicName};
 
 const INSTANCE: u8 = 1;
@@ -26,6 +28,7 @@ const ASSIGNOR: u8 = 4;
 const AWAY: u8 = 8;
 const RANGE: u8 = 16;
 const NATIVE: u8 = 32;
+const CLASSIC: u8 = 64;
 
 pub(super) const BAD: BadChange = BadChange { what: "a member" };
 
@@ -37,6 +40,7 @@ pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
             | flag(kept.assignor.is_some(), ASSIGNOR)
             | flag(kept.is_away, AWAY)
             | flag(kept.native.is_some(), NATIVE)
+            | flag(kept.classic.is_some(), CLASSIC)
             | flag(kept.assignor == Some(Assignor::Range), RANGE),
     );
     let instance = kept.instance.as_ref().map(|it| it.as_str());
@@ -64,6 +68,9 @@ pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
     if let Some(native) = kept.native {
         to.put_u64(native.timeout_ms);
         to.put_u32(native.joined);
+    }
+    if let Some(classic) = &kept.classic {
+        classic_record::write_session(to, classic);
     }
 }
 
@@ -98,6 +105,9 @@ pub(super) fn read(from: &mut &[u8]) -> Result<MemberRecord, BadChange> {
             }),
             false => None,
         },
+        classic: has(CLASSIC)
+            .then(|| classic_record::read_session(from).map(Box::new))
+            .transpose()?,
     })
 }
 
@@ -170,8 +180,9 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    use super::super::{Change, GroupId};
+    use super::super::{Change, ClassicSession, GroupId};
     use super::*;
+    use crate::membership::Protocol;
 
     fn some_partitions() -> impl Strategy<Value = BTreeSet<Partition>> {
         let partition = (0..3_u64, any::<u32>());
@@ -215,6 +226,16 @@ mod tests {
             native: numbers.3.then_some(NativeSession {
                 timeout_ms: numbers.0,
                 joined: numbers.2,
+            }),
+            classic: (numbers.1 % 2 == 0).then(|| {
+                Box::new(ClassicSession {
+                    timeout_ms: numbers.0,
+                    protocols: vec![Protocol {
+                        name: "range".into(),
+                        metadata: "topics".into(),
+                    }],
+                    assignment: "partitions".into(),
+                })
             }),
         })
     }

@@ -10,6 +10,7 @@ mod assign;
 mod change;
 mod classic_record;
 mod consumer;
+mod consumer_protocol;
 mod core;
 mod group;
 mod member_record;
@@ -19,10 +20,11 @@ mod replay;
 pub use self::assign::{Assignor, Partition, Wish, share_out};
 pub use self::change::{BadChange, Change, GroupRecord};
 pub use self::consumer::{
-    Beat, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused,
-    MemberAssignment, MemberRecord, NativeAssignment, NativeCall, NativeRequest, NativeSession,
-    Origin, Topic, TopicName,
+    Beat, ClassicSession, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState,
+    HeartbeatRefused, MemberAssignment, MemberRecord, NativeAssignment, NativeCall, NativeRequest,
+    NativeSession, Origin, Topic, TopicName,
 };
+pub use self::consumer_protocol::FindTopic;
 pub use self::core::Coordinator;
 pub use self::group::{
     GroupAnswer, GroupEffect, GroupId, GroupOptions, GroupState, GroupView, Kind,

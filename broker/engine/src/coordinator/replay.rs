@@ -79,7 +79,7 @@ impl Replay {
                 saved,
             ));
         } else {
-            // It begins anew, or is of another kind from here on: whoever was in it had left.
+            // It begins anew, or is of another kind from here on: its members had left, or their records follow.
             *members = Members::after(&options, kept.kind, kept.generation);
         }
     }

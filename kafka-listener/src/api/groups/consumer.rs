@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use super::super::once::once;
 use super::super::{Ctx, Head, metadata, text, utf8};
-use super::{call, call_each, migration, millis, narrow, said, told};
+use super::{call, call_each, millis, narrow, said, told};
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
     COORDINATOR_NOT_AVAILABLE, GROUP_ID_NOT_FOUND, INVALID_REGULAR_EXPRESSION, INVALID_REQUEST,
@@ -31,8 +31,6 @@ use crate::wire::codes::{
 
 /// What is said of subscriptions by pattern.
 const NO_PATTERNS: &str = "subscribe by name: patterns are resolved by classic groups only";
-
-const STANDING_BY: &str = "waiting for the members that use the classic protocol to leave";
 
 pub(in super::super) async fn heartbeat(
     ctx: Arc<Ctx>,
@@ -58,15 +56,9 @@ pub(in super::super) async fn heartbeat(
     };
     let group = ask.group.clone();
     match call(&ctx, &group, ask, Duration::ZERO).await {
-        // The group has classic members.
+        // The group became classic after this member's session ended.
         Ok(held) if held.error == GROUP_ID_NOT_FOUND && request.member_epoch != 0 => {
             refused(UNKNOWN_MEMBER_ID, None)
-        }
-        Ok(held)
-            if held.error == GROUP_ID_NOT_FOUND
-                && !migration::has_other_members(&ctx, &group).await =>
-        {
-            refused(migration::stand_by().await, Some(STANDING_BY))
         }
         Ok(held) => answer(&ctx, &request, &held).await,
         Err(error) => refused(error, None),
@@ -309,7 +301,7 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
         .with_assignment(shown_share(topics, &member.assigned))
         .with_target_assignment(shown_share(topics, &member.target));
     if head.version >= 1 {
-        // Not one that came over from a classic group.
+        // The broker does not say which members use the classic protocol.
         shown.member_type = 1;
     }
     shown

@@ -17,7 +17,7 @@ use crate::wire::read::{Malformed, Reader};
 const NOT_FOUND_FROM: i16 = 6;
 
 /// The groups of this kind share out among themselves what they read.
-pub(super) const CONSUMERS: &str = "consumer";
+const CONSUMERS: &str = "consumer";
 
 pub(in super::super) async fn answer(
     ctx: Arc<Ctx>,

@@ -8,7 +8,6 @@ use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
 use super::super::{Ctx, Head};
 use super::{call, told};
-use crate::wire::codes::{INCONSISTENT_GROUP_PROTOCOL, UNKNOWN_MEMBER_ID};
 
 pub(in super::super) async fn answer(
     ctx: Arc<Ctx>,
@@ -22,10 +21,6 @@ pub(in super::super) async fn answer(
         instance: request.group_instance_id.as_ref().map(told),
     };
     let heard = call(&ctx, &ask.group.clone(), ask, Duration::ZERO).await;
-    let error = match heard.map_or_else(|error| error, |heard| heard.error) {
-        // The group changed its protocol after this member's session ended.
-        INCONSISTENT_GROUP_PROTOCOL => UNKNOWN_MEMBER_ID,
-        error => error,
-    };
+    let error = heard.map_or_else(|error| error, |heard| heard.error);
     HeartbeatResponse::default().with_error_code(error)
 }

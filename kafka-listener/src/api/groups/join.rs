@@ -10,9 +10,8 @@ use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::{Ctx, Head, text, utf8};
-use super::describe::CONSUMERS;
-use super::{call, migration, millis, narrow, said, told};
-use crate::wire::codes::{INCONSISTENT_GROUP_PROTOCOL, INVALID_REQUEST};
+use super::{call, millis, narrow, said, told};
+use crate::wire::codes::INVALID_REQUEST;
 
 /// Longer than this no member waits for the others, whatever it says.
 const REBALANCE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -50,17 +49,7 @@ pub(in super::super) async fn answer(
     };
     let wait = Duration::from_millis(rebalance.max(session).into()).min(REBALANCE_MAX);
     let group = ask.group.clone();
-    let mut joined = call(&ctx, &group, ask.clone(), wait).await;
-    let inconsistent = |joined: &KafkaJoined| joined.error == INCONSISTENT_GROUP_PROTOCOL;
-    if joined.as_ref().is_ok_and(inconsistent) && request.protocol_type.as_str() == CONSUMERS {
-        joined = if migration::uses_consumer_protocol(&ctx, &group).await {
-            Err(migration::stand_by().await)
-        } else {
-            // The group may have changed its protocol since it refused.
-            call(&ctx, &group, ask, wait).await
-        };
-    }
-    match joined {
+    match call(&ctx, &group, ask, wait).await {
         Ok(joined) if joined.error != 0 => {
             let mut response = refused(&head, &request, joined.error);
             if !joined.member.as_str().is_empty() {

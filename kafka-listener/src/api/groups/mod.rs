@@ -10,7 +10,6 @@ mod heartbeat;
 mod join;
 mod leave;
 mod list;
-mod migration;
 mod sync;
 
 pub(super) use self::commit::answer as offset_commit;

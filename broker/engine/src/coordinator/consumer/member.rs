@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::TimeMs;
 
 use super::super::assign::{Assignor, Partition, Wish};
+use super::classic::ClassicSession;
 use super::native::{NativeSession, Origin};
 use super::types::{ConsumerMemberView, HeartbeatRefused, Topic, TopicName};
 use crate::membership::{MemberId, Who};
@@ -40,6 +41,8 @@ pub struct MemberRecord {
     pub target: BTreeSet<Partition>,
     /// Set for a member of a native group.
     pub native: Option<NativeSession>,
+    /// Set for a member that uses the classic protocol.
+    pub classic: Option<Box<ClassicSession>>,
 }
 
 #[derive(Debug)]
@@ -71,11 +74,9 @@ impl Member {
     }
 
     pub(super) fn resume(&mut self, now: TimeMs, session_ms: u64) {
-        self.expires = now.plus(
-            self.kept
-                .native
-                .map_or(session_ms, |native| native.timeout_ms),
-        );
+        let native = self.kept.native.map(|it| it.timeout_ms);
+        let classic = self.kept.classic.as_ref().map(|it| it.timeout_ms);
+        self.expires = now.plus(native.or(classic).unwrap_or(session_ms));
         if !self.kept.revoking.is_empty() {
             self.revoke_until = Some(now.plus(self.kept.rebalance_ms.max(1)));
         }

@@ -57,6 +57,16 @@ pub struct Beat {
     pub host: String,
 }
 
+impl Beat {
+    /// Whether it has all that a join needs, and holds nothing.
+    pub(in crate::coordinator) fn is_complete_join(&self) -> bool {
+        self.reads.is_some()
+            && self.rebalance_ms.is_some()
+            && self.held.as_ref().is_none_or(BTreeSet::is_empty)
+            && !self.who.member.is_empty()
+    }
+}
+
 /// What a member is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberAssignment {
@@ -84,8 +94,10 @@ pub enum HeartbeatRefused {
     /// A member that joins says what it reads, and holds nothing.
     #[error("a member that joins says what it reads and how long it needs, and holds nothing")]
     Incomplete,
-    /// The group's members share out among themselves.
-    #[error("the group is of another kind")]
+    /// The group is classic, and its members need more than partitions from an assignment.
+    #[error(
+        "the group's members are not consumers or use a custom assignor; use another group or stop them first"
+    )]
     OtherKind,
 }
 

@@ -40,15 +40,7 @@ impl ClassicGroup {
         if self.state == ClassicState::Dead {
             return Err(MembershipRefused::NotCoordinator);
         }
-        let (min, max) = (self.options.session_ms_min, self.options.session_ms_max);
-        if !(min..=max).contains(&join.session_ms) {
-            return Err(MembershipRefused::InvalidSession {
-                asked: join.session_ms,
-                min,
-                max,
-            });
-        }
-        Ok(())
+        self.options.check_session(join.session_ms)
     }
 
     /// Whether the member and all others have a protocol in common.

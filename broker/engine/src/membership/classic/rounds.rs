@@ -218,7 +218,7 @@ impl ClassicGroup {
         self.gathering = None;
     }
 
-    pub(super) fn close(&mut self, effects: &mut Vec<ClassicEffect>) {
+    pub(crate) fn close(&mut self, effects: &mut Vec<ClassicEffect>) {
         for member in std::mem::take(&mut self.members).into_values() {
             for ticket in [member.joining, member.syncing].into_iter().flatten() {
                 answer(ticket, Err(MembershipRefused::NotCoordinator), effects);

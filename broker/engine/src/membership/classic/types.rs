@@ -19,6 +19,16 @@ pub struct ClassicOptions {
     pub initial_delay_ms: u64,
 }
 
+impl ClassicOptions {
+    pub(crate) fn check_session(&self, asked: u64) -> Result<(), MembershipRefused> {
+        let (min, max) = (self.session_ms_min, self.session_ms_max);
+        if (min..=max).contains(&asked) {
+            return Ok(());
+        }
+        Err(MembershipRefused::InvalidSession { asked, min, max })
+    }
+}
+
 /// Where a group stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClassicState {
@@ -80,6 +90,17 @@ pub struct ClassicJoin {
     pub protocol_type: MemberId,
     /// What it speaks, the one it likes best first.
     pub protocols: Vec<Protocol>,
+}
+
+impl ClassicJoin {
+    /// The id that the member has once it has joined.
+    pub(crate) fn member(&self) -> &MemberId {
+        if self.who.member.is_empty() {
+            &self.fresh
+        } else {
+            &self.who.member
+        }
+    }
 }
 
 /// Somebody asks for its assignment; the leader brings everybody's.

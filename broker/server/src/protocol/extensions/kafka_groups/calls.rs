@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_engine::coordinator::{Assignor, Beat, GroupId, Partition, Topic, TopicName};
+use felix_engine::coordinator::{Assignor, Beat, GroupId, Partition, TopicName};
 use felix_engine::membership::{
     ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
 };
@@ -12,8 +12,9 @@ use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawErr
 use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
 
 use super::answers::{Parked, held, not_held, refuse_join};
+use super::topics::Topics;
 use super::{describe, offsets};
-use crate::logs::coordinator::{CoordinatorShard, OPTIONS, number};
+use crate::logs::coordinator::{CoordinatorShard, OPTIONS};
 use crate::protocol::extensions::calls::{Caller, Turn};
 use crate::protocol::extensions::raw::{failure, own_tenant};
 use crate::protocol::stream::StreamState;
@@ -195,9 +196,15 @@ async fn classic(
         Ok(found) => found,
         Err(failure) => return Err((caller, failure)),
     };
+    let topics = Topics::of(state);
+    let find = |topic: &str| {
+        topics
+            .named(topic)
+            .filter(|(name, _)| topics.readable(name).is_some())
+    };
     group_shard.park(
         |now, core, ticket, effects| {
-            core.classic(now, &group_id, input(ticket), effects);
+            core.classic(now, &group_id, input(ticket), &find, effects);
         },
         move |answer| caller.answer(Ok(parked.answer(answer))),
     );
@@ -344,26 +351,13 @@ async fn heartbeat(
         client: cut(&ask.client),
         host: cut(&ask.host),
     };
-    // Of what the caller may not read, nothing is given out.
-    let catalogue = state.conn.shared.names.catalogue();
-    let principal = Arc::clone(&state.principal);
-    let tenant = group_id.tenant.clone();
-    let find = move |name: &TopicName| {
-        let record = catalogue.stream(&tenant, &name.namespace, &name.stream)?;
-        let resource = Resource::Stream {
-            tenant: &tenant,
-            namespace: &name.namespace,
-            stream: &name.stream,
-        };
-        principal
-            .allows(Action::StreamSubscribe, &resource)
-            .then_some(Topic {
-                number: number(record),
-                width: record.shards,
-            })
-    };
+    let topics = Topics::of(state);
     group_shard.decide(
-        |now, core, effects| core.beat(now, &group_id, beat, &find, effects),
+        |now, core, effects| {
+            // Other members keep their partitions, whatever the caller may read.
+            core.upgrade(now, &group_id, &beat, &|topic| topics.named(topic), effects);
+            core.beat(now, &group_id, beat, &|name| topics.readable(name), effects)
+        },
         move |answer, committed| {
             let answer = if committed {
                 answer

@@ -4,5 +4,6 @@ mod answers;
 mod calls;
 mod describe;
 mod offsets;
+mod topics;
 
 pub(crate) use self::calls::calls;
