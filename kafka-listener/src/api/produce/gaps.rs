@@ -1,10 +1,13 @@
-//! Hides the sequence gaps that a failover causes from idempotent producers.
+//! Keeps a producer's batches free of gaps while a partition changes its leader.
+//!
+//! A batch that the old leader redirects takes the longer way, so the batches behind it wait for its answer.
 //!
 //! During a failover a batch can fail with an unknown outcome and still be appended, while the batch behind it reaches the
 //! new leader first and is out of order. librdkafka takes that as proof that the earlier batch was not appended. It sends it
 //! again under a new epoch, which stores it twice. A retriable error makes it send both again under their old sequences.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::{RwLock, RwLockReadGuard};
@@ -25,13 +28,18 @@ pub(super) type PartitionId = (u64, i32);
 pub(crate) struct Gaps {
     /// Each request holds a read lock until its failures are recorded.
     in_flight: RwLock<()>,
+    /// The revision of the catalogue that routed the requests in flight.
+    routed_by: AtomicU64,
     /// How many more out-of-order refusals an earlier failure explains.
     explained: Mutex<HashMap<PartitionId, u8>>,
 }
 
 impl Gaps {
-    /// Registers a request. Call it in the order of the requests.
-    pub(super) async fn begin(&self) -> RwLockReadGuard<'_, ()> {
+    /// Registers a request, once those that another revision routed are answered. Call it in the order of the requests.
+    pub(super) async fn begin(&self, revision: u64) -> RwLockReadGuard<'_, ()> {
+        if self.routed_by.swap(revision, Ordering::Relaxed) != revision {
+            drop(self.in_flight.write().await);
+        }
         self.in_flight.read().await
     }
 
@@ -76,10 +84,12 @@ impl Gaps {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     async fn answer(gaps: &Gaps, partition: i32, mut error: i16) -> i16 {
-        let request = gaps.begin().await;
+        let request = gaps.begin(1).await;
         gaps.end(request, vec![((1, partition), &mut error)]).await;
         error
     }
@@ -87,12 +97,22 @@ mod tests {
     #[tokio::test]
     async fn a_gap_is_retriable_when_the_batch_before_it_fails_even_later() {
         let gaps = Gaps::default();
-        let (earlier, mut timed_out) = (gaps.begin().await, REQUEST_TIMED_OUT);
+        let (earlier, mut timed_out) = (gaps.begin(1).await, REQUEST_TIMED_OUT);
         let (error, ()) = tokio::join!(
             answer(&gaps, 0, OUT_OF_ORDER_SEQUENCE_NUMBER),
             gaps.end(earlier, vec![((1, 0), &mut timed_out)]),
         );
         assert_eq!(error, NOT_LEADER_OR_FOLLOWER);
+    }
+
+    #[tokio::test]
+    async fn a_request_with_newer_routes_does_not_overtake_those_in_flight() {
+        let gaps = Gaps::default();
+        let earlier = (gaps.begin(1).await, gaps.begin(1).await);
+        let mut later = std::pin::pin!(gaps.begin(2));
+        assert!(later.as_mut().now_or_never().is_none());
+        drop(earlier);
+        assert!(later.now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_leng
 use crate::api::settings::batch_bytes_max;
 use crate::conn::Work;
 use crate::limits::{BATCH_BYTES_MAX, THROTTLE_MAX};
-use crate::routes::Target;
+use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
@@ -79,8 +79,10 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         let longest = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
         let deadline = Instant::now() + longest.clamp(TIMEOUTS.0, TIMEOUTS.1);
         let turn = ctx.turn.lock().await;
-        let in_flight = ctx.gaps.begin().await;
-        let (partitions, sent) = send(&ctx, &head, &request, deadline).await;
+        let topics = topics(&ctx, &request).await;
+        let routes = ctx.routes();
+        let in_flight = ctx.gaps.begin(routes.catalogue.revision().0).await;
+        let (partitions, sent) = send(&ctx, &head, &request, &topics, routes, deadline).await;
         drop(turn);
         let mut done = Vec::with_capacity(sent.len());
         for sent in sent {
@@ -123,19 +125,20 @@ async fn send(
     ctx: &Ctx,
     head: &Head,
     request: &Request,
+    topics: &Topics,
+    routes: Routes<'_>,
     deadline: Instant,
 ) -> (Vec<Option<PartitionId>>, Vec<Sent>) {
     let early = request.acks == 0;
-    let topics = topics(ctx, request).await;
     let mut all = Vec::new();
     for asked in &request.topics {
-        let topic = look(ctx, &topics, asked);
+        let topic = look(ctx, topics, asked);
         for partition in &asked.partitions {
             let sent = match topic
                 .clone()
                 .and_then(|topic| check(head, request, &topic, partition).map(|()| topic))
             {
-                Ok(topic) => put_underway(ctx, &topic, partition, early, deadline).await,
+                Ok(topic) => put_underway(ctx, &routes, &topic, partition, early, deadline).await,
                 Err(error) => Sent::Done(Done::refused(error)),
             };
             let topic = topic.as_ref().ok();
@@ -246,6 +249,7 @@ impl BatchHead {
 
 async fn put_underway(
     ctx: &Ctx,
+    routes: &Routes<'_>,
     topic: &Topic,
     partition: &Partition,
     early: bool,
@@ -257,7 +261,7 @@ async fn put_underway(
         early,
         batch: partition.records.clone().unwrap_or_default(),
     };
-    let leader = ctx.routes().leader(topic, append.shard);
+    let leader = routes.leader(topic, append.shard);
     let sending = async {
         let stream = ctx.stream(topic, leader).await?;
         stream.send_append(append).await
