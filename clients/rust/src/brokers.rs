@@ -99,6 +99,10 @@ impl Brokers {
             if let Some(link) = state.entry.get(&slot).filter(|link| link.is_alive()) {
                 return Ok(Arc::clone(link));
             }
+            // A broker that is cut off from its cluster sends clients away, but would take them back.
+            if let Some(lost) = state.entry.remove(&slot) {
+                state.candidates.put_last(&lost.broker);
+            }
             let seek = || Flight::launch(Arc::clone(self).seek(slot));
             state.seeking.entry(slot).or_insert_with(seek).clone()
         };
