@@ -94,6 +94,7 @@ fn every_read_command_has_its_reviewed_json() {
         "cache ls-keys config --values",
         "cache watch config --key k --retained --count 1",
         "counter get config hits",
+        "counter ls config",
         "group ls orders",
         "group describe orders billing",
         "group dead-letters ls orders billing",
