@@ -162,7 +162,8 @@ async fn latency(load: Load) -> Result<serde_json::Value, Failed> {
         }
     }
     let micros = |quantile: f64| times.value_at_quantile(quantile) as f64 / 1000.0;
-    Ok(serde_json::json!({ "p50_us": micros(0.5), "p99_us": micros(0.99) }))
+    let rate = times.len() as f64 / load.time.as_secs_f64();
+    Ok(serde_json::json!({ "p50_us": micros(0.5), "p99_us": micros(0.99), "per_second": rate }))
 }
 
 async fn jetstream(load: Load) -> Result<serde_json::Value, Failed> {
