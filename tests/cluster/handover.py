@@ -17,11 +17,12 @@ import time
 import traceback
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import confluent_kafka as kafka
 import felix
-from brokers import PATIENCE_SECONDS, Cluster, until
+from brokers import CACHE_CALL_AT_EXIT, PATIENCE_SECONDS, Cluster, until
 
 
 class Clients:
@@ -33,7 +34,6 @@ class Clients:
         self.written: dict[str, list[str]] = {}
         self.waits: list[float] = []
         self.errors: list[str] = []
-        # The published client connects to leaders by itself, so a leader's exit can end a writer's last request.
         self.in_doubt: dict[str, str] = {}
         self.stopping = threading.Event()
         first = via(cluster, brokers[0])
@@ -69,7 +69,7 @@ class Clients:
                     write(value := f"{writer}/{len(values)}")
                     values.append(value)
             except Exception as error:
-                if "closed by peer: shutting down" in str(error):
+                if CACHE_CALL_AT_EXIT.search(str(error)):
                     self.in_doubt[writer] = value
                 else:
                     self.errors.append(f"{writer}: {error!r}")
@@ -119,22 +119,20 @@ class Clients:
         puts = self.written.pop("keys")
         until(lambda: set(also) - set(read(self.cluster, self.name)), "scheduled records")
         log = read(self.cluster, self.name)
-        assert sorted(self.certain(log)) == sorted(itertools.chain(also, *self.written.values()))
+        assert sorted(log) == sorted(itertools.chain(also, *self.written.values()))
         for writer, values in self.written.items():
-            assert [value for value in self.certain(log) if value.startswith(f"{writer}/")] == values, writer
+            assert [value for value in log if value.startswith(f"{writer}/")] == values, writer
         assert [self.subscription.next_event(timeout=PATIENCE_SECONDS).payload.decode() for _ in log] == log
         until(lambda: len(log) > len(self.output("sub")), "the subscriber")
         assert self.output("sub") == log
         until(lambda: len(set(log) - set(self.output("group"))), "the group")
         until(lambda: len(puts) > len(self.output("watch")), "the watch")
-        assert self.certain([line.split()[-1] for line in self.output("watch")]) == puts
+        watched = [line.split()[-1] for line in self.output("watch")]
+        assert [value for value in watched if value not in self.in_doubt.values()] == puts
         for process in self.processes:
             process.kill()
         waits = [round(wait * 1000) for wait in sorted(self.waits)]
         print(f"        {len(waits)} publishes: median {waits[len(waits) // 2]} ms, longest {waits[-5:]} ms")
-
-    def certain(self, values: list[str]) -> list[str]:
-        return [value for value in values if value not in self.in_doubt.values()]
 
     def output(self, reader: str) -> list[str]:
         return self.cluster.output(f"{self.name}-{reader}")
@@ -179,13 +177,17 @@ def metric(cluster: Cluster, broker: str, name: str) -> float:
 def moves_refuse_nothing(cluster: Cluster, name: str, copies: int) -> None:
     create(cluster, name, copies)
     clients, scheduled = Clients(cluster, name, list(cluster.nodes)), []
-    for number, to in zip(range(OPTIONS.moves), itertools.cycle(cluster.nodes), strict=False):
+    first = leader(cluster, name)
+    for number, to in zip(range(OPTIONS.moves), itertools.cycle([*others(cluster, first), first]), strict=False):
         scheduled.append(f"scheduled/{number}")
         cluster.run("pub", name, scheduled[-1], "--in", "1s")
         for shard in ([name], [name, "--cache"]):
             move(cluster, to, *shard)
         clients.go_on()
     clients.check(scheduled)
+    lines = [line for broker in cluster.nodes for line in (cluster.home / f"{broker}.log").read_text().splitlines()]
+    errors = [line for line in lines if "ERROR" in line or "panicked" in line]
+    assert not errors, errors
 
 
 def test_a_change_of_leader_refuses_no_request_and_skips_no_record(cluster):
@@ -198,12 +200,47 @@ def test_a_single_copy_moves_away_and_back_under_load_and_leaves_no_files(cluste
     until(lambda: sum(len(files(cluster, broker, "single")) for broker in cluster.nodes) > 1, "old copies to go")
 
 
+def test_a_subscription_that_begins_during_a_move_gets_the_next_record(cluster):
+    cluster.run("stream", "create", "arriving")
+    ready = cluster.ready
+    trust = {"server_name": ready["server_name"], "ca_file": ready["ca_file"]}
+    client = felix.Client(ready["brokers"], tenant_id=ready["tenant"], token=ready["token"], **trust)
+    scope, targets = (ready["tenant"], ready["namespace"], "arriving"), list(cluster.nodes) * OPTIONS.moves
+    with ThreadPoolExecutor() as pool:
+        moves = pool.submit(lambda: [move(cluster, to, "arriving") for to in targets])
+        for number in itertools.takewhile(lambda _: not moves.done(), itertools.count()):
+            with client.subscribe(*scope) as subscription:
+                client.publish(*scope, record := str(number).encode())
+                assert subscription.next_event(timeout=PATIENCE_SECONDS).payload == record
+        moves.result()
+
+
+def test_a_broker_that_lost_a_shard_with_a_write_in_flight_serves_it_after_a_move_back(cluster):
+    if not cluster.private_network:
+        return print("SKIPPED: cutting a broker off needs root")
+    cluster.run("stream", "create", "regained")
+    first = leader(cluster, "regained")
+    pipe = cluster.spawn("regained-pub", ["pub", "regained", *via(cluster, first)])
+    pipe.stdin.write(b"before\n")
+    until(lambda: not read(cluster, "regained"), "the first record")
+    with cluster.fault("partition", first):
+        pipe.stdin.write(b"in-flight\n")
+        until(lambda: not any(b"in-flight" in copy for copy in cluster.replicas("regained")), "the leader's write")
+        pipe.kill()
+        until(lambda: leader(cluster, "regained") == first, "the shard to move")
+        cluster.run("pub", "regained", "between", "--idempotent", *via(cluster, leader(cluster, "regained")))
+    until(lambda: "down" in cluster.run("broker", "ls"), "the broker to return")
+    move(cluster, first, "regained")
+    cluster.run("pub", "regained", "after", *via(cluster, first))
+    assert [value for value in read(cluster, "regained") if value != "in-flight"] == ["before", "between", "after"]
+
+
 def test_a_broker_that_is_told_to_stop_hands_its_shards_over(cluster):
     create(cluster, "stopping", 3)
     broker = leader(cluster, "stopping")
     move(cluster, broker, "stopping", "--cache")
     rest = others(cluster, broker)
-    clients = Clients(cluster, "stopping", rest)
+    clients = Clients(cluster, "stopping", [broker, *rest])
     with cluster.fault("terminate", broker):
         assert cluster.brokers[broker].returncode == 0
         clients.go_on()
@@ -212,6 +249,34 @@ def test_a_broker_that_is_told_to_stop_hands_its_shards_over(cluster):
         assert (metric(cluster, successor, "peers"), metric(cluster, successor, "peers_connected")) == (2, 1)
     until(lambda: metric(cluster, successor, "shards_under_replicated"), "the replica to catch up")
     clients.check([])
+
+
+def test_a_publisher_leaves_a_broker_that_is_cut_off_from_its_cluster(cluster):
+    if not cluster.private_network:
+        return print("SKIPPED: cutting a broker off needs root")
+    cluster.run("stream", "create", "stranded")
+    entry = leader(cluster, "stranded")
+    reader = ["read", "stranded", "--from", "earliest", *via(cluster, others(cluster, entry)[0])]
+    pipe = cluster.spawn("stranded-pub", ["pub", "stranded", "--idempotent", "--timeout", "180s", *via(cluster, entry)])
+    pipe.stdin.write(b"before\n")
+    until(lambda: not cluster.run(*reader), "the first record")
+    with cluster.fault("partition", entry):
+        pipe.communicate(b"after\n")
+        assert (pipe.returncode, cluster.run(*reader).split()) == (0, ["before", "after"])
+    until(lambda: "down" in cluster.run("broker", "ls"), "the broker to return")
+
+
+def test_a_kafka_producer_keeps_its_order_through_many_moves(cluster):
+    cluster.run("stream", "create", "ordered")
+    producer = kafka.Producer({"bootstrap.servers": cluster.ready["kafka_bootstrap"], "enable.idempotence": True})
+    moves = threading.Thread(target=lambda: [move(cluster, to, "ordered") for to in list(cluster.nodes) * 4])
+    moves.start()
+    sent = []
+    while moves.is_alive():
+        sent.append(str(len(sent)))
+        producer.produce("ordered", sent[-1])
+        producer.poll(0.02)
+    assert (producer.flush(PATIENCE_SECONDS), read(cluster, "ordered")) == (0, sent)
 
 
 def test_a_broker_removes_what_was_deleted_or_dropped_while_it_was_down(cluster):

@@ -14,7 +14,7 @@ import time
 import traceback
 from pathlib import Path
 
-from brokers import Cluster, until
+from brokers import CACHE_CALL_AT_EXIT, Cluster, until
 from faults import acknowledged_records_are_stored_once_and_in_order, every_client_goes_on, every_reader_saw_the_log
 from load import CACHE, STREAM, Load
 
@@ -24,7 +24,7 @@ import released_data
 from release import RELEASED
 
 
-def test_a_drain_a_rebalance_and_a_removal_refuse_nothing_and_a_rolling_restart_loses_nothing(home, cleanup):
+def test_a_drain_a_rebalance_a_removal_and_a_rolling_restart_refuse_no_publish_and_lose_nothing(home, cleanup):
     cluster = start(home, cleanup, nodes=4)
     for kind, name in (("stream", STREAM), ("cache", CACHE)):
         cluster.run(kind, "create", name)
@@ -49,11 +49,11 @@ def test_a_drain_a_rebalance_and_a_removal_refuse_nothing_and_a_rolling_restart_
     every_client_goes_on(load)
     assert not load.errors, load.errors
 
-    # A request can still fail here, if its client is connected to the broker that stops.
-    for name in sorted(set(cluster.nodes) - {last}):
+    for name in sorted(set(cluster.nodes) - {last}) * 2:
         with cluster.fault("terminate", name):
             pass
         every_client_goes_on(load)
+    assert not [error for error in load.errors if not CACHE_CALL_AT_EXIT.search(error)], load.errors
 
     load.stopping.set()
     until(lambda: [writer.name for writer in load.writers if writer.is_alive()], "the writers to finish")

@@ -45,6 +45,15 @@ impl Paths {
         }
     }
 
+    pub(crate) fn connections(&self) -> Vec<Connection> {
+        let open = self.lock();
+        let connections = open.connections.values();
+        connections
+            .filter(|connection| connection.close_reason().is_none())
+            .cloned()
+            .collect()
+    }
+
     pub(crate) fn close_all(&self, reason: &[u8]) {
         for connection in self.lock().connections.values() {
             connection.close(quinn::VarInt::from_u32(0), reason);

@@ -1,10 +1,12 @@
 //! One live connection to a broker.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use felix_wire::message::Auth;
 use quinn::{Connection, VarInt};
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::address::Address;
@@ -29,6 +31,8 @@ pub(crate) struct Link {
     carrier: Option<Carrier>,
     pipe: Arc<PipeSlot>,
     limits: PipeLimits,
+    /// The task that waits for the broker's `goaway`.
+    retirement: AbortHandle,
 }
 
 /// A connection that is somebody else's, with what was started on it for us.
@@ -61,7 +65,11 @@ impl PipeLimits {
 }
 
 #[derive(Debug)]
-struct PipeSlot(Mutex<PipeState>);
+struct PipeSlot {
+    state: Mutex<PipeState>,
+    /// The broker is about to exit, and every publish is answered.
+    is_retired: AtomicBool,
+}
 
 #[derive(Debug)]
 enum PipeState {
@@ -85,8 +93,11 @@ impl Link {
             None => Router::start(connection.clone()),
             Some(carrier) => Arc::clone(&carrier.link.router),
         };
-        let pipe = PipeState::Open(limits.start(opened, key));
-        let pipe = Arc::new(PipeSlot(Mutex::new(pipe)));
+        let pipe = Arc::new(PipeSlot {
+            state: Mutex::new(PipeState::Open(limits.start(opened, key))),
+            is_retired: AtomicBool::new(false),
+        });
+        let retirement = Arc::clone(&pipe).retire_on(router.goaway.subscribe());
         Self {
             connection,
             broker,
@@ -96,11 +107,13 @@ impl Link {
             carrier,
             pipe,
             limits,
+            retirement: tokio::spawn(retirement).abort_handle(),
         }
     }
 
+    /// Whether new requests may use this connection.
     pub(crate) fn is_alive(&self) -> bool {
-        self.connection.close_reason().is_none()
+        self.connection.close_reason().is_none() && !self.pipe.is_retired.load(Ordering::Acquire)
     }
 
     /// The publish stream; a new one, opened with this token, when the last has ended.
@@ -145,10 +158,7 @@ impl Link {
 
     /// The publish stream as it is, if it is open.
     pub(crate) fn open_pipe(&self) -> Option<Pipe> {
-        match &*self.pipe.lock() {
-            PipeState::Open(pipe) if !pipe.is_lost() => Some(pipe.clone()),
-            PipeState::Open(_) | PipeState::Opening(_) | PipeState::Failed => None,
-        }
+        self.pipe.open()
     }
 
     /// Closes the connection, or what is ours on somebody else's.
@@ -180,16 +190,41 @@ pub(crate) const PUBLISHES: Wants = Wants {
     raw: true,
     reauth: true,
     positions: true,
+    goaway: true,
 };
 
 impl PipeSlot {
+    fn open(&self) -> Option<Pipe> {
+        match &*self.lock() {
+            PipeState::Open(pipe) if !pipe.is_lost() => Some(pipe.clone()),
+            PipeState::Open(_) | PipeState::Opening(_) | PipeState::Failed => None,
+        }
+    }
+
+    /// Sends later requests to another broker, but only when no publish can be overtaken any more.
+    async fn retire_on(self: Arc<Self>, mut goaway: watch::Receiver<bool>) {
+        if goaway.wait_for(|told| *told).await.is_err() {
+            return;
+        }
+        let retire = || self.is_retired.store(true, Ordering::Release);
+        match self.open() {
+            Some(pipe) => Box::pin(pipe.retire(retire)).await,
+            None => retire(),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, PipeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
+        // A broker that is about to exit closes the connection itself, after it has answered the calls on it.
+        if self.pipe.is_retired.load(Ordering::Acquire) {
+            return;
+        }
+        self.retirement.abort();
         self.close();
     }
 }

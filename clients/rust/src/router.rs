@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use felix_wire::error::Code;
 use felix_wire::message::Message;
 use quinn::Connection;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::frames::Frames;
@@ -19,6 +20,8 @@ use crate::limits::{HELLO_TIMEOUT, UNCLAIMED_STREAMS_MAX};
 #[derive(Debug, Default)]
 pub(crate) struct Router {
     routes: Mutex<Routes<Frames>>,
+    /// Becomes true when the broker says that it is about to exit.
+    pub(crate) goaway: watch::Sender<bool>,
 }
 
 /// A stream that is there, or will be.
@@ -74,6 +77,9 @@ impl Router {
                 frames.allow_extensions();
                 self.routes()
                     .arrive(hello.subscription_id, frames, Instant::now());
+            }
+            Ok(Ok(Some(Message::Error(notice)))) if notice.code() == Some(Code::Draining) => {
+                self.goaway.send_replace(true);
             }
             // Dropping the stream tells the broker that nobody reads it.
             Ok(Ok(_)) => tracing::debug!("a stream of the broker did not begin with a hello"),

@@ -28,6 +28,8 @@ pub(crate) struct Wants {
     pub(crate) reauth: bool,
     /// To learn which log an offset belongs to.
     pub(crate) positions: bool,
+    /// To be told before the broker exits.
+    pub(crate) goaway: bool,
 }
 
 /// What a stream for calls asks for.
@@ -39,6 +41,7 @@ pub(crate) const CALLS: Wants = Wants {
     raw: true,
     reauth: false,
     positions: false,
+    goaway: false,
 };
 
 /// What the stream that keeps tokens asks for.
@@ -50,6 +53,7 @@ pub(crate) const KEEPS: Wants = Wants {
     raw: false,
     reauth: true,
     positions: false,
+    goaway: false,
 };
 
 impl Wants {
@@ -70,6 +74,7 @@ impl Wants {
                 (self.raw, Extension::Raw),
                 (self.reauth, Extension::Reauth),
                 (self.positions, Extension::Positions),
+                (self.goaway, Extension::Goaway),
             ]
             .into_iter()
             .filter_map(|(wanted, extension)| wanted.then_some(extension))
@@ -232,6 +237,7 @@ mod tests {
             raw: true,
             reauth: true,
             positions: true,
+            goaway: true,
         }
         .offer();
         assert_eq!(all.flags, Some(Flags::ALL));

@@ -1,7 +1,7 @@
 //! Tracks which shards this broker leads or follows, and connects its replicas to the control plane.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -106,8 +106,6 @@ pub(crate) struct Cluster {
     pub(super) lease: Lease,
     /// Requests that were forwarded and are not answered yet.
     pub(crate) forwarded: TaskTracker,
-    /// Set whenever a request is forwarded.
-    pub(crate) has_forwarded: AtomicBool,
     pub(super) takeovers: AtomicU64,
     pub(super) handovers: AtomicU64,
     /// Each replica asks at most a few times per generation, which bounds this queue.
@@ -167,7 +165,6 @@ impl Cluster {
             hold,
             lease: Lease::new(),
             forwarded: super::tracker(),
-            has_forwarded: AtomicBool::default(),
             takeovers: AtomicU64::default(),
             handovers: AtomicU64::default(),
             requests,

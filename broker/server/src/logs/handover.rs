@@ -4,7 +4,6 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use felix_meta::{Assignment, BrokerId, ShardChange};
@@ -17,10 +16,6 @@ use super::lock;
 
 /// A replica that is less than this far behind has caught up. It is also the pause between two checks.
 const CAUGHT_UP_LAG: Duration = Duration::from_millis(100);
-
-/// A broker that has handed over stays until it has forwarded nothing for a second, but no longer than this. The
-/// published clients look for new leaders every 5 s.
-const LINGER_SECONDS_MAX: u32 = 8;
 
 impl Cluster {
     /// Hands a shard to the successor that its assignment names, in the background.
@@ -66,14 +61,14 @@ impl Cluster {
                 left = shards.len(),
                 "handed shards over to other brokers"
             );
-            self.has_forwarded.store(false, Ordering::Relaxed);
-            for _ in 0..LINGER_SECONDS_MAX {
-                sleep(Duration::from_secs(1)).await;
-                if !self.has_forwarded.swap(false, Ordering::Relaxed) {
-                    break;
-                }
-            }
         }
+    }
+
+    /// Whether clients have another broker to go to.
+    pub(crate) fn reaches_another_broker(&self) -> bool {
+        let catalogue = self.catalogue.current();
+        let mut brokers = catalogue.cluster().brokers();
+        brokers.any(|broker| broker.id != self.me && self.reaches(broker.id))
     }
 
     fn successor(&self, key: &ShardKey) -> Option<BrokerId> {

@@ -8,6 +8,7 @@ use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
 use felix_model::{CacheId, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
+use tokio_util::sync::CancellationToken;
 
 use super::catalogue::Names;
 use super::fair_queue::FairQueue;
@@ -34,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) paths: Arc<Paths>,
     pub(crate) quotas: Quotas,
     pub(crate) port: u16,
+    /// Cancelled when the broker asks its clients to leave. It still serves those that are connected.
+    pub(crate) leaving: CancellationToken,
     pub(crate) draining: AtomicBool,
 }
 
@@ -58,7 +61,7 @@ impl Shared {
 
     /// Whether new clients are welcome, or why not.
     pub(crate) fn readiness(&self) -> Result<(), String> {
-        if self.draining() {
+        if self.leaving.is_cancelled() {
             return Err("draining".into());
         }
         match &*self.names.follower().state().borrow() {

@@ -9,6 +9,7 @@ use felix_auth::{CertificateNames, Principal};
 use felix_model::TimeMs;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Expiring;
+use felix_wire::message::Message;
 use quinn::{Connection, SendStream};
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
@@ -35,6 +36,8 @@ pub(crate) struct Conn {
     pub(crate) certificate: Option<CertificateNames>,
     pub(crate) tasks: TaskTracker,
     authenticated: AtomicBool,
+    /// Whether a task waits to send the notice of the `goaway` extension.
+    will_warn: AtomicBool,
     /// Streams that may be read before they authenticated.
     pub(crate) unknown: Arc<Semaphore>,
     subscriptions: AtomicUsize,
@@ -80,6 +83,7 @@ impl Conn {
             certificate,
             tasks: TaskTracker::new(),
             authenticated: AtomicBool::new(false),
+            will_warn: AtomicBool::new(false),
             unknown: Arc::new(Semaphore::new(UNAUTHENTICATED_STREAMS_MAX)),
             subscriptions: AtomicUsize::new(0),
             identities: Mutex::default(),
@@ -105,6 +109,28 @@ impl Conn {
             Some(quic) => drop(quic.closed().await),
             None => std::future::pending().await,
         }
+    }
+
+    /// Tells the client to use another broker when this one is about to exit.
+    pub(crate) fn warn_before_exit(&self) {
+        let Some(quic) = self.quic.clone() else {
+            return;
+        };
+        if self.service.dialer.is_none() || self.will_warn.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let leaving = self.shared.leaving.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = quic.closed() => return,
+                () = leaving.cancelled() => {}
+            }
+            let notice = Failure::new(Code::Draining, "the broker is shutting down");
+            // A client that does not hear it sees the connection close.
+            if let Ok(mut stream) = quic.open_uni().await {
+                let _ = stream.write_chunk(Message::Error(notice).encode()).await;
+            }
+        });
     }
 
     pub(crate) fn is_authenticated(&self) -> bool {

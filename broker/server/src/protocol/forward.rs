@@ -126,7 +126,6 @@ pub(crate) async fn route<S: Spec>(
         let failure = match Box::pin(forwarder.tunnel(leader)).await {
             Ok(tunnel) => {
                 forwarder.routed_by.store(before, Ordering::Relaxed);
-                cluster.has_forwarded.store(true, Ordering::Relaxed);
                 return Ok(Destination::Leader(tunnel, owner));
             }
             Err(failure) => failure,

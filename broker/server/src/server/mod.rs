@@ -6,6 +6,7 @@ mod file_limit;
 mod follow;
 mod isolation;
 mod join;
+mod linger;
 pub(crate) mod shard_copy;
 
 use std::net::SocketAddr;
@@ -120,7 +121,7 @@ pub struct Running {
     metrics_address: SocketAddr,
     stop: CancellationToken,
     /// Stops the heartbeats, so that other brokers take over.
-    leave: CancellationToken,
+    stop_heartbeats: CancellationToken,
     tasks: TaskTracker,
     connections: TaskTracker,
     _data_dir: Option<DataDir>,
@@ -204,6 +205,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         paths: Arc::default(),
         quotas: Quotas::new(config.publish_quota.clone()),
         port: address.port(),
+        leaving: CancellationToken::new(),
         draining: AtomicBool::new(false),
         config,
         metrics,
@@ -212,7 +214,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let member = join::join(&shared, api, node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
     let running = Running {
-        leave: CancellationToken::new(),
+        stop_heartbeats: CancellationToken::new(),
         service: Service::new(Arc::clone(&shared), dialer),
         endpoint,
         address,
@@ -226,9 +228,12 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     running.spawn(configs, admin);
     if let Some(member) = member {
         let membership = member.run(Arc::clone(&running.shared));
-        running
-            .tasks
-            .spawn(running.leave.clone().run_until_cancelled_owned(membership));
+        running.tasks.spawn(
+            running
+                .stop_heartbeats
+                .clone()
+                .run_until_cancelled_owned(membership),
+        );
         running.until_stopped(isolation::shed_clients(Arc::clone(&running.shared)));
         running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
     }
@@ -319,6 +324,10 @@ impl Running {
         if let Some(cluster) = cluster {
             Box::pin(cluster.hand_over_all()).await;
         }
+        self.shared.leaving.cancel();
+        if let Some(cluster) = cluster.filter(|cluster| cluster.reaches_another_broker()) {
+            linger::until_clients_have_left(cluster, &self.shared.paths).await;
+        }
         self.shared.draining.store(true, Ordering::Relaxed);
         tracing::info!("draining");
         let answered = async {
@@ -333,7 +342,7 @@ impl Running {
             shared.shards.close_all().await + shared.caches.close_all().await
         });
         let unflushed_logs = closing.await.unwrap_or(usize::MAX);
-        self.leave.cancel();
+        self.stop_heartbeats.cancel();
         if let Some(cluster) = cluster {
             cluster.replicas.stop().await;
         }

@@ -70,7 +70,7 @@ pub(crate) async fn accept(
             continue;
         }
         let remote = incoming.remote_address();
-        let taken = if shared.draining() {
+        let taken = if shared.leaving.is_cancelled() {
             None
         } else {
             slots.take(

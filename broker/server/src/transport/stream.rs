@@ -70,6 +70,9 @@ async fn open(
                 if grant.peer.extensions.contains(Extension::Reauth) {
                     conn.keep_told(&state.answers, &state.principal);
                 }
+                if grant.peer.extensions.contains(Extension::Goaway) {
+                    conn.warn_before_exit();
+                }
                 return Some(state);
             }
             Err(failure) => {

@@ -46,16 +46,19 @@ pub enum Extension {
     Reauth,
     /// Subscriptions and watches name the log that their offsets belong to.
     Positions,
+    /// A broker that is about to exit tells its clients to use another.
+    Goaway,
 }
 
 impl Extension {
     /// Every extension this library knows.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Records,
         Self::Requests,
         Self::Raw,
         Self::Reauth,
         Self::Positions,
+        Self::Goaway,
     ];
 
     /// The name it is negotiated by.
@@ -66,6 +69,7 @@ impl Extension {
             Self::Raw => "raw",
             Self::Reauth => "reauth",
             Self::Positions => "positions",
+            Self::Goaway => "goaway",
         }
     }
 
@@ -76,6 +80,7 @@ impl Extension {
             Self::Raw => 0x0004,
             Self::Reauth => 0x0008,
             Self::Positions => 0x0010,
+            Self::Goaway => 0x0020,
         }
     }
 }

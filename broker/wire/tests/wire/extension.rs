@@ -307,6 +307,7 @@ fn names_that_nobody_here_knows_are_passed_over() {
         "",
         "reauth",
         "positions",
+        "goaway",
         "raw",
         "requests",
         "records",
@@ -316,7 +317,14 @@ fn names_that_nobody_here_knows_are_passed_over() {
     assert_eq!(known, all_extensions());
     assert_eq!(
         known.names(),
-        ["records", "requests", "raw", "reauth", "positions"]
+        [
+            "records",
+            "requests",
+            "raw",
+            "reauth",
+            "positions",
+            "goaway"
+        ]
     );
     assert!(Extensions::from_names(&names[..1]).is_empty());
 }

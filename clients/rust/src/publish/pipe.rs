@@ -246,6 +246,18 @@ impl Pipe {
         let _ = self.shared.lock().send.finish();
     }
 
+    /// Holds back new publishes, calls `idle` when the earlier ones are answered, and ends the stream. Those that were
+    /// held back learn that nothing of theirs was sent.
+    pub(crate) async fn retire(&self, idle: impl FnOnce()) {
+        let shared = &self.shared;
+        let _window = shared.window.acquire_many(shared.window_size).await;
+        let _room = shared.room.acquire_many(shared.room_size).await;
+        idle();
+        self.end();
+        // Fails when the broker has ended its side, and so has read the publishes that get no answer.
+        let _ = shared.window.acquire().await;
+    }
+
     /// Waits until everything submitted so far is answered, or has reached the broker's machine if it has no
     /// answer, and ends the stream.
     pub(crate) async fn finish(&self) {

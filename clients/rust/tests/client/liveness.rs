@@ -1,9 +1,10 @@
-//! Leaving a broker that has gone silent.
+//! Leaving a broker that has gone silent or is about to exit.
 
 use std::time::Duration;
 
 use felix_client::{Client, Retry};
 use felix_wire::Served;
+use felix_wire::error::{Code, Failure};
 use felix_wire::message::{BrokerAddress, Message, NotLeader, TopologyView};
 use felix_wire::negotiate::Features;
 
@@ -54,6 +55,34 @@ async fn a_redirect_to_a_dead_broker_is_given_up_once_it_is_reported_down() {
 
     conn.serve(1, Some(0)).await;
     subscribing.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_broker_that_is_about_to_exit_is_left_with_no_publish_lost_or_overtaken() {
+    let authority = Authority::new();
+    let (entry, other) = (authority.broker(), authority.broker());
+    let (client, conn, mut pipe) = connect(&entry, &[entry.address(), other.address()]).await;
+    let publisher = client.publisher("orders").unwrap();
+    let first = publisher.send("a").await.unwrap();
+    let id = pipe.publish_id().await;
+
+    let mut notice = conn.silent_events().await;
+    let draining = Failure::new(Code::Draining, "the broker is shutting down");
+    notice.say(Message::Error(draining)).await;
+    notice.stopped().await;
+    assert_eq!(client.broker(), Some(entry.address()));
+    pipe.ack(id, Some(0)).await;
+    assert_eq!(first.await.unwrap().offset, Some(0));
+
+    let (second, _kept) = tokio::join!(publisher.publish("b"), async {
+        assert!(pipe.frame().await.is_none(), "the client ends its stream");
+        pipe.finish();
+        let (conn, mut pipe) = other.welcome().await;
+        let id = pipe.publish_id().await;
+        pipe.ack(id, Some(1)).await;
+        (conn, pipe)
+    });
+    assert_eq!(second.unwrap().offset, Some(1));
 }
 
 /// Connects a client that has learned these addresses.

@@ -1,0 +1,40 @@
+//! Keeps a broker that is about to exit serving until its clients have gone to other brokers.
+//!
+//! Our clients leave when they are told to. The published ones send cache calls to a former leader until their
+//! connection closes, so it is closed between two requests.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use quinn::VarInt;
+use tokio::time::sleep;
+
+use crate::logs::cluster::Cluster;
+use crate::path_stats::Paths;
+
+/// How long clients have to leave by themselves.
+const NOTICE: Duration = Duration::from_secs(1);
+
+/// A connection is between two requests when it has carried no data for this long and nothing is being forwarded.
+const QUIET: Duration = Duration::from_millis(10);
+
+/// Clients that never pause are cut off after this long.
+const LINGER_MAX: Duration = Duration::from_secs(8);
+
+pub(super) async fn until_clients_have_left(cluster: &Cluster, paths: &Paths) {
+    let (began, mut frames) = (Instant::now(), HashMap::new());
+    while !paths.connections().is_empty() && began.elapsed() < LINGER_MAX {
+        sleep(QUIET).await;
+        if began.elapsed() < NOTICE || !cluster.forwarded.is_empty() {
+            frames.clear();
+            continue;
+        }
+        for connection in paths.connections() {
+            let stats = connection.stats();
+            let count = stats.frame_rx.stream + stats.frame_tx.stream;
+            if frames.insert(connection.stable_id(), count) == Some(count) {
+                connection.close(VarInt::from_u32(0), b"shutting down");
+            }
+        }
+    }
+}
