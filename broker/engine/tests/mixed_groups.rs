@@ -84,6 +84,31 @@ proptest! {
         }
         world.settle();
     }
+
+    #[test]
+    fn a_damaged_subscription_or_assignment_causes_no_panic(
+        changes in prop::collection::vec((0..40_usize, any::<u8>()), 0..4),
+        length in 0..60_usize,
+        damages_assignment: bool,
+    ) {
+        let damage = |bytes: &mut Bytes| {
+            let mut damaged = bytes.to_vec();
+            for (at, byte) in &changes {
+                damaged[at % bytes.len()] = *byte;
+            }
+            damaged.truncate(length);
+            *bytes = damaged.into();
+        };
+        let (mut world, shards) = (World::new(), BTreeSet::from([0, 3]));
+        let (mut join, mut given) = (join(1, "range", &shards), assignment(&shards));
+        damage(if damages_assignment { &mut given } else { &mut join.protocols[0].metadata });
+        let sync = sync(1, 1, vec![(who(1).member, given)]);
+        let ticket = Ticket(1);
+        world.call(ClassicInput::Join { ticket, join });
+        world.call(ClassicInput::Sync { ticket, sync });
+        let told = world.beat(2, 0, &BTreeSet::new());
+        prop_assert_eq!(told.is_err(), world.is_classic());
+    }
 }
 
 #[test]
