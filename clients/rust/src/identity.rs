@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use crate::builder::BadConfig;
+use crate::tls::plain_pem;
 
 /// A chain and its key, as they are shown in the next handshake.
 #[derive(Debug)]
@@ -79,13 +80,15 @@ impl ResolvesClientCert for ClientIdentity {
 }
 
 fn certified(chain: &[u8], key: &[u8], source_name: &str) -> Result<Arc<CertifiedKey>, BadConfig> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
+    let plain = |file| plain_pem(file).map_err(|why| unusable(source_name, &why));
+    let (chain, key) = (plain(chain)?, plain(key)?);
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&chain)
         .collect::<Result<_, _>>()
         .map_err(|error| unusable(source_name, &error))?;
     if chain.is_empty() {
         return Err(unusable(source_name, &"it contains no certificate"));
     }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(source_name, &error))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| unusable(source_name, &error))?;
     let provider = rustls::crypto::ring::default_provider();
     let certified = CertifiedKey::from_der(chain, key, &provider);
     certified

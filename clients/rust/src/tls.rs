@@ -14,14 +14,28 @@ use crate::identity::ClientIdentity;
 /// The application protocol offered in every handshake.
 pub(crate) const PROTOCOL: &[u8] = b"felix/1";
 
+/// Removes a byte-order mark and indentation from PEM. The error names another format that the file seems to have.
+pub(crate) fn plain_pem(file: &[u8]) -> Result<Vec<u8>, &'static str> {
+    match file {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("it is UTF-16; save it as UTF-8"),
+        [0x30, 0x81..=0x84, ..] => Err("it is DER; convert it to PEM, for example with openssl"),
+        _ => {
+            let text = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file);
+            let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+            Ok(lines.collect::<Vec<_>>().join(&b'\n'))
+        }
+    }
+}
+
 /// Reads the certificates of a PEM bundle; `source` names it in errors.
 pub(crate) fn roots_from_pem(pem: &[u8], source: &str) -> Result<RootCertStore, BadConfig> {
     let unusable = |why: String| BadConfig::Certificates {
         source_name: source.to_owned(),
         why,
     };
+    let pem = plain_pem(pem).map_err(|why| unusable(why.to_owned()))?;
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
         let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
         roots
             .add(certificate)
@@ -98,6 +112,19 @@ mod tests {
             "ca.pem",
         );
         assert!(matches!(refused, Err(BadConfig::Certificates { .. })));
+    }
+
+    #[test]
+    fn a_bundle_as_people_save_it_is_read_or_its_format_is_named() {
+        let made = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
+        let pem = made.cert.pem();
+        let indented = format!("\u{feff}  {}", pem.replace('\n', "\r\n  "));
+        assert_eq!(roots_from_pem(indented.as_bytes(), "ca").unwrap().len(), 1);
+        let utf16 = indented.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for (file, format) in [(utf16, "UTF-16"), (made.cert.der().to_vec(), "DER")] {
+            let refused = roots_from_pem(&file, "ca").unwrap_err();
+            assert!(refused.to_string().contains(format), "{refused}");
+        }
     }
 
     #[test]
