@@ -18,7 +18,7 @@ import harness  # noqa: E402
 from harness import check  # noqa: E402
 
 PRODUCE, FETCH, LIST_OFFSETS, METADATA, FIND_COORDINATOR = 0, 1, 2, 3, 10
-OFFSET_COMMIT, OFFSET_FETCH = 8, 9
+OFFSET_COMMIT, OFFSET_FETCH, JOIN_GROUP = 8, 9, 11
 CONSUMER_GROUP_HEARTBEAT = 68
 SASL_HANDSHAKE, API_VERSIONS, INIT_PRODUCER_ID, SASL_AUTHENTICATE = 17, 18, 22, 36
 MOST = 2**31 - 1
@@ -542,6 +542,15 @@ def a_login_with_the_tenant_and_a_token_has_a_life(node):
         (life,) = struct.unpack(">q", answer[-8:])
         assert error == 0 and life > 0, (error, life, answer)
         wire.ask(METADATA, 1, array(text("orders")))
+
+
+@check
+def a_join_with_more_than_100_protocols_is_refused(node) -> None:
+    for count, error in ((100, 0), (101, 42)):
+        protocols = array(*(text(f"p{number}") + blob(b"") for number in range(count)))
+        join = text(f"protocols-{count}") + struct.pack(">i", 30_000) + text("") + text("other") + protocols
+        with Wire(node) as wire:
+            assert struct.unpack(">h", wire.ask(JOIN_GROUP, 0, join)[:2]) == (error,)
 
 
 @check

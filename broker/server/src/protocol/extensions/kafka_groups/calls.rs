@@ -25,6 +25,9 @@ const NAME_BYTES_MAX: usize = 255;
 /// Most streams that one member of a KIP-848 group reads. All that a member said is written again with every step it takes.
 const READS_MAX: usize = 1_000;
 
+/// Most protocols in one join. Clients offer a handful, and the coordinator compares them in quadratic time.
+const PROTOCOLS_MAX: usize = 100;
+
 /// Groups that one stream of a client was seen to have a right to.
 const ALLOWED_MAX: usize = 1_024;
 
@@ -214,9 +217,10 @@ async fn classic(
 async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Result<(), Unanswered> {
     let long = [Some(&ask.member), ask.instance.as_ref()];
     let long = long.into_iter().flatten();
-    if long
-        .map(Text::bytes)
-        .any(|name| name.len() > NAME_BYTES_MAX)
+    if ask.protocols.len() > PROTOCOLS_MAX
+        || long
+            .map(Text::bytes)
+            .any(|name| name.len() > NAME_BYTES_MAX)
     {
         let joined = refuse_join(RawError::InvalidRequest, ask.member.clone());
         caller.answer(Ok(WireReply::KafkaJoin(joined)));
