@@ -129,6 +129,9 @@ pub enum CounterCommand {
         cache: String,
         /// The key
         key: String,
+        /// Accepted as by every rm; deleting one counter never asks for confirmation
+        #[arg(short = 'y', long)]
+        yes: bool,
     },
 }
 
