@@ -128,9 +128,15 @@ tally() {
     }' "$1"
 }
 
-# Prints each step's time and the totals. Fails if any step failed.
+# Prints the first failures in a log, or its end if it names none.
+failures() {
+  { grep -a -m 2 -A 14 -E '^(FAILED|not ok| +(FAIL|TIMEOUT) \[|✖|error(\[|:))' "$1" || tail -n 15 "$1"; } | cut -c 1-200
+}
+
+# Prints each step's time, the failures and the totals. Fails if any step failed.
+# The failures are repeated because many CI services show only the end of the output.
 summarize() {
-  local name status seconds verdict p f s passed=0 failed=0 skipped=0
+  local name status seconds verdict p f s passed=0 failed=0 skipped=0 broken=()
   printf '\n== summary\n'
   for name in "${selected[@]}"; do
     [ -e "$results/$name.log" ] || continue
@@ -138,9 +144,15 @@ summarize() {
     read -r p f s < <(tally "$results/$name.log" "$status")
     passed=$((passed + p)) failed=$((failed + f)) skipped=$((skipped + s))
     if [ "$f" -gt 0 ]; then verdict=FAILED; elif [ "$p" -eq 0 ]; then verdict=skipped; else verdict=ok; fi
+    [ "$f" -eq 0 ] || broken+=("$name")
     printf '%5d s  %-8s %s\n' "$seconds" "$verdict" "$name"
     sed -n 's/^ *SKIPPED:\{0,1\}/                    skipped:/p' "$results/$name.log" | sort -u
   done
-  printf '%5d s  in all\n\n%d passed, %d failed, %d skipped\n' "$SECONDS" "$passed" "$failed" "$skipped"
+  printf '%5d s  in all\n' "$SECONDS"
+  for name in "${broken[@]}"; do
+    printf '\n== why %s failed\n' "$name"
+    failures "$results/$name.log"
+  done
+  printf '\n%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
   [ "$failed" -eq 0 ]
 }

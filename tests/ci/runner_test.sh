@@ -3,13 +3,13 @@
 cd "$(dirname "$0")" || exit 2
 passed=0 failed=0
 
-# expect PROMISE STATUS LAST_LINE STEPS
+# expect PROMISE STATUS LAST_LINES STEPS
 expect() {
   local output status
   output=$(bash -uc "source runner.sh; tool_absent() { false; }; tool_programs() { false; }; $4
     select_suites quick; install_tools; run_steps; summarize")
   status=$?
-  if [ "$status" = "$2" ] && [ "${output##*$'\n'}" = "$3" ]; then
+  if [ "$status" = "$2" ] && [[ $output == *$'\n'"$3" ]]; then
     passed=$((passed + 1))
   else
     failed=$((failed + 1))
@@ -23,6 +23,8 @@ expect 'a lane goes on after a failure' 1 '1 passed, 1 failed, 0 skipped' \
   'step a quick web 1 "" false; step b quick web 1 "" true'
 expect 'a crash after good totals fails' 1 '3 passed, 1 failed, 0 skipped' \
   'step a quick web 1 "" sh -c "echo 3 passed, 0 failed; exit 3"'
+expect 'the output ends with the failure' 1 $'== why a failed\nFAILED it\n\n0 passed, 1 failed, 0 skipped' \
+  'step a quick web 1 "" sh -c "seq 100; echo FAILED it; exit 1"'
 expect 'a step that hangs fails' 1 '0 passed, 1 failed, 0 skipped' 'step a quick web 0.001 "" sleep 600'
 expect 'a missing tool fails' 1 '0 passed, 1 failed, 0 skipped' 'step a quick web 1 absent true'
 expect 'the quick run skips for a missing tool' 0 '0 passed, 0 failed, 1 skipped' \
