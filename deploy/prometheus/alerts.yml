@@ -93,6 +93,12 @@ groups:
         annotations:
           summary: "{{ $value }} shards cannot serve"
           action: "Run `felixctl doctor` and start the brokers that it names. Use `shard promote` only if their disks are lost."
+      - alert: FelixReplicasDiverged
+        expr: felix_broker_logs_diverged > 0
+        labels: { severity: page }
+        annotations:
+          summary: "the replicas of {{ $value }} logs led by {{ $labels.instance }} hold different records"
+          action: "That broker's log names the shard and the followers. Replace the odd copy: see Troubleshooting in docs/OPERATING.md."
       - alert: FelixBrokerDown
         expr: max(felix_cluster_brokers_down) > 0
         for: 5m

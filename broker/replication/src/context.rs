@@ -52,6 +52,13 @@ impl Mailbox {
         let _ = self.0.send(command);
     }
 
+    /// Posts a command and waits for its reply; `None` if the task refuses it or has ended.
+    pub(crate) async fn ask<T>(&self, command: fn(oneshot::Sender<T>) -> Command) -> Option<T> {
+        let (reply, answer) = oneshot::channel();
+        self.post(command(reply));
+        answer.await.ok()
+    }
+
     /// Waits for the task to end.
     pub(crate) async fn closed(&self) {
         self.0.closed().await;

@@ -7,8 +7,10 @@
 //!
 //! Where to begin: [`Replicas`] and [`Leader`], then `task.rs`. `docs/REPLICATION.md` has the protocol and its formats.
 
+mod checksums;
 mod cleanup;
 pub mod codec;
+mod compare;
 mod context;
 mod leader;
 mod limits;
@@ -22,9 +24,10 @@ mod store;
 mod task;
 mod tls;
 
+pub use compare::Compared;
 pub use felix_engine::replica::{Assignment, Cause, Event, Lag, Loss, MemberId, Phase, Status};
 pub use leader::{Leader, NotLeading};
-pub use limits::{COMMIT_DEADLINE, PROTOCOL};
+pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY, PROTOCOL};
 pub use options::{LogId, Options, Peer, Sets, Snapshots, Storage};
 pub use peers::{Traffic, Tunnel};
 pub use replicas::{Replicas, StartFailed};

@@ -47,3 +47,12 @@ pub(crate) const SWEEP: Duration = Duration::from_secs(1);
 pub(crate) const IDLE_SWEEPS: u64 = 10;
 /// How often a follower notes the time at which its log has grown.
 pub(crate) const DATING: Duration = Duration::from_secs(5);
+
+/// The usual pause between two rounds of [`crate::Replicas::compare`].
+pub const COMPARE_EVERY: Duration = Duration::from_secs(300);
+/// Pages that are compared in the time of that pause: ten a second, which is about 5 MiB.
+pub(crate) const COMPARE_PAGES_PER_ROUND: u32 = 3_000;
+/// Pages of one log that are compared before the other logs have their turn.
+pub(crate) const COMPARE_PAGES_PER_LOG: usize = 128;
+/// After this many pauses, which is a day, a log is compared from its oldest record again.
+pub(crate) const COMPARE_AGAIN_ROUNDS: u32 = 288;

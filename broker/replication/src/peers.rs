@@ -17,8 +17,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::checksums;
 use crate::codec::{self, PING_FRAME};
-use crate::context::lock;
+use crate::context::{Mailbox, lock};
 use crate::limits::{
     HANDSHAKES_MAX, PING, PROTOCOL_WITH_REVISIONS, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY,
     SILENCE, SUSPECT,
@@ -33,6 +34,7 @@ pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 /// Takes what arrives from peers. It must not block.
 pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn received(&self, from: MemberId, log: &str, message: Message);
+    fn mailbox(&self, log: &str) -> Option<Mailbox>;
     fn connected(&self, peer: MemberId);
 }
 
@@ -157,6 +159,11 @@ impl Peers {
     pub(crate) async fn tunnel(&self, to: MemberId) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
         self.connect(&link, vec![tls::TUNNEL.to_vec()]).await
+    }
+
+    pub(crate) async fn dial_checksums(&self, to: MemberId) -> io::Result<Tunnel> {
+        let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
+        self.connect(&link, vec![tls::CHECKSUMS.to_vec()]).await
     }
 
     pub(crate) async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
@@ -286,6 +293,10 @@ impl Peers {
             .cloned();
         let link = link.ok_or(io::ErrorKind::PermissionDenied)?;
         let stop = link.stop.child_token();
+        if stream.get_ref().1.alpn_protocol() == Some(tls::CHECKSUMS) {
+            let answering = Box::pin(checksums::answer(stream.into(), self.inbox.as_ref()));
+            return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
+        }
         *lock(&link.inbound) = Some(stop.clone().drop_guard());
         link.seen.notify_one();
         let (input, output) = tokio::io::split(stream);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use felix_engine::replica::{
     Assignment, Event, Fault, Forgotten, Input, Lag, MemberId, Message, Status,
@@ -14,6 +14,7 @@ use felix_model::Offset;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::compare::{self, Compared};
 use crate::context::{Assign, Command, Context, Mailbox, Running, blocking, lock};
 use crate::leader::{Leader, NotLeading};
 use crate::options::{LogId, Options, Peer, Sets, Storage};
@@ -208,17 +209,13 @@ impl Replicas {
 
     /// The state of this broker's replica, if it has one.
     pub async fn status(&self, log: &LogId) -> Option<Status> {
-        let (reply, answer) = oneshot::channel();
-        self.logs.post(log, Command::Status(reply));
-        answer.await.ok()
+        self.logs.mailbox(log)?.ask(Command::Status).await
     }
 
     /// A reader of this broker's replica, and the offset below which it is known to be committed. Discard the reader, and
     /// what was read with it, when [`crate::Snapshots::discard`] is called or its `cleaned_to` changes.
     pub async fn reader(&self, log: &LogId) -> Option<(LogReader, Offset)> {
-        let (reply, answer) = oneshot::channel();
-        self.logs.post(log, Command::Reader(reply));
-        answer.await.ok()
+        self.logs.mailbox(log)?.ask(Command::Reader).await
     }
 
     /// The logs that were opened or written since the last call, a few seconds late. It wakes no idle log.
@@ -231,6 +228,12 @@ impl Replicas {
             }
         }
         changed
+    }
+
+    /// Compares the logs that this broker leads with their followers, and never returns. `every` is normally
+    /// [`crate::COMPARE_EVERY`]; the pace of reading scales with it. `report` must not block.
+    pub async fn compare(&self, every: Duration, report: impl Fn(Compared) + Sync) {
+        Box::pin(compare::run(&self.context, every, &report)).await;
     }
 
     /// Reports damage that a reader found. The replica stops leading until it has copied the log from its peers.
@@ -343,6 +346,10 @@ impl Logs {
 impl Inbox for Logs {
     fn received(&self, from: MemberId, log: &str, message: Message) {
         self.post(log, Command::Input(Input::Message(from, message)));
+    }
+
+    fn mailbox(&self, log: &str) -> Option<Mailbox> {
+        self.read().get(log).map(|running| running.mailbox.clone())
     }
 
     fn connected(&self, peer: MemberId) {

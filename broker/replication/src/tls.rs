@@ -26,9 +26,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 /// The name of the file with the certificate and its key.
 pub(crate) const FILE: &str = "identity.pem";
 const NAME: &str = "felix-broker";
-/// The two protocols on the peer port, as ALPN names. That of replication ends with its version.
+/// The protocols on the peer port, as ALPN names. That of replication ends with its version.
 const REPLICATION: &str = "felix-replication/";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
+pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
 
 /// The names of all versions of replication up to `newest`, the preferred one first.
 pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {
@@ -128,6 +129,7 @@ impl Identity {
             .with_cert_resolver(Arc::clone(&self.key) as _);
         config.alpn_protocols = replication_names(newest);
         config.alpn_protocols.push(TUNNEL.to_vec());
+        config.alpn_protocols.push(CHECKSUMS.to_vec());
         config.send_tls13_tickets = 0;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
         let certificate = stream

@@ -4,6 +4,7 @@
 mod catch_up;
 mod cluster;
 mod codec;
+mod compare;
 mod disks;
 mod entry;
 mod failover;

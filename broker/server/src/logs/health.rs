@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use felix_meta::ShardChange;
+use felix_meta::{BrokerId, ShardChange};
 use felix_model::ShardIndex;
+use felix_replication::{COMPARE_EVERY, Compared, MemberId};
 
 use super::cluster::{Cluster, ShardKey};
 use super::lock;
@@ -47,6 +48,35 @@ impl<S: Spec> Registry<S> {
 }
 
 impl Cluster {
+    /// Compares the logs that this broker leads with their followers, and raises the alarm. Never returns.
+    pub(crate) async fn compare_replicas(&self, metrics: &ReplicationMetrics) {
+        let report = |result: Compared| match result {
+            Compared::Equal(batches) => metrics.compared.increment(batches as u64),
+            Compared::Diverged {
+                log,
+                offset,
+                followers,
+            } => {
+                metrics.diverged.increment(1.0);
+                let catalogue = self.catalogue.current();
+                let name = |id: &MemberId| {
+                    let broker = catalogue.cluster().broker(BrokerId(id.0))?;
+                    Some(broker.spec.node_id.as_str())
+                };
+                let followers: Vec<_> = followers.iter().filter_map(name).collect();
+                tracing::error!(
+                    %log, %offset, ?followers,
+                    "replicas hold different records; if most copies agree, stop the broker with the odd one, move that shard's directory out of its data directory, and start it again"
+                );
+            }
+            Compared::Resolved(log) => {
+                metrics.diverged.decrement(1.0);
+                tracing::info!(%log, "the replicas agree again, or this broker no longer leads them");
+            }
+        };
+        self.replicas.compare(COMPARE_EVERY, report).await;
+    }
+
     pub(crate) fn measure(&self, metrics: &ReplicationMetrics) {
         let catalogue = self.catalogue.current();
         let cluster = catalogue.cluster();

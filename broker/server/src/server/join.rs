@@ -152,7 +152,8 @@ impl Member {
             }
         };
         let requests = send_requests(&self.membership, self.requests);
-        tokio::join!(events, requests, self.cluster.keep_lease());
+        let comparison = self.cluster.compare_replicas(&shared.metrics.replication);
+        tokio::join!(events, requests, comparison, self.cluster.keep_lease());
     }
 }
 

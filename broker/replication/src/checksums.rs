@@ -1,0 +1,148 @@
+//! Lists the checksums of a replica's batches, and exchanges such lists with other brokers.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use felix_engine::replica::Phase;
+use felix_journal::{LogReader, ReadRefused};
+use felix_model::{BatchHeader, Generation, Offset};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::codec::{Field, Malformed, get, put_bytes};
+use crate::context::{Command, Mailbox, blocking};
+use crate::limits::{APPEND_BYTES, COMPARE_EVERY, SILENCE};
+use crate::options::LogId;
+use crate::peers::{Inbox, Tunnel};
+
+/// Asks for the page at an offset of a log, as it is in a generation.
+pub(crate) type Request = (LogId, (Generation, Offset));
+
+/// What a replica says about one page of its log.
+pub(crate) enum Checksums {
+    /// It does not serve or follow in that generation, or cannot read the page now.
+    Unknown,
+    /// The page is damaged.
+    Damaged,
+    /// Where the next page begins, and the batches of this one.
+    Page(Offset, Batches),
+}
+
+/// The generation and CRC of each batch that compaction has left whole, by its first offset.
+pub(crate) type Batches = BTreeMap<Offset, (Generation, u32)>;
+
+/// Reads a page of this broker's replica.
+///
+/// While a replica serves or follows in a generation, its log is a prefix of that generation's. Generations only rise,
+/// so a check before and after the read rules out records that a later leader cuts or writes.
+pub(crate) async fn read(replica: &Mailbox, generation: Generation, from: Offset) -> Checksums {
+    if !is_current(replica, generation).await {
+        return Checksums::Unknown;
+    }
+    let Some((log, _)) = replica.ask(Command::Reader).await else {
+        return Checksums::Unknown;
+    };
+    let checksums = match blocking(move || read_page(&log, from)).await {
+        Ok(page) => page,
+        // The reader of a log that was replaced meanwhile may see damage where there is none.
+        Err(ReadRefused::Damaged(_)) => match replica.ask(Command::Reader).await {
+            Some((log, _)) if log.damage().is_some() => Checksums::Damaged,
+            Some(_) | None => Checksums::Unknown,
+        },
+        Err(_) => Checksums::Unknown,
+    };
+    if is_current(replica, generation).await {
+        checksums
+    } else {
+        Checksums::Unknown
+    }
+}
+
+async fn is_current(replica: &Mailbox, generation: Generation) -> bool {
+    replica.ask(Command::Status).await.is_some_and(|status| {
+        status.generation == generation && matches!(status.phase, Phase::Leading | Phase::Following)
+    })
+}
+
+/// The reader checks each batch against its CRC, so the CRC stands for the content.
+fn read_page(log: &LogReader, from: Offset) -> Result<Checksums, ReadRefused> {
+    let page = log.read(from.max(log.start()), APPEND_BYTES, Offset::MAX)?;
+    let batches = page
+        .batches
+        .iter()
+        .filter_map(|batch| BatchHeader::parse(batch).ok())
+        // Replicas compact at different times.
+        .filter(|header| header.records() == header.offsets())
+        .map(|header| {
+            let generation = header.generation().unwrap_or_default();
+            (header.base(), (generation, header.crc))
+        });
+    Ok(Checksums::Page(page.next, batches.collect()))
+}
+
+/// Asks a follower for a page.
+pub(crate) async fn ask(follower: &mut Tunnel, request: &Request) -> io::Result<Checksums> {
+    timeout(SILENCE, send(follower, request)).await??;
+    timeout(SILENCE, receive(follower)).await?
+}
+
+/// Answers a leader's requests until it closes the connection.
+pub(crate) async fn answer(mut leader: Tunnel, logs: &dyn Inbox) -> io::Result<()> {
+    loop {
+        let request: Request = timeout(COMPARE_EVERY, receive(&mut leader)).await??;
+        let (log, (generation, from)) = request;
+        let checksums = match logs.mailbox(&log) {
+            Some(replica) => read(&replica, generation, from).await,
+            None => Checksums::Unknown,
+        };
+        timeout(SILENCE, send(&mut leader, &checksums)).await??;
+    }
+}
+
+async fn send(peer: &mut Tunnel, message: &impl Field) -> io::Result<()> {
+    let (mut body, mut frame) = (Vec::new(), Vec::new());
+    message.put(&mut body);
+    put_bytes(&body, &mut frame);
+    peer.write_all(&frame).await?;
+    peer.flush().await
+}
+
+async fn receive<T: Field>(peer: &mut Tunnel) -> io::Result<T> {
+    let length = peer.read_u32().await? as usize;
+    let mut body = Vec::new();
+    // The checksums of a page are smaller than the page.
+    let mut frame = peer.take(length.min(APPEND_BYTES) as u64);
+    let is_whole = frame.read_to_end(&mut body).await? == length;
+    get(&mut Bytes::from(body))
+        .filter(|_| is_whole)
+        .ok_or_else(|| io::Error::other(Malformed))
+}
+
+impl Field for Checksums {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Unknown => out.push(0),
+            Self::Damaged => out.push(1),
+            Self::Page(next, batches) => {
+                (2_u8, *next).put(out);
+                for (base, checksum) in batches {
+                    (*base, *checksum).put(out);
+                }
+            }
+        }
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        match get::<u8>(input)? {
+            0 => Some(Self::Unknown),
+            1 => Some(Self::Damaged),
+            2 => {
+                let next = get(input)?;
+                let batches = std::iter::from_fn(|| get::<(Offset, (Generation, u32))>(input));
+                Some(Self::Page(next, batches.collect()))
+            }
+            _ => None,
+        }
+    }
+}

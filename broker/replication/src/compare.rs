@@ -1,0 +1,231 @@
+//! Compares the logs that this broker leads with their followers, in the background.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use felix_engine::replica::{MemberId, Phase, Status};
+use felix_model::Offset;
+use tokio::time::{Instant, sleep};
+
+use crate::checksums::{self, Batches, Checksums, Request};
+use crate::context::{Command, Context, Mailbox, lock};
+use crate::limits::{COMPARE_AGAIN_ROUNDS, COMPARE_PAGES_PER_LOG, COMPARE_PAGES_PER_ROUND};
+use crate::options::LogId;
+use crate::peers::Tunnel;
+
+/// A result of [`crate::Replicas::compare`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Compared {
+    /// This many more batches were found equal on all replicas.
+    Equal(usize),
+    /// The replicas of a log differ. It is reported once, until it is resolved.
+    Diverged {
+        /// The log.
+        log: LogId,
+        /// The first batch that differs, or the start of the page that is damaged.
+        offset: Offset,
+        /// Those that differ from this broker. Empty if this broker's own log is damaged.
+        followers: Vec<MemberId>,
+    },
+    /// A log that had diverged is equal at that offset, or is no longer led by this broker.
+    Resolved(LogId),
+}
+
+/// How far one log has been compared.
+struct Progress {
+    next: Offset,
+    /// When the comparison started from the oldest record.
+    began: Instant,
+    /// The log's end when there was last nothing left to compare.
+    done_at: Option<Offset>,
+    diverged_at: Option<Offset>,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self {
+            next: Offset::ZERO,
+            began: Instant::now(),
+            done_at: None,
+            diverged_at: None,
+        }
+    }
+}
+
+/// One visit to every log that has something to compare.
+struct Round<'a> {
+    context: &'a Context,
+    every: Duration,
+    report: &'a (dyn Fn(Compared) + Sync),
+    /// `None` for a peer that has failed in this round. A broker of an older release refuses the connection.
+    connections: BTreeMap<MemberId, Option<Tunnel>>,
+}
+
+/// A log to visit.
+struct Due {
+    log: LogId,
+    replica: Mailbox,
+    end: Offset,
+}
+
+/// The result of comparing one page.
+enum Verdict {
+    /// A replica cannot answer now.
+    Unknown,
+    /// Where to go on, and how many batches all replicas had.
+    Equal(Offset, usize),
+    Diverged(Offset, Vec<MemberId>),
+}
+
+pub(crate) async fn run(context: &Context, every: Duration, report: &(dyn Fn(Compared) + Sync)) {
+    let mut logs = HashMap::<LogId, Progress>::new();
+    let mut has_more = false;
+    loop {
+        if !std::mem::take(&mut has_more) {
+            sleep(every).await;
+        }
+        let mut round = Round {
+            context,
+            every,
+            report,
+            connections: BTreeMap::new(),
+        };
+        for due in round.plan(&mut logs) {
+            if let Some(progress) = logs.get_mut(&due.log) {
+                has_more |= round.visit(&due, progress).await;
+            }
+        }
+    }
+}
+
+impl Round<'_> {
+    /// Picks the logs to visit. An idle log is neither woken nor read.
+    fn plan(&self, logs: &mut HashMap<LogId, Progress>) -> Vec<Due> {
+        let open = lock(&self.context.open_logs);
+        for (log, progress) in logs.extract_if(|log, _| !open.contains_key(log)) {
+            if progress.diverged_at.is_some() {
+                (self.report)(Compared::Resolved(log));
+            }
+        }
+        let mut due = Vec::new();
+        for (log, watched) in open.iter() {
+            let progress = logs.entry(LogId::clone(log)).or_default();
+            let is_old = progress.began.elapsed() >= self.every * COMPARE_AGAIN_ROUNDS;
+            if is_old && progress.done_at.is_some() {
+                *progress = Progress::default();
+            }
+            let end = watched.reader.end();
+            if progress.done_at != Some(end) {
+                let (log, replica) = (LogId::clone(log), watched.mailbox.clone());
+                due.push(Due { log, replica, end });
+            }
+        }
+        due
+    }
+
+    /// Compares the next pages of a log. Returns whether it stopped only to give other logs their turn.
+    async fn visit(&mut self, due: &Due, progress: &mut Progress) -> bool {
+        let status = due.replica.ask(Command::Status).await.unwrap_or_default();
+        let is_alone = status.phase == Phase::Leading && status.followers.is_empty();
+        if status.phase == Phase::Following || is_alone {
+            if std::mem::take(progress).diverged_at.is_some() {
+                (self.report)(Compared::Resolved(LogId::clone(&due.log)));
+            }
+            // A take-over appends a start record, which makes the log due again.
+            progress.done_at = Some(due.end);
+            return false;
+        }
+        if status.phase != Phase::Leading {
+            return false;
+        }
+        for _ in 0..COMPARE_PAGES_PER_LOG {
+            if progress.next >= due.end {
+                progress.done_at = Some(due.end);
+                return false;
+            }
+            sleep(self.every / COMPARE_PAGES_PER_ROUND).await;
+            let verdict = self.compare_page(due, &status, progress.next).await;
+            if !self.advance(LogId::clone(&due.log), progress, verdict) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Notes and reports a verdict. Returns whether the comparison has moved on.
+    fn advance(&self, log: LogId, progress: &mut Progress, verdict: Verdict) -> bool {
+        match verdict {
+            Verdict::Equal(next, batches) if next > progress.next => {
+                progress.next = next;
+                (self.report)(Compared::Equal(batches));
+                if progress.diverged_at.take_if(|at| *at < next).is_some() {
+                    (self.report)(Compared::Resolved(log));
+                }
+                true
+            }
+            Verdict::Diverged(offset, followers) => {
+                // Every round tries this page again.
+                progress.done_at = None;
+                if progress.diverged_at.replace(offset).is_none() {
+                    (self.report)(Compared::Diverged {
+                        log,
+                        offset,
+                        followers,
+                    });
+                }
+                false
+            }
+            Verdict::Equal(..) | Verdict::Unknown => false,
+        }
+    }
+
+    async fn compare_page(&mut self, due: &Due, status: &Status, from: Offset) -> Verdict {
+        let request = (LogId::clone(&due.log), (status.generation, from));
+        let mut pages = Vec::new();
+        for &(follower, _) in &status.followers {
+            match self.ask(follower, &request).await {
+                Checksums::Unknown => return Verdict::Unknown,
+                Checksums::Damaged => return Verdict::Diverged(from, vec![follower]),
+                Checksums::Page(next, batches) => pages.push((follower, next, batches)),
+            }
+        }
+        // Last, because a leader that finds damage gives up its copy, which needs followers that can take over.
+        match checksums::read(&due.replica, status.generation, from).await {
+            Checksums::Unknown => Verdict::Unknown,
+            Checksums::Damaged => Verdict::Diverged(from, Vec::new()),
+            Checksums::Page(next, own) => judge(next, &own, &pages),
+        }
+    }
+
+    async fn ask(&mut self, follower: MemberId, request: &Request) -> Checksums {
+        let mut connection = match self.connections.remove(&follower) {
+            Some(known) => known,
+            None => self.context.peers.dial_checksums(follower).await.ok(),
+        };
+        let answer = match &mut connection {
+            Some(connection) => checksums::ask(connection, request).await.ok(),
+            None => None,
+        };
+        self.connections
+            .insert(follower, connection.filter(|_| answer.is_some()));
+        answer.unwrap_or(Checksums::Unknown)
+    }
+}
+
+/// Compares the batches that both sides have. Lag, retention and compaction explain any that one side lacks.
+fn judge(next: Offset, own: &Batches, pages: &[(MemberId, Offset, Batches)]) -> Verdict {
+    let mut equal = 0;
+    for (base, checksum) in own {
+        let followers: Vec<_> = pages
+            .iter()
+            .filter(|(.., batches)| batches.get(base).is_some_and(|other| other != checksum))
+            .map(|(follower, ..)| *follower)
+            .collect();
+        if !followers.is_empty() {
+            return Verdict::Diverged(*base, followers);
+        }
+        equal += usize::from(pages.iter().all(|(.., batches)| batches.contains_key(base)));
+    }
+    let ends = pages.iter().map(|(_, next, _)| *next);
+    Verdict::Equal(ends.fold(next, Offset::min), equal)
+}
