@@ -16,6 +16,7 @@ use crate::identity::{
     Sessions,
 };
 use crate::lookup::{Kind, Missing};
+use crate::recent::Recent;
 use crate::record::{CacheRecord, Grouping, Policy, StreamRecord, VerifyingKey};
 use crate::shared::{SharedMap, SharedSet};
 use crate::shelf::Shelf;
@@ -56,6 +57,8 @@ pub struct Catalogue {
     pub(crate) chain: ChainHead,
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
     pub(crate) cluster: Cluster,
+    #[serde(skip)]
+    pub(crate) recent: Recent,
 }
 
 /// How many changes each published feed has carried; the next change of a feed has its count as number.
@@ -268,6 +271,7 @@ impl Catalogue {
             sequences: self.sequences,
             tenants: tenants.collect(),
             cluster: self.cluster.clone(),
+            recent: Recent::default(),
             chain: ChainHead::default(),
         }
     }
@@ -309,7 +313,9 @@ impl Catalogue {
         reason = "what is not of names is of identity"
     )]
     pub fn apply(&mut self, event: &Event) {
+        self.recent.note_event(event);
         for change in changes(self, event) {
+            self.recent.note_record(&change.changed);
             *self.sequences.of(&change.changed) += 1;
             if let Some((resource, incarnation)) = self.deletion(change.changed) {
                 self.cluster.delete(resource, incarnation);

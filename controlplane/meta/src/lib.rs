@@ -22,6 +22,7 @@ pub mod http;
 pub mod identity;
 pub mod limits;
 mod lookup;
+mod recent;
 pub mod record;
 mod shared;
 mod shelf;

@@ -7,6 +7,7 @@
 )]
 
 mod moves;
+mod recent;
 mod restore;
 
 use felix_meta::{

@@ -25,13 +25,14 @@ pub(super) enum Files {
 }
 
 impl<S: Spec> Registry<S> {
-    /// Applies new settings, and ends what the catalogue no longer has. `find` looks a name up.
+    /// Applies new settings to `handles`, and ends those that the catalogue no longer has. `find` looks a name up.
     pub(crate) fn follow_catalogue(
         self: &Arc<Self>,
+        handles: impl IntoIterator<Item = Arc<Handle<S>>>,
         (before, after): (&Catalogue, &Catalogue),
         find: fn(&Catalogue, &S::Id) -> Option<S>,
     ) {
-        for handle in self.handles() {
+        for handle in handles {
             let known = handle.spec();
             let is_known = |spec: &S| spec.incarnation() == known.incarnation();
             let now = find(after, known.id());

@@ -1,11 +1,14 @@
 //! Follows the catalogue and applies its changes to logins, quotas and shards.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use felix_controlplane_client::{Api, Credential, Follower, Given, Held, Trust};
 use felix_meta::{Catalogue, ResourceId};
 use felix_model::{CacheId, StreamId};
+use tokio::time::{Instant, sleep_until};
 
 use super::StartRefused;
 use crate::config::Config;
@@ -17,6 +20,10 @@ use crate::metrics::Metrics;
 use crate::operations::catalogue::spec;
 use crate::operations::shared::Shared;
 use crate::protocol::service::Service;
+
+/// How long after a change all streams and caches are checked. A request that overlapped the change may have opened one
+/// by the older catalogue.
+const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
 /// Takes a first copy of the catalogue, with the credential that is kept fresh if there is one.
 pub(crate) async fn follow(
@@ -50,25 +57,52 @@ pub(crate) async fn follow_changes(service: &Service) {
     let mut changes = shared.names.follower().watch();
     // Taken before the look at the disk, so that a deletion in the meantime is seen as one.
     let mut before = shared.names.catalogue();
-    apply_assignments(shared, &felix_meta::Cluster::default(), &before);
+    apply_assignments(shared, &Catalogue::default(), &before);
     // Opening every log can take minutes, and revocations and failovers must not wait for it.
     tokio::select! {
         () = shared.verify_shards() => {}
         () = follow_urgent_changes(service) => return,
     }
-    while changes.changed().await.is_ok() {
+    let mut recheck_at: Option<Instant> = None;
+    loop {
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep_until(recheck_at.unwrap_or_else(Instant::now)), if recheck_at.is_some() => {}
+        }
         let after = Arc::clone(&changes.borrow_and_update());
         // First, so that what is revoked with a tenant that is deleted is told so.
         service.enforce(&before, &after);
         shared.quotas.follow(&after);
-        shared
-            .shards
-            .follow_catalogue((&before, &after), stream_spec);
-        shared
-            .caches
-            .follow_catalogue((&before, &after), cache_spec);
-        apply_assignments(shared, before.cluster(), &after);
+        let is_due = recheck_at.take_if(|at| *at <= Instant::now()).is_some();
+        if !Arc::ptr_eq(&before, &after) {
+            recheck_at.get_or_insert_with(|| Instant::now() + RECHECK_AFTER);
+        }
+        let changed = after.changed_since(&before).filter(|_| !is_due);
+        apply_settings(shared, changed, (&before, &after));
+        apply_assignments(shared, &before, &after);
         before = after;
+    }
+}
+
+/// Applies settings and deletions to the streams and caches that changed, or else to all.
+fn apply_settings(
+    shared: &Shared,
+    changed: Option<BTreeSet<&ResourceId>>,
+    states: (&Catalogue, &Catalogue),
+) {
+    let (streams, caches) = (&shared.shards, &shared.caches);
+    let Some(changed) = changed else {
+        streams.follow_catalogue(streams.handles(), states, stream_spec);
+        caches.follow_catalogue(caches.handles(), states, cache_spec);
+        return;
+    };
+    for resource in changed {
+        match resource {
+            ResourceId::Stream(id) => {
+                streams.follow_catalogue(streams.get(id), states, stream_spec)
+            }
+            ResourceId::Cache(id) => caches.follow_catalogue(caches.get(id), states, cache_spec),
+        }
     }
 }
 
@@ -80,7 +114,7 @@ async fn follow_urgent_changes(service: &Service) {
         let after = Arc::clone(&changes.borrow_and_update());
         service.enforce(&before, &after);
         service.shared.quotas.follow(&after);
-        apply_assignments(&service.shared, before.cluster(), &after);
+        apply_assignments(&service.shared, &before, &after);
         before = after;
         if changes.changed().await.is_err() {
             return;
@@ -104,12 +138,18 @@ impl Shared {
 }
 
 /// Updates the peers, and the shards whose assignments changed.
-fn apply_assignments(shared: &Shared, before: &felix_meta::Cluster, after: &Catalogue) {
+fn apply_assignments(shared: &Shared, before: &Catalogue, after: &Catalogue) {
     let Some(cluster) = shared.shards.cluster() else {
         return;
     };
     cluster.set_peers(after);
-    for (resource, _) in after.cluster().changed_since(before) {
+    let (old, new) = (before.cluster(), after.cluster());
+    let mut changed = after.changed_since(before).unwrap_or_else(|| {
+        let placements = new.changed_since(old).into_iter();
+        placements.map(|(resource, _)| resource).collect()
+    });
+    changed.retain(|resource| old.placement(resource) != new.placement(resource));
+    for resource in changed {
         match resource {
             ResourceId::Stream(id) => reconcile(&shared.shards, stream_spec(after, id)),
             ResourceId::Cache(id) => reconcile(&shared.caches, cache_spec(after, id)),
