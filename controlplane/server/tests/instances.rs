@@ -8,7 +8,7 @@
 
 #[expect(dead_code, reason = "fail-over to a standby is tested below the API")]
 #[path = "../src/ledger/postgres/test_server.rs"]
-mod test_server;
+pub(crate) mod test_server;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -6,4 +6,6 @@ mod kill;
 mod member_certificates;
 mod members;
 #[cfg(test)]
+mod round_trip;
+#[cfg(test)]
 mod support;
