@@ -67,12 +67,15 @@ impl Cluster {
 
     /// A client that enters the cluster at one broker.
     pub async fn client(&self, broker: usize) -> Outcome<Client> {
-        let (ready, broker) = (
-            self.node.ready(),
-            self.brokers.get(broker).ok_or("no such broker")?,
-        );
+        let broker = self.brokers.get(broker).ok_or("no such broker")?;
+        self.client_at(&broker.address).await
+    }
+
+    /// A client that enters the cluster at an address, such as that of a path to a broker.
+    pub async fn client_at(&self, address: &str) -> Outcome<Client> {
+        let ready = self.node.ready();
         let builder = Client::builder()
-            .broker(broker.address.as_str())
+            .broker(address)
             .tenant(&ready.tenant)
             .namespace(&ready.namespace);
         Ok(builder

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::net::UdpSocket;
@@ -30,6 +30,7 @@ struct Direction {
     large_bytes: AtomicU64,
     lost: AtomicU64,
     random: AtomicU64,
+    is_cut: AtomicBool,
 }
 
 /// What went one way since the last look.
@@ -57,7 +58,7 @@ impl Direction {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
-        if mixed % 1_000 < lost_of_thousand {
+        if mixed % 1_000 < lost_of_thousand || self.is_cut.load(Ordering::Relaxed) {
             self.lost.fetch_add(1, Ordering::Relaxed);
             return false;
         }
@@ -96,6 +97,12 @@ impl LossyPath {
     /// Where clients connect.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// From now on, loses everything that the node sends.
+    pub fn lose_answers(&self) {
+        let [_, back] = &*self.seen;
+        back.is_cut.store(true, Ordering::Relaxed);
     }
 
     /// What went to the node, and what came from it, since the last call.

@@ -20,6 +20,8 @@ mod kafka_logins;
 mod kafka_outage;
 #[cfg(test)]
 mod kafka_wire;
+#[cfg(test)]
+mod leader_change;
 mod lossy;
 mod members;
 mod mutilated;
