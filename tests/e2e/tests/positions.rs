@@ -96,6 +96,59 @@ async fn neither_a_failover_nor_the_repair_of_a_damaged_leader_is_a_truncation()
 }
 
 #[tokio::test]
+#[expect(clippy::indexing_slicing, reason = "a test may panic")]
+async fn an_accepted_loss_that_keeps_unacknowledged_writes_resets_later_readers() -> Outcome {
+    let mut cluster = Cluster::start(home()).await?;
+    let deposed = cluster.in_sync("orders").await?;
+    let others = [(deposed + 1) % 3, (deposed + 2) % 3];
+    let client = cluster.client(deposed).await?;
+    let kept = publish(&client, "kept", 1).await;
+    for broker in others {
+        cluster.brokers[broker].kill().await?;
+    }
+    let forking = tokio::spawn(async move { client.publish_batch("orders", ["fork"; 9]).await });
+    until(async || {
+        for segment in cluster.home.segments("orders@")? {
+            let bytes = std::fs::read(segment)?;
+            if bytes.windows(4).any(|bytes| bytes == b"fork") {
+                return Ok(());
+            }
+        }
+        Err("the leader has not written the batch".into())
+    })
+    .await?;
+    forking.abort();
+    cluster.brokers[deposed].kill().await?;
+
+    for broker in others {
+        cluster.brokers[broker].restart()?;
+    }
+    let client = until(async || cluster.client(others[0]).await).await?;
+    until(async || Ok(client.publish("orders", "lost").await?)).await?;
+    let lost = publish(&client, "lost", 0).await;
+    for broker in others {
+        cluster.brokers[broker].kill().await?;
+    }
+
+    cluster.brokers[deposed].restart()?;
+    let info = format!("broker info {}", cluster.brokers[deposed].name);
+    until(async || {
+        let is_live = !cluster.run(&info).await?.contains("down");
+        let down = cluster.run("broker ls").await?.matches("down").count();
+        let is_judged = is_live && down == 2;
+        Ok(is_judged.then_some(()).ok_or("no verdicts yet")?)
+    })
+    .await?;
+    cluster.run("shard promote orders --accept-loss").await?;
+    let client = until(async || cluster.client(deposed).await).await?;
+    until(async || Ok(client.publish("orders", "new").await?)).await?;
+    let reset = reset_of(&client, lost).await;
+    assert_eq!(reset, Some((ResetCause::Truncated, 0)));
+    assert_eq!(reset_of(&client, kept).await, None);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_position_beyond_a_restored_backup_resumes_where_the_backup_ends() {
     let (home, other) = (home(), home());
     let node = home.start().await.unwrap();

@@ -210,6 +210,49 @@ fn an_accepted_loss_keeps_the_survivors_log_and_goes_on_above_every_lost_offset(
 }
 
 #[test]
+fn a_reader_is_reset_when_an_accepted_loss_keeps_the_writes_of_a_deposed_leader() {
+    let broken = |twin| {
+        let mut cluster = Cluster::new(Plan {
+            twin,
+            ..Plan::of(0)
+        });
+        cluster.assign(|first| first.replicas = vec![A, B, C]);
+        cluster.run_for(100);
+        cluster.isolate(A);
+        (0..5).for_each(|_| write(&mut cluster, A));
+        elect(&mut cluster, B);
+        (0..2).for_each(|_| write(&mut cluster, B));
+        assert_eq!(cluster.status(B).committed, Offset(4));
+        cluster.accept_loss(&[A]);
+        cluster.run_for(100);
+        assert_eq!(cluster.status(A).committed, Offset(1_000_000_006));
+        cluster.recover();
+        let violations = cluster.violations().iter();
+        violations.map(|broken| broken.check).collect::<Vec<_>>()
+    };
+    assert_eq!(broken(None), []);
+    assert_eq!(broken(Some(Twin::MissesFork)), [Check::ReaderReset]);
+}
+
+#[test]
+fn a_survivor_that_missed_two_losses_goes_on_above_the_offsets_that_they_skipped() {
+    let mut cluster = led_by_a(3);
+    // Each loss replaces the other brokers by new members, so the last survivor is empty.
+    for (survivor, end) in [
+        (A, 1_000_000_002),
+        (A, 3_000_000_003),
+        (MemberId(7), 4_000_000_001),
+    ] {
+        cluster.accept_loss(&[survivor]);
+        cluster.run_for(100);
+        write(&mut cluster, survivor);
+        assert_eq!(cluster.violations(), []);
+        assert_eq!(cluster.status(survivor).committed, Offset(end));
+    }
+    assert_recovers(cluster);
+}
+
+#[test]
 fn a_majority_that_is_frozen_five_times_acknowledges_nothing_and_loses_nothing() {
     let mut cluster = led_by_a(3);
     for _ in 0..5 {

@@ -2,13 +2,50 @@
 
 use felix_engine::replica::{
     Assignment, Body, Cause, Chunk, Downstream, Effect, Event, Extent, Forgotten, History, Input,
-    Limits, MemberId, Message, Offer, Opened, Promise, Replica, Upstream,
+    Limits, Loss, MemberId, Message, Offer, Opened, Promise, Replica, Upstream,
 };
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, TimeMs};
 
 const GENERATION: Generation = Generation(2);
 const RUN: u64 = 7;
 const END: Offset = Offset(10);
+
+#[test]
+fn a_skip_that_a_crash_cut_short_is_completed_once() {
+    const BILLION: u64 = 1_000_000_000;
+    // The third loss was accepted in generation 5.
+    for (history, end, expected) in [
+        (&[(1, 0), (5, 10)][..], 10, 10 + 4 * BILLION),
+        (&[(1, 0), (5, 10)], 10 + BILLION, 10 + 4 * BILLION),
+        (&[(5, 0), (6, BILLION)], 3 * BILLION, 4 * BILLION),
+        (&[(1, 0), (5, 10)], 10 + 4 * BILLION, 11 + 4 * BILLION),
+        // The history no longer reaches back to the loss.
+        (&[(6, 5 * BILLION)], 5 * BILLION + 9, 5 * BILLION + 10),
+    ] {
+        let me = MemberId(1);
+        let assignment = Assignment {
+            generation: Generation(7),
+            leader: me,
+            replicas: vec![me],
+            joining: Vec::new(),
+            loss: Some(Loss {
+                generation: Generation(5),
+                count: 3,
+            }),
+        };
+        let entries = history
+            .iter()
+            .map(|&(at, start)| (Generation(at), Offset(start)));
+        let promise = Promise {
+            generation: Generation(6),
+            history: History(entries.collect()),
+            ..Promise::default()
+        };
+        let (mut leader, _) = open(me, promise, assignment, Offset(end));
+        step(&mut leader, Input::Held(Offset::MAX));
+        assert_eq!(leader.status().committed, Offset(expected), "{history:?}");
+    }
+}
 
 #[test]
 fn an_offer_from_before_a_power_cut_does_not_end_the_doubt() {
@@ -108,16 +145,25 @@ fn opened(
         history: history(),
         ..Promise::default()
     };
+    open(MemberId(me), promise, assignment, END)
+}
+
+fn open(
+    me: MemberId,
+    promise: Promise,
+    assignment: Assignment,
+    end: Offset,
+) -> (Replica, Vec<Effect>) {
     let limits = Limits {
         commit_deadline_ms: 1_000,
         window_bytes: 1_000,
         append_bytes: 1_000,
     };
-    let mut replica = Replica::new(MemberId(me), promise, assignment, limits, RUN);
+    let mut replica = Replica::new(me, promise, assignment, limits, RUN);
     replica.poll(TimeMs::ZERO, TimeMs::ZERO);
     let log = Opened {
         extent: Extent::default(),
-        end: END,
+        end,
         last_generation: Generation(1),
         flushes: true,
     };

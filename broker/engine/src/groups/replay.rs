@@ -37,9 +37,9 @@ impl Replay {
     }
 
     /// Says that the stream's log ended at `end` (exclusive) when it was recovered, and was appended to since. Without
-    /// this it ends at the moment's tail.
+    /// this it ends at the moment's tail. The lowest cut counts.
     pub fn cut(&mut self, end: Offset) {
-        self.cut = Some(end);
+        self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
     }
 
     /// Reads the next batch. Compaction may have left out records, and batches.

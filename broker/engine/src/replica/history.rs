@@ -26,6 +26,25 @@ impl History {
         Tip { generation, end }
     }
 
+    /// The generations whose logs begin with a log that ends at `end`: that of its last record, and all later ones.
+    pub(super) fn continued_by(&self, end: Offset) -> Vec<Generation> {
+        let later = self.0.iter().filter(|(_, start)| *start >= end);
+        std::iter::once(self.tip(end).generation)
+            .chain(later.map(|(generation, _)| *generation))
+            .collect()
+    }
+
+    /// Where the records of `generation` and later ones begin in a log that ends at `end`. `None` if that was so long ago
+    /// that it is forgotten.
+    pub(super) fn start_of(&self, generation: Generation, end: Offset) -> Option<Offset> {
+        let mut entries = self.0.iter().enumerate();
+        match entries.find(|(_, (known, start))| *known >= generation && *start < end) {
+            Some((0, (_, start))) if *start > Offset::ZERO => None,
+            Some((_, (_, start))) => Some(*start),
+            None => Some(end),
+        }
+    }
+
     /// The offset below which logs with these two histories are equal.
     pub(super) fn fork(&self, other: &Self) -> Offset {
         let shared = self.0.iter().enumerate().rev().find_map(|(here, entry)| {

@@ -15,6 +15,7 @@ mod member;
 mod message;
 mod receive;
 mod send;
+mod start;
 mod tail;
 mod takeover;
 mod timer;
@@ -26,4 +27,5 @@ pub use io::{
 };
 pub use member::Replica;
 pub use message::{Answer, Body, Chunk, Downstream, Message, Offer, Upstream};
+pub use start::StartRecord;
 pub use takeover::OFFSETS_SKIPPED;

@@ -1,8 +1,6 @@
 //! Takes over a log: fences a majority, fetches the furthest log and appends the start record.
 
-use bytes::BytesMut;
-use felix_model::batch::{ATTR_CONTROL, BuildRefused};
-use felix_model::{BatchBuilder, BatchOptions, TimeMs};
+use felix_model::TimeMs;
 
 use super::assignment::{Cause, Event, MemberId};
 use super::history::Tip;
@@ -13,10 +11,14 @@ use super::member::{Replica, Role};
 use super::message::Answer;
 use super::receive::Receiver;
 use super::send::Sender;
+use super::start::StartRecord;
 
-/// How many offsets a log skips for each loss that was accepted. Nobody knows where the lost log ended, so this is far
+/// How many offsets a log skips after its first accepted loss. Nobody knows where the lost log ended, so this is far
 /// more than a replica falls behind.
 pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
+
+/// The skip doubles with each loss up to this one. Every two billion offsets cost the log a segment.
+const LOSSES_DOUBLED: u32 = 10;
 
 impl Replica {
     pub(super) fn fence(&mut self) {
@@ -104,15 +106,24 @@ impl Replica {
         self.local.disk == Disk::Open && self.local.answer().tip >= tip
     }
 
+    /// How many times the log must still skip [`OFFSETS_SKIPPED`]. A crash may have left the skip half written.
+    fn skips_owed(&self) -> Option<u64> {
+        let (loss, end) = (self.assignment.loss?, self.local.end);
+        let began = self.local.promise.history.start_of(loss.generation, end)?;
+        // More than all earlier losses together, because the survivor may have missed them all.
+        let skips = 1_u64 << (loss.count.clamp(1, LOSSES_DOUBLED) - 1);
+        let done = end.since(began) / u64::from(OFFSETS_SKIPPED);
+        (done < skips).then(|| skips - done)
+    }
+
     fn start(&mut self, wall_clock: TimeMs) {
+        let (records, offsets) = self
+            .skips_owed()
+            .map_or((1, 1), |skips| (skips, OFFSETS_SKIPPED));
         let local = &mut self.local;
-        let last = local.answer().tip.generation;
-        let (records, offsets) = match self.assignment.loss {
-            // A log that was lost entirely may have skipped offsets after each earlier loss too.
-            Some(loss) if last < loss.generation => (loss.count.max(1), OFFSETS_SKIPPED),
-            Some(_) | None => (1, 1),
-        };
-        let Ok(record) = start_record(local.me, wall_clock, offsets) else {
+        let generations = local.promise.history.continued_by(local.end);
+        let record = StartRecord { generations };
+        let Ok(record) = record.encode(local.me, wall_clock, offsets) else {
             return self.step_down(Cause::Used);
         };
         local
@@ -130,29 +141,4 @@ impl Replica {
         self.receiver = None;
         self.role = Role::Leading(Box::new(Leading::new(local)));
     }
-}
-
-/// Kafka's `LEADER_CHANGE` control batch, so that its clients skip it and its tools can print it. It takes `offsets`
-/// offsets, like a batch that compaction has thinned.
-fn start_record(me: MemberId, wall_clock: TimeMs, offsets: u32) -> Result<BytesMut, BuildRefused> {
-    /// The low byte of a batch's attributes.
-    const ATTRIBUTES_AT: usize = 22;
-    const LAST_OFFSET_DELTA: std::ops::Range<usize> = 23..27;
-    // Version 0 and type 2.
-    let key = [0, 0, 0, 2];
-    // Version 0, the leader, two empty lists of voters and no tagged fields.
-    let value = [&[0, 0][..], &me.0.to_be_bytes(), &[1, 1, 0]].concat();
-    let time = i64::try_from(wall_clock.0).unwrap_or(i64::MAX);
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    builder.push(time, Some(&key), Some(&value), &[])?;
-    let mut batch = builder.finish()?;
-    if let Some(attributes) = batch.get_mut(ATTRIBUTES_AT) {
-        *attributes |= ATTR_CONTROL as u8;
-    }
-    if let Some(delta) = batch.get_mut(LAST_OFFSET_DELTA) {
-        delta.copy_from_slice(&(offsets - 1).to_be_bytes());
-    }
-    // This also computes the checksum again.
-    felix_model::set_max_timestamp(&mut batch, time);
-    Ok(batch)
 }

@@ -1,10 +1,12 @@
 //! Decides whether a reader's position is still part of a shard's log.
 //!
 //! A reader names the generation in which it last read. What it read is still there unless the log has a later
-//! generation, or its end, below the reader's offset. This relies on readers being ended when the generation changes.
+//! generation, or its end, below the reader's offset, or a later leader started without that generation's log. This relies
+//! on readers being ended when the generation changes.
 
 use std::hash::{BuildHasher, RandomState};
 
+use felix_engine::replica::StartRecord;
 use felix_journal::{LogReader, ReadRefused};
 use felix_model::{Generation, Incarnation, Offset};
 use felix_wire::error::{Code, Failure, Retry};
@@ -38,7 +40,7 @@ pub(crate) async fn check(
     let Some(log) = actor.log().filter(|_| known != current) else {
         return Ok(None);
     };
-    let search = move || cut_below(&log.reader(), Generation(known.generation), offset);
+    let search = move || changed_below(&log.reader(), Generation(known.generation), offset);
     let failed = |why: String| Failure::new(Code::Storage, why).with_retry(Retry::Retry);
     let cut = tokio::task::spawn_blocking(search)
         .await
@@ -48,6 +50,35 @@ pub(crate) async fn check(
         Err(ReadRefused::Damaged(damage)) => Err(crate::errors::unreadable_at(damage.offset)),
         Err(error) => Err(failed(error.to_string())),
     }
+}
+
+/// The first offset below `offset` that may not hold what it held in `generation`. Blocking.
+fn changed_below(
+    log: &LogReader,
+    generation: Generation,
+    offset: Offset,
+) -> Result<Option<Offset>, ReadRefused> {
+    let cut = cut_below(log, generation, offset)?;
+    let from = cut.unwrap_or(offset).max(log.start());
+    let end = log.generation_end(generation, from..log.end())?;
+    let kept = kept_by_takeover(log, generation, end)?;
+    Ok(kept.filter(|kept| *kept < offset).or(cut))
+}
+
+/// The offset below which the log is certainly the one that `generation` served, if a take-over ended that generation
+/// at `end`. Blocking.
+pub(crate) fn kept_by_takeover(
+    log: &LogReader,
+    generation: Generation,
+    end: Offset,
+) -> Result<Option<Offset>, ReadRefused> {
+    let page = log.read(end, 1, log.end())?;
+    Ok(match page.batches.first().and_then(StartRecord::parse) {
+        Some(record) if record.continues(generation) => Some(end),
+        // The log may hold writes of a deposed leader that were never committed, and nobody knows where they begin.
+        Some(_) => Some(log.start()),
+        None => None,
+    })
 }
 
 /// Where the log was cut, if it lost any of what it held below `offset` in `generation`. Blocking.
@@ -66,4 +97,64 @@ pub(super) fn cut_below(
         log.generation_end(generation, start..end)?
     };
     Ok((cut < offset).then_some(cut))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::sync::Arc;
+
+    use felix_engine::replica::MemberId;
+    use felix_journal::{Log, LogOptions, SimDisk};
+    use felix_model::{BatchBuilder, BatchOptions, TimeMs, patch};
+
+    use super::*;
+
+    #[test]
+    fn a_reader_is_reset_to_the_start_only_if_the_next_leader_did_not_know_its_generation() {
+        // Generation 1 wrote 1 to 5, and generation 3 starts at 6.
+        for (continued, generation, offset, expected) in [
+            (&[1][..], 2, 4, Some(0)),
+            (&[1], 2, 9, Some(0)),
+            (&[1], 2, 0, None),
+            (&[1], 1, 4, None),
+            (&[1], 1, 9, Some(6)),
+            (&[1], 3, 9, None),
+            (&[1, 2], 2, 4, None),
+            (&[1, 2], 2, 9, Some(6)),
+            // A single copy that grew, and a start record of an earlier release.
+            (&[0], 2, 4, None),
+            (&[], 2, 4, None),
+        ] {
+            let log = log_of(&[(1, Some(&[0]), 5), (3, Some(continued), 5)]);
+            let changed = changed_below(&log.reader(), Generation(generation), Offset(offset));
+            assert_eq!(
+                changed.unwrap(),
+                expected.map(Offset),
+                "{offset}@{generation} after {continued:?}"
+            );
+        }
+    }
+
+    /// A generation, the list in its start record if it has one, and its count of records.
+    pub(crate) type Written<'a> = (u32, Option<&'a [u32]>, usize);
+
+    pub(crate) fn log_of(generations: &[Written<'_>]) -> Log {
+        let disk = Arc::new(SimDisk::new(1));
+        let (mut log, _) = Log::open(disk, "/log".as_ref(), LogOptions::default()).unwrap();
+        let mut record = BatchBuilder::new(BatchOptions::default());
+        record.push(0, None, Some(b"value"), &[]).unwrap();
+        let record = record.finish().unwrap();
+        for &(generation, continued, records) in generations {
+            let start = continued.map(|list| {
+                let generations = list.iter().copied().map(Generation).collect();
+                let start = StartRecord { generations };
+                start.encode(MemberId(1), TimeMs::ZERO, 1).unwrap()
+            });
+            for mut batch in start.into_iter().chain(vec![record.clone(); records]) {
+                patch(&mut batch, log.end(), Generation(generation));
+                log.append(&[batch.freeze()]).unwrap();
+            }
+        }
+        log
+    }
 }

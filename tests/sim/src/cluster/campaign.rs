@@ -275,7 +275,7 @@ impl Cluster {
             let kept = replicas
                 .map(|broker| self.world.checker.committed_prefix(&broker.disk.log))
                 .max();
-            self.world.checker.committed.truncate(kept.unwrap_or(0));
+            self.world.checker.lose_all_but(kept.unwrap_or(0));
         }
     }
 
@@ -384,6 +384,7 @@ impl Cluster {
         let after = self.tally();
         self.run_for(60_000);
         self.check_readers();
+        self.check_resets();
         let world = &mut self.world;
         if after.committed <= before.committed || !world.assignment.joining.is_empty() {
             return world

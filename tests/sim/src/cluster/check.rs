@@ -28,6 +28,8 @@ pub enum Check {
     NoReuse,
     /// After an accepted loss, a reader resumes at its offset and is told how many offsets it skips.
     GapReported,
+    /// A reader whose records were lost or replaced is reset to the first of them or earlier. No other take-over resets it.
+    ReaderReset,
 }
 
 /// A broken rule.
@@ -65,6 +67,8 @@ pub enum Twin {
     ForgetsLoss,
     /// A reader is not told of skipped offsets.
     HidesGap,
+    /// A reader's position is trusted unless the log has a later generation below it.
+    MissesFork,
 }
 
 /// An accepted loss after which no leader has started yet.
@@ -82,6 +86,8 @@ pub(super) struct Checker {
     pub(super) pending_loss: Option<PendingLoss>,
     /// The generation of the latest loss, and the end of the offsets that were committed before it.
     pub(super) lost: Option<(Generation, Offset)>,
+    /// What was committed before each loss.
+    pub(super) before_losses: Vec<Vec<(Bytes, Generation)>>,
     started: BTreeSet<Generation>,
     pub(super) violations: Vec<Violation>,
 }
@@ -105,13 +111,21 @@ impl Checker {
             let shared = pairs
                 .take_while(|((first, _), batch)| first == *batch)
                 .count();
-            self.committed.truncate(shared.max(loss.kept));
+            self.lose_all_but(shared.max(loss.kept));
         }
         if !self.started.insert(generation) {
             self.fail(
                 Check::OneWriter,
                 format!("generation {generation} started twice"),
             );
+        }
+    }
+
+    /// Allows the loss of all committed batches but the first `kept`. Readers may have seen them.
+    pub(super) fn lose_all_but(&mut self, kept: usize) {
+        if kept < self.committed.len() {
+            self.before_losses.push(self.committed.clone());
+            self.committed.truncate(kept);
         }
     }
 
@@ -151,6 +165,6 @@ impl Checker {
     }
 }
 
-fn generation_of(record: &Bytes) -> Option<Generation> {
+pub(super) fn generation_of(record: &Bytes) -> Option<Generation> {
     BatchHeader::parse(record).ok()?.generation()
 }

@@ -1,20 +1,22 @@
 //! Recovers a shard's groups from the group log.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use felix_engine::CommitWhen;
 use felix_engine::groups::{GroupOptions, InDoubt, Input, Moment, Replay, ScheduleId, schedule_of};
-use felix_journal::{DiskError, SyncMode, data_dir, durable};
-use felix_model::{Offset, Records, ShardIndex};
+use felix_journal::{DiskError, LogReader, SyncMode, data_dir, durable};
+use felix_model::{BatchHeader, Offset, Records, ShardIndex};
 
 use super::shard::QueueActor;
 use super::timers::steady;
 use crate::clock::now;
 use crate::logs::cluster::Role;
-use crate::logs::log::{Log, LogSpec, RecoveryError, Store};
+use crate::logs::log::{self, Log, LogSpec, RecoveryError, Store};
 use crate::logs::open_failed::OpenFailed;
+use crate::logs::position::kept_by_takeover;
 use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
@@ -65,7 +67,7 @@ impl Streams {
 
     /// Opens the groups of a shard that has some. Called under the lock that opens and closes the shard, before
     /// anything can be appended, so that what the stream's log lost with the power is seen to be lost. When they cannot
-    /// be opened, the recovered end of the log, `end`, is written down for the later opening.
+    /// be opened, a single copy writes down the recovered end of the log, `end`, for the later opening.
     ///
     /// # Errors
     /// They cannot be opened, and that cannot be written down: nothing may be appended.
@@ -91,7 +93,7 @@ impl Streams {
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
             actor.set_owes_groups(error.may_pass());
             if self.role(spec, shard).ok() != Some(Role::Alone) {
-                // Another broker may lead next, and this file would then rewind its groups.
+                // The start record marks the end, for whichever broker opens the groups.
                 return Ok(());
             }
             let path = cut_path(&group_log);
@@ -183,12 +185,14 @@ impl Streams {
         })?;
         let group_log = opened.log;
         let mut options = GroupOptions::new(opened.commit);
-        options.generation = opened.generation;
+        // The logs of a single copy count generations separately, and `replay_groups` compares them.
+        options.generation = opened.generation.max(actor.generation());
         if spec.sync == SyncMode::None {
             options.fire = CommitWhen::Written;
         }
-        let mut replay = Replay::new(options);
-        group_log.replay(opened.start..opened.end, |batch| Ok(replay.batch(batch)?))?;
+        let replicated = (data.role() != Role::Alone).then(|| data.reader());
+        let range = opened.start..opened.end;
+        let mut replay = replay_groups(&group_log.reader(), range, options, replicated.as_ref())?;
 
         let doubts = replay.in_doubt();
         if !doubts.is_empty() {
@@ -209,6 +213,8 @@ impl Streams {
             replay.cut(end);
         }
         let core = replay.finish(moment, opened.end, &appended);
+        // A second power cut must not keep the records that follow a cut and lose the cut itself.
+        let needs_flush = cut.is_some() || (replicated.is_none() && core.lane_end() > opened.end);
         let timers = Arc::clone(&self.common.timers);
         let groups = QueueActor::new(core, group_log.clone(), actor, timers, self.runtime.clone());
         group_log.report_to(&groups);
@@ -216,10 +222,10 @@ impl Streams {
         actor.set_owes_groups(false);
         // What recovery decided is carried out, and timers are set.
         groups.hear(Input::Timeout);
-        // Positions above a lost end were just cut back. If new records were committed first, the next leader would
-        // take them for finished.
+        // Positions above a lost end were just cut back. The cut must be committed before retention can remove the
+        // start record that shows it.
         group_log.wait_for_majority();
-        if cut.is_some() {
+        if needs_flush {
             forget_cut(store, &group_log, &cut_path);
         }
         Ok(groups)
@@ -240,6 +246,28 @@ tokio::time::sleep(REOPEN_AFTER).await;
 actor.set_owes_groups(true);
 drop(self.open_groups(&handle, shard).await); });
     }
+}
+
+/// Replays a group log. If the stream's log is `replicated`, the groups forget the records that it lost in the take-over
+/// after their last write, however much was appended since.
+fn replay_groups(
+    group_log: &LogReader,
+    range: Range<Offset>,
+    options: GroupOptions,
+    replicated: Option<&LogReader>,
+) -> Result<Replay, RecoveryError> {
+    let (mut replay, mut last) = (Replay::new(options), None);
+    log::replay(group_log, range, |batch| {
+        last = BatchHeader::parse(batch)?.generation();
+        Ok(replay.batch(batch)?)
+    })?;
+    if let Some((data, generation)) = replicated.zip(last) {
+        let end = data.generation_end(generation, data.start()..data.end())?;
+        if let Some(kept) = kept_by_takeover(data, generation, end)? {
+            replay.cut(kept);
+        }
+    }
+    Ok(replay)
 }
 
 fn group_log_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf {
@@ -320,4 +348,72 @@ fn look_for(log: &Log, doubts: &[InDoubt], end: Offset) -> Result<Vec<ScheduleId
         Ok(())
     })?;
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_engine::groups::{Effect, GroupName, GroupRequest, SeekTo, Ticket};
+    use felix_model::{Generation, TimeMs};
+
+    use super::*;
+    use crate::logs::position::tests::{Written, log_of};
+
+    #[test]
+    fn a_group_that_opens_late_gets_the_records_that_replaced_a_lost_tail() {
+        let first = (2, Some(&[0][..]), 3);
+        assert_eq!(position(&[first, (3, Some(&[2]), 20)]), 4);
+        let later = [first, (3, Some(&[2]), 20), (4, Some(&[3]), 20)];
+        assert_eq!(position(&later), 4);
+    }
+
+    #[test]
+    fn a_group_starts_over_if_its_generation_was_replaced_by_a_deposed_leaders_log() {
+        assert_eq!(position(&[(1, Some(&[0]), 20), (3, Some(&[1]), 0)]), 0);
+    }
+
+    #[test]
+    fn a_group_keeps_its_position_through_a_failover_and_the_growth_of_a_single_copy() {
+        assert_eq!(position(&[(2, Some(&[0]), 9), (3, Some(&[2]), 20)]), 10);
+        for single in [1, 5] {
+            let grown = [(0, None, 2), (single, None, 8), (6, Some(&[0][..]), 20)];
+            assert_eq!(position(&grown), 10);
+        }
+    }
+
+    /// Where a group that reached offset 10 in generation 2 stands when it is opened on this log.
+    fn position(data: &[Written<'_>]) -> u64 {
+        let options = || {
+            let mut options = GroupOptions::new(CommitWhen::Written);
+            options.generation = Generation(2);
+            options
+        };
+        let moment = |tail| Moment {
+            now: TimeMs::ZERO,
+            wall: TimeMs::ZERO,
+            start: Offset::ZERO,
+            tail,
+            visible_end: tail,
+        };
+        let ask = GroupRequest::Seek {
+            group: GroupName::new("workers").unwrap(),
+            to: SeekTo::Latest,
+            if_new: false,
+        };
+        let (ticket, mut effects, mut group_log) = (Ticket(0), Vec::new(), log_of(&[]));
+        let mut groups = Replay::new(options()).finish(moment(Offset(10)), Offset::ZERO, &[]);
+        groups.handle(moment(Offset(10)), Input::Ask { ticket, ask }, &mut effects);
+        groups.finish(&mut effects);
+        for effect in effects {
+            if let Effect::Write { batch, .. } = effect {
+                group_log.append(&[batch]).unwrap();
+            }
+        }
+
+        let (data, end) = (log_of(data), group_log.end());
+        let range = Offset::ZERO..end;
+        let replay = replay_groups(&group_log.reader(), range, options(), Some(&data.reader()));
+        let groups = replay.unwrap().finish(moment(data.end()), end, &[]);
+        let group = groups.descriptions().next().unwrap();
+        group.next.0
+    }
 }

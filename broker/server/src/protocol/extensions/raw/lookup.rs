@@ -14,6 +14,7 @@ use felix_wire::extension::requests::{List, Reply};
 use felix_wire::publish::Names;
 
 use super::{Shard, answer, own_tenant, same_generation, signed};
+use crate::logs::position::kept_by_takeover;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
@@ -319,6 +320,7 @@ pub(super) fn end_of(
 ) -> Result<EpochEnd, ReadRefused> {
     let asked = Generation(u32::try_from(of).unwrap_or(u32::MAX));
     let low = reader.generation_end(asked, start..end)?;
+    let low = kept_by_takeover(reader, asked, low)?.map_or(low, |kept| kept.max(start));
     // In a gap that compaction left, the batch found is a later one.
     let before = match low > start {
         true => generation_at(reader, Offset(low.0 - 1), end)?.filter(|found| *found <= asked.0),

@@ -1,0 +1,83 @@
+//! Writes and reads the record that starts a generation.
+
+use bytes::{Bytes, BytesMut};
+use felix_model::batch::{ATTR_CONTROL, BuildRefused};
+use felix_model::{BatchBuilder, BatchOptions, Generation, Records, TimeMs};
+
+use super::assignment::MemberId;
+
+/// Version 0 and type 2.
+const KEY: [u8; 4] = [0, 0, 0, 2];
+const HEADER: &[u8] = b"continues";
+
+/// Kafka's `LEADER_CHANGE` control batch, so that its clients skip it and its tools can print it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartRecord {
+    /// The generation of the record before it, then the later ones whose logs are known to begin with the same records.
+    /// Zero stands for a single copy. Empty in a record of an earlier release.
+    pub generations: Vec<Generation>,
+}
+
+impl StartRecord {
+    /// `None` for any other batch.
+    #[must_use]
+    pub fn parse(batch: &Bytes) -> Option<Self> {
+        let records = Records::new(batch).ok();
+        let mut records = records.filter(|records| records.header().is_control())?;
+        let record = records.next()?.ok()?;
+        if record.key.as_deref() != Some(&KEY[..]) {
+            return None;
+        }
+        let header = record.headers.iter().find(|(key, _)| *key == HEADER);
+        let list = header.and_then(|(_, list)| list).unwrap_or_default();
+        let numbers = list.as_chunks::<4>().0.iter();
+        let generations = numbers.map(|bytes| Generation(u32::from_be_bytes(*bytes)));
+        Some(Self {
+            generations: generations.collect(),
+        })
+    }
+
+    /// Whether the log below this record is a prefix of the log that `generation` served. Ask the first start record of a
+    /// later generation. If not, that generation was lost, and any offset may hold another record than its readers saw.
+    #[must_use]
+    pub fn continues(&self, generation: Generation) -> bool {
+        match *self.generations {
+            [] | [Generation::ZERO] => true,
+            [Generation::ZERO, first, ..] if generation < first => true,
+            _ => self.generations.contains(&generation),
+        }
+    }
+
+    /// A batch that takes `offsets` offsets, like one that compaction has thinned.
+    ///
+    /// # Errors
+    /// When the list is too long for a batch.
+    pub fn encode(
+        &self,
+        leader: MemberId,
+        wall_clock: TimeMs,
+        offsets: u32,
+    ) -> Result<BytesMut, BuildRefused> {
+        /// The low byte of a batch's attributes.
+        const ATTRIBUTES_AT: usize = 22;
+        const LAST_OFFSET_DELTA: std::ops::Range<usize> = 23..27;
+        // Version 0, the leader, two empty lists of voters and no tagged fields.
+        let value = [&[0, 0][..], &leader.0.to_be_bytes(), &[1, 1, 0]].concat();
+        let numbers = self.generations.iter();
+        let list: Vec<u8> = numbers.flat_map(|number| number.0.to_be_bytes()).collect();
+        let time = i64::try_from(wall_clock.0).unwrap_or(i64::MAX);
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let headers = [(HEADER, Some(list.as_slice()))];
+        builder.push(time, Some(&KEY), Some(&value), &headers)?;
+        let mut batch = builder.finish()?;
+        if let Some(attributes) = batch.get_mut(ATTRIBUTES_AT) {
+            *attributes |= ATTR_CONTROL as u8;
+        }
+        if let Some(delta) = batch.get_mut(LAST_OFFSET_DELTA) {
+            delta.copy_from_slice(&offsets.saturating_sub(1).to_be_bytes());
+        }
+        // This also computes the checksum again.
+        felix_model::set_max_timestamp(&mut batch, time);
+        Ok(batch)
+    }
+}
