@@ -1,13 +1,17 @@
-//! Calls the control plane for commands that print its JSON, and turns its errors into messages and exit codes.
+//! Sends the requests of the control plane's client, and turns failures into messages and exit codes.
+//!
+//! Most answers stay JSON, so that fields and values of a newer server are kept.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use felix_controlplane_client::http::{self, HttpFailed};
-use felix_controlplane_client::limits::{ANSWER_BYTES_MAX, PAGE_ITEMS};
-use felix_meta::http::ErrorBody;
+use felix_controlplane_client::limits::ANSWER_BYTES_MAX;
+use felix_controlplane_client::routes::{self, Request, Route};
+use felix_meta::http::{ErrorBody, Page};
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Client, Method, StatusCode};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::credentials::Source;
@@ -107,125 +111,67 @@ impl Api {
         Ok(self)
     }
 
-    /// Reads one thing.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn get(&self, path: &str) -> Result<Value, Failure> {
-        Ok(self.send(Method::GET, path, None).await?.1)
+    /// Sends a request and returns its answer as JSON.
+    pub(crate) async fn call<T>(&self, route: Route<T>) -> Result<Value, Failure> {
+        Ok(self.send(&route.request).await?.1)
+    }
+
+    /// Sends a request and parses its answer. `unreadable` words the failure to parse it.
+    pub(crate) async fn read<T: DeserializeOwned>(
+        &self,
+        route: Route<T>,
+        unreadable: fn(serde_json::Error) -> String,
+    ) -> Result<T, Failure> {
+        let answer = self.call(route).await?;
+        serde_json::from_value(answer).map_err(|error| Failure::failed(unreadable(error)))
     }
 
     /// Reads a listing to its end, page by page.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn list(&self, path: &str) -> Result<Vec<Value>, Failure> {
+    pub(crate) async fn all<T>(&self, route: Route<Page<T>>) -> Result<Vec<Value>, Failure> {
         let mut items = Vec::new();
-        let mut page = format!("{path}?limit={PAGE_ITEMS}");
+        let mut page = route.request.page(None);
         for _ in 0..PAGES_MAX {
-            let mut answer = self.get(&page).await?;
+            let (_, mut answer) = self.send(&page).await?;
             if let Some(found) = answer.get_mut("items").and_then(Value::as_array_mut) {
                 items.append(found);
             }
             match answer.get("next_cursor").and_then(Value::as_str) {
-                Some(cursor) => {
-                    page = format!("{path}?limit={PAGE_ITEMS}&cursor={}", quote(cursor));
-                }
                 None => return Ok(items),
+                cursor => page = route.request.page(cursor),
             }
         }
-        Err(Failure::failed(format!(
-            "the listing of {path} does not end"
-        )))
+        let message = format!("the listing of {} does not end", route.request.target);
+        Err(Failure::failed(message))
     }
 
     /// Reads a listing that is not paged: `{items: […]}`, or the items alone.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn list_whole(&self, path: &str) -> Result<Vec<Value>, Failure> {
-        let mut answer = self.get(path).await?;
+    pub(crate) async fn items<T>(&self, route: Route<T>) -> Result<Vec<Value>, Failure> {
+        let mut answer = self.call(route).await?;
         let items = match answer.get_mut("items") {
             Some(items) => items.take(),
             None => answer,
         };
         let Value::Array(items) = items else {
-            return Err(Failure::failed(format!(
-                "{} did not answer with a list",
-                self.who
-            )));
+            let message = format!("{} did not answer with a list", self.who);
+            return Err(Failure::failed(message));
         };
         Ok(items)
     }
 
     /// Creates something; a server that has the very same answers with it.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn create(&self, path: &str, body: &Value) -> Result<(Created, Value), Failure> {
-        let (status, answer) = self.send(Method::POST, path, Some(body)).await?;
-        let created = if status == StatusCode::CREATED {
-            Created::New
-        } else {
-            Created::Unchanged
-        };
-        Ok((created, answer))
+    pub(crate) async fn make<T>(&self, route: Route<T>) -> Result<(Created, Value), Failure> {
+        Ok(match self.send(&route.request).await? {
+            (StatusCode::CREATED, answer) => (Created::New, answer),
+            (_, answer) => (Created::Unchanged, answer),
+        })
     }
 
-    /// Asks the server to do something.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn post(&self, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        Ok(self.send(Method::POST, path, body).await?.1)
-    }
-
-    /// Changes something.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn patch(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        Ok(self.send(Method::PATCH, path, Some(body)).await?.1)
-    }
-
-    /// Puts something in the place of what was there.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn put(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        Ok(self.send(Method::PUT, path, Some(body)).await?.1)
-    }
-
-    /// Removes something.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn delete(&self, path: &str) -> Result<(), Failure> {
-        self.send(Method::DELETE, path, None).await.map(drop)
-    }
-
-    /// Removes what the body describes.
-    ///
-    /// # Errors
-    /// When the server cannot be reached or refuses.
-    pub async fn delete_this(&self, path: &str, body: &Value) -> Result<(), Failure> {
-        self.send(Method::DELETE, path, Some(body)).await.map(drop)
-    }
-
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<(StatusCode, Value), Failure> {
+    async fn send(&self, request: &Request) -> Result<(StatusCode, Value), Failure> {
         let mut waits = BUSY_WAITS.into_iter();
         let mut token = self.token.clone();
         let mut renewal = self.renewal.as_ref();
         loop {
-            let answer = self
-                .send_once(method.clone(), path, body, token.as_ref())
-                .await;
-            let failure = match answer {
+            let failure = match self.send_once(request, token.as_ref()).await {
                 Err(failure) => failure,
                 answer => return answer,
             };
@@ -249,20 +195,19 @@ impl Api {
 
     async fn send_once(
         &self,
-        method: Method,
-        path: &str,
-        body: Option<&Value>,
+        wanted: &Request,
         token: Option<&Secret>,
     ) -> Result<(StatusCode, Value), Failure> {
-        let writes = method != Method::GET;
-        let mut request = self.http.request(method, format!("{}{path}", self.url));
+        let writes = wanted.method != Method::GET;
+        let url = format!("{}{}", self.url, wanted.target);
+        let mut request = self.http.request(wanted.method.clone(), url);
         if let Some(token) = token {
             request = request.bearer_auth(token.reveal());
         }
         if let Some((name, value)) = &self.header {
             request = request.header(name.clone(), value.clone());
         }
-        if let Some(body) = body {
+        if let Some(body) = &wanted.body {
             request = request.json(body);
         }
         let sent = http::send(request, ANSWER_BYTES_MAX).await;
@@ -344,19 +289,50 @@ pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts 
 pub(crate) const CERTIFICATE_HINT: &str =
     "give --client-cert-file and --client-key-file, signed by an authority that the server trusts";
 
-/// Makes a text safe as one part of a path or as a value of a query.
-#[must_use]
-pub fn quote(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                quoted.push(char::from(byte));
-            }
-            byte => quoted.push_str(&format!("%{byte:02X}")),
-        }
+#[deprecated(note = "send a request of `felix_controlplane_client::routes`")]
+#[doc(hidden)]
+impl Api {
+    pub async fn get(&self, path: &str) -> Result<Value, Failure> {
+        self.call(by_path(Method::GET, path, None)).await
     }
-    quoted
+    pub async fn list(&self, path: &str) -> Result<Vec<Value>, Failure> {
+        self.all(by_path(Method::GET, path, None)).await
+    }
+    pub async fn list_whole(&self, path: &str) -> Result<Vec<Value>, Failure> {
+        self.items(by_path(Method::GET, path, None)).await
+    }
+    pub async fn create(&self, path: &str, body: &Value) -> Result<(Created, Value), Failure> {
+        self.make(by_path(Method::POST, path, Some(body))).await
+    }
+    pub async fn post(&self, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
+        self.call(by_path(Method::POST, path, body)).await
+    }
+    pub async fn patch(&self, path: &str, body: &Value) -> Result<Value, Failure> {
+        self.call(by_path(Method::PATCH, path, Some(body))).await
+    }
+    pub async fn put(&self, path: &str, body: &Value) -> Result<Value, Failure> {
+        self.call(by_path(Method::PUT, path, Some(body))).await
+    }
+    pub async fn delete(&self, path: &str) -> Result<(), Failure> {
+        let route = by_path(Method::DELETE, path, None);
+        self.call(route).await.map(drop)
+    }
+    pub async fn delete_this(&self, path: &str, body: &Value) -> Result<(), Failure> {
+        let route = by_path(Method::DELETE, path, Some(body));
+        self.call(route).await.map(drop)
+    }
+}
+
+fn by_path(method: Method, path: &str, body: Option<&Value>) -> Route<Page<Value>> {
+    let mut route = Route::new(method, path);
+    route.request.body = body.cloned();
+    route
+}
+
+/// Percent-encodes one part of a path, or one value of a query.
+#[deprecated(note = "use `felix_controlplane_client::routes::quote`")]
+pub fn quote(text: &str) -> String {
+    routes::quote(text)
 }
 
 #[cfg(test)]
@@ -428,15 +404,9 @@ mod tests {
     #[tokio::test]
     async fn a_write_to_a_closed_port_did_nothing_and_says_so() {
         let failure = api()
-            .delete("/v1/tenants/x")
+            .call(routes::delete_tenant("x"))
             .await
             .expect_err("nobody listens");
         assert_eq!(failure.exit, Exit::Unavailable);
-    }
-
-    #[test]
-    fn parts_of_a_path_are_quoted() {
-        assert_eq!(quote("a/b c?d=é"), "a%2Fb%20c%3Fd%3D%C3%A9");
-        assert_eq!(quote("orders-1.x_y~"), "orders-1.x_y~");
     }
 }

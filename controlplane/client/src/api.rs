@@ -9,13 +9,13 @@ use felix_meta::{
     StreamPatch, StreamRecord, StreamSpec, TenantRecord,
 };
 use felix_model::{CacheName, Namespace, StreamName, TenantId};
-use reqwest::{Method, StatusCode};
-use serde::Serialize;
+use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 
-use crate::call::{BadEndpoint, CallFailed, Caller, Request};
+use crate::call::{BadEndpoint, CallFailed, Caller};
 use crate::held::Held;
-use crate::limits::{PAGE_ITEMS, PAGES_MAX, POLL_TIMEOUT, POLL_WAIT, SNAPSHOT_BYTES_MAX};
+use crate::limits::{PAGES_MAX, POLL_TIMEOUT, POLL_WAIT, SNAPSHOT_BYTES_MAX};
+use crate::routes::{self, NamespaceRoutes, Route};
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
@@ -86,123 +86,84 @@ impl Api {
     /// # Errors
     /// [`CallFailed`] when it is not, or cannot be asked.
     pub async fn ready(&self) -> Result<(), CallFailed> {
-        self.caller
-            .send_only(Request::get(vec!["v1", "system", "ready"]))
-            .await
+        self.caller.send_only(routes::ready()).await
     }
 
     /// All tenants.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn tenants(&self) -> Result<Vec<TenantRecord>, CallFailed> {
-        self.all(&["v1", "tenants"]).await
+        self.all(routes::tenants()).await
     }
 
     /// Makes a tenant, without keys. An existing one is a conflict.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn create_tenant(
         &self,
         tenant: &TenantRecord,
     ) -> Result<Made<TenantRecord>, CallFailed> {
-        self.make(&["v1", "tenants"], tenant).await
+        self.make(routes::create_tenant(tenant)).await
     }
 
     /// Deletes a tenant and everything it owns.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn delete_tenant(&self, tenant: &TenantId) -> Result<(), CallFailed> {
-        self.delete(&["v1", "tenants", tenant.as_ref()]).await
+        self.caller.send_only(routes::delete_tenant(tenant)).await
     }
 
     /// All namespaces of a tenant.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn namespaces(&self, tenant: &TenantId) -> Result<Vec<NamespaceRecord>, CallFailed> {
-        self.all(&["v1", "tenants", tenant.as_ref(), "namespaces"])
-            .await
+        self.all(routes::tenant(tenant).namespaces()).await
     }
 
     /// Makes a namespace.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn create_namespace(
         &self,
         tenant: &TenantId,
         spec: &NamespaceSpec,
     ) -> Result<Made<NamespaceRecord>, CallFailed> {
-        self.make(&["v1", "tenants", tenant.as_ref(), "namespaces"], spec)
-            .await
+        let route = routes::tenant(tenant).create_namespace(spec);
+        self.make(route).await
     }
 
     /// Deletes a namespace and everything in it.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn delete_namespace(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
     ) -> Result<(), CallFailed> {
-        self.delete(&[
-            "v1",
-            "tenants",
-            tenant.as_ref(),
-            "namespaces",
-            namespace.as_ref(),
-        ])
-        .await
+        let route = routes::tenant(tenant).delete_namespace(namespace);
+        self.caller.send_only(route).await
     }
 
     /// All streams of a namespace.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn streams(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
     ) -> Result<Vec<StreamRecord>, CallFailed> {
-        self.all(&below(tenant, namespace, &["streams"])).await
+        self.all(below(tenant, namespace).streams()).await
     }
 
     /// One stream.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn stream(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         stream: &StreamName,
     ) -> Result<StreamRecord, CallFailed> {
-        self.get(&below(tenant, namespace, &["streams", stream.as_ref()]))
-            .await
+        let route = below(tenant, namespace).stream(stream);
+        self.caller.read(route).await
     }
 
     /// Makes a stream. It is usable when this returns.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn create_stream(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         spec: &StreamSpec,
     ) -> Result<Made<StreamRecord>, CallFailed> {
-        self.make(&below(tenant, namespace, &["streams"]), spec)
-            .await
+        let route = below(tenant, namespace).create_stream(spec);
+        self.make(route).await
     }
 
     /// Changes a stream.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn update_stream(
         &self,
         tenant: &TenantId,
@@ -210,71 +171,52 @@ impl Api {
         stream: &StreamName,
         patch: &StreamPatch,
     ) -> Result<StreamRecord, CallFailed> {
-        self.patch(
-            &below(tenant, namespace, &["streams", stream.as_ref()]),
-            patch,
-        )
-        .await
+        let route = below(tenant, namespace).update_stream(stream, patch);
+        self.caller.read(route).await
     }
 
     /// Deletes a stream and its records.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn delete_stream(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         stream: &StreamName,
     ) -> Result<(), CallFailed> {
-        self.delete(&below(tenant, namespace, &["streams", stream.as_ref()]))
-            .await
+        let route = below(tenant, namespace).delete("stream", stream);
+        self.caller.send_only(route).await
     }
 
     /// All caches of a namespace.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn caches(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
     ) -> Result<Vec<CacheRecord>, CallFailed> {
-        self.all(&below(tenant, namespace, &["caches"])).await
+        self.all(below(tenant, namespace).caches()).await
     }
 
     /// One cache.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn cache(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         cache: &CacheName,
     ) -> Result<CacheRecord, CallFailed> {
-        self.get(&below(tenant, namespace, &["caches", cache.as_ref()]))
-            .await
+        let route = below(tenant, namespace).cache(cache);
+        self.caller.read(route).await
     }
 
     /// Makes a cache.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn create_cache(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         spec: &CacheSpec,
     ) -> Result<Made<CacheRecord>, CallFailed> {
-        self.make(&below(tenant, namespace, &["caches"]), spec)
-            .await
+        self.make(below(tenant, namespace).create_cache(spec)).await
     }
 
     /// Changes a cache.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn update_cache(
         &self,
         tenant: &TenantId,
@@ -282,90 +224,61 @@ impl Api {
         cache: &CacheName,
         patch: &CachePatch,
     ) -> Result<CacheRecord, CallFailed> {
-        self.patch(
-            &below(tenant, namespace, &["caches", cache.as_ref()]),
-            patch,
-        )
-        .await
+        let route = below(tenant, namespace).update_cache(cache, patch);
+        self.caller.read(route).await
     }
 
     /// Deletes a cache and its entries.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn delete_cache(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         cache: &CacheName,
     ) -> Result<(), CallFailed> {
-        self.delete(&below(tenant, namespace, &["caches", cache.as_ref()]))
-            .await
+        let route = below(tenant, namespace).delete("cache", cache);
+        self.caller.send_only(route).await
     }
 
     /// Makes streams and caches, all of them or none.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn create_resources(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         spec: &ResourcesSpec,
     ) -> Result<ResourcesAnswer, CallFailed> {
-        let path = below(tenant, namespace, &["resources"]);
-        self.make(&path, spec).await.map(|made| made.item)
+        let route = below(tenant, namespace).create_resources(spec);
+        self.caller.read(route).await
     }
 
     /// The keys of a tenant, by id.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn signing_keys(&self, tenant: &TenantId) -> Result<SigningKeys, CallFailed> {
-        self.get(&["v1", "tenants", tenant.as_ref(), "signing-keys"])
-            .await
+        let route = routes::tenant(tenant).signing_keys();
+        self.caller.read(route).await
     }
 
     /// Makes a key that verifies and does not sign yet.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn stage_signing_key(&self, tenant: &TenantId) -> Result<SigningKeys, CallFailed> {
-        let path = vec!["v1", "tenants", tenant.as_ref(), "signing-keys"];
-        self.read(Request::new(Method::POST, path)).await
+        self.caller.read(routes::tenant(tenant).stage_key()).await
     }
 
     /// Lets a staged key sign.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn activate_signing_key(
         &self,
         tenant: &TenantId,
         kid: &str,
     ) -> Result<SigningKeys, CallFailed> {
-        let path = vec![
-            "v1",
-            "tenants",
-            tenant.as_ref(),
-            "signing-keys",
-            kid,
-            "activate",
-        ];
-        self.read(Request::new(Method::POST, path)).await
+        let route = routes::tenant(tenant).activate_key(kid);
+        self.caller.read(route).await
     }
 
     /// Lets a key verify no more.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn retire_signing_key(
         &self,
         tenant: &TenantId,
         kid: &str,
     ) -> Result<SigningKeys, CallFailed> {
-        let path = vec!["v1", "tenants", tenant.as_ref(), "signing-keys", kid];
-        self.read(Request::new(Method::DELETE, path)).await
+        let route = routes::tenant(tenant).retire_key(kid);
+        self.caller.read(route).await
     }
 
     /// Exchanges the credential these calls are made with, a provider's token or a service account's key, for a Felix
@@ -378,136 +291,89 @@ impl Api {
         tenant: &TenantId,
         spec: &ExchangeSpec,
     ) -> Result<TokenAnswer, CallFailed> {
-        let path = vec!["v1", "tenants", tenant.as_ref(), "token", "exchange"];
-        self.read(Request::new(Method::POST, path).body(spec)).await
+        let route = routes::tenant(tenant).exchange_token(spec);
+        self.caller.read(route).await
     }
 
     /// The rules that the caller may see.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn policies(&self, tenant: &TenantId) -> Result<Vec<Policy>, CallFailed> {
-        self.all(&["v1", "tenants", tenant.as_ref(), "rbac", "policies"])
-            .await
+        self.all(routes::tenant(tenant).policies()).await
     }
 
     /// Adds a rule.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn add_policy(&self, tenant: &TenantId, policy: &Policy) -> Result<(), CallFailed> {
-        self.rule(Method::POST, tenant, "policies", policy).await
+        let route = routes::tenant(tenant).add_policy(policy);
+        self.caller.send_only(route).await
     }
 
     /// Removes a rule.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn remove_policy(
         &self,
         tenant: &TenantId,
         policy: &Policy,
     ) -> Result<(), CallFailed> {
-        self.rule(Method::DELETE, tenant, "policies", policy).await
+        let route = routes::tenant(tenant).remove_policy(policy);
+        self.caller.send_only(route).await
     }
 
     /// The gifts of roles that the caller may see.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn groupings(&self, tenant: &TenantId) -> Result<Vec<Grouping>, CallFailed> {
-        self.all(&["v1", "tenants", tenant.as_ref(), "rbac", "groupings"])
-            .await
+        self.all(routes::tenant(tenant).groupings()).await
     }
 
     /// Gives a role.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn add_grouping(
         &self,
         tenant: &TenantId,
         grouping: &Grouping,
     ) -> Result<(), CallFailed> {
-        self.rule(Method::POST, tenant, "groupings", grouping).await
+        let route = routes::tenant(tenant).add_grouping(grouping);
+        self.caller.send_only(route).await
     }
 
     /// Takes a role away.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn remove_grouping(
         &self,
         tenant: &TenantId,
         grouping: &Grouping,
     ) -> Result<(), CallFailed> {
-        self.rule(Method::DELETE, tenant, "groupings", grouping)
-            .await
+        let route = routes::tenant(tenant).remove_grouping(grouping);
+        self.caller.send_only(route).await
     }
 
     /// The whole catalogue, with everything that was acknowledged to anybody before this call.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn catalogue(&self) -> Result<CatalogueSnapshot, CallFailed> {
-        let request = snapshot_request().query("consistency", &NEWEST);
-        self.read(request).await
+        self.caller.read(snapshot_route().linearizable()).await
     }
 
     /// The whole catalogue as the process that answers knows it, which may be a moment behind.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn catalogue_as_known(&self) -> Result<CatalogueSnapshot, CallFailed> {
-        self.read(snapshot_request()).await
+        self.caller.read(snapshot_route()).await
     }
 
     /// What happened after a revision and was acknowledged to anybody before this call.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn changes_since(&self, since: Revision) -> Result<serde_json::Value, CallFailed> {
-        let path = vec!["v1", "catalogue", "changes"];
-        let request = Request::get(path).query("since", &since);
-        self.read(request.query("consistency", &NEWEST)).await
+        let route = routes::changes(&since).linearizable();
+        self.caller.read(route).await
     }
 
     /// What happened after a revision, waiting for something to happen.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn await_changes(&self, since: Revision) -> Result<serde_json::Value, CallFailed> {
-        let path = vec!["v1", "catalogue", "changes"];
-        let mut request = Request::get(path)
-            .query("since", &since)
-            .query("wait_ms", &POLL_WAIT.as_millis());
-        request.timeout = POLL_TIMEOUT;
-        self.read(request).await
-    }
-
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, CallFailed> {
-        self.read(Request::get(path.to_vec())).await
-    }
-
-    pub(crate) async fn read<T: DeserializeOwned>(
-        &self,
-        request: Request<'_>,
-    ) -> Result<T, CallFailed> {
-        self.caller.call(request).await.map(|(_, body)| body)
+        let wait_ms = POLL_WAIT.as_millis().to_string();
+        let mut route = routes::changes(&since).query("wait_ms", &wait_ms);
+        route.request.timeout = POLL_TIMEOUT;
+        self.caller.read(route).await
     }
 
     pub(crate) async fn all<T: DeserializeOwned>(
         &self,
-        path: &[&str],
+        route: Route<Page<T>>,
     ) -> Result<Vec<T>, CallFailed> {
         let mut items = Vec::new();
         let mut cursor: Option<String> = None;
         for _ in 0..PAGES_MAX {
-            let mut request = Request::get(path.to_vec()).query("limit", &PAGE_ITEMS);
-            if let Some(cursor) = &cursor {
-                request = request.query("cursor", cursor);
-            }
-            let page: Page<T> = self.read(request).await?;
+            let request = route.request.page(cursor.as_deref());
+            let (_, page): (_, Page<T>) = self.caller.call(request).await?;
             items.extend(page.items);
             match page.next_cursor {
                 // A cursor that stands still would be asked for without end.
@@ -521,67 +387,21 @@ impl Api {
         })
     }
 
-    async fn make<T: DeserializeOwned>(
+    pub(crate) async fn make<T: DeserializeOwned>(
         &self,
-        path: &[&str],
-        body: &impl Serialize,
+        route: Route<T>,
     ) -> Result<Made<T>, CallFailed> {
-        let request = Request::new(Method::POST, path.to_vec()).body(body);
-        let (status, item) = self.caller.call(request).await?;
+        let (status, item) = self.caller.call(route.request).await?;
         Ok(Made {
             created: status == StatusCode::CREATED,
             item,
         })
     }
-
-    async fn patch<T: DeserializeOwned>(
-        &self,
-        path: &[&str],
-        body: &impl Serialize,
-    ) -> Result<T, CallFailed> {
-        self.read(Request::new(Method::PATCH, path.to_vec()).body(body))
-            .await
-    }
-
-    pub(crate) async fn delete(&self, path: &[&str]) -> Result<(), CallFailed> {
-        self.caller
-            .send_only(Request::new(Method::DELETE, path.to_vec()))
-            .await
-    }
-
-    async fn rule(
-        &self,
-        method: Method,
-        tenant: &TenantId,
-        kind: &str,
-        body: &impl Serialize,
-    ) -> Result<(), CallFailed> {
-        let path = vec!["v1", "tenants", tenant.as_ref(), "rbac", kind];
-        self.caller
-            .send_only(Request::new(method, path).body(body))
-            .await
-    }
 }
 
-/// The path of something in a namespace.
-pub(crate) fn below<'a>(
-    tenant: &'a TenantId,
-    namespace: &'a Namespace,
-    rest: &[&'a str],
-) -> Vec<&'a str> {
-    let mut path = vec![
-        "v1",
-        "tenants",
-        tenant.as_ref(),
-        "namespaces",
-        namespace.as_ref(),
-    ];
-    path.extend(rest);
-    path
+pub(crate) fn below(tenant: &TenantId, namespace: &Namespace) -> NamespaceRoutes {
+    routes::tenant(tenant).namespace(namespace.as_str())
 }
-
-/// Asks for a read of the newest state there is, and not of what the answering process knows.
-const NEWEST: &str = "linearizable";
 
 /// Reads the answer of a changes call, looking at the form of each entry before its content.
 pub(crate) fn read_changes(
@@ -610,8 +430,8 @@ pub(crate) fn read_changes(
     })
 }
 
-fn snapshot_request<'a>() -> Request<'a> {
-    let mut request = Request::get(vec!["v1", "catalogue", "snapshot"]);
-    request.answer_bytes_max = SNAPSHOT_BYTES_MAX;
-    request
+fn snapshot_route() -> Route<CatalogueSnapshot> {
+    let mut route = routes::catalogue();
+    route.request.answer_bytes_max = SNAPSHOT_BYTES_MAX;
+    route
 }

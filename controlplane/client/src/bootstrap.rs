@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use felix_meta::http::{DevTokenSpec, InitializeAnswer, InitializeSpec, TokenAnswer};
 use felix_model::TenantId;
-use reqwest::Method;
+use serde::de::DeserializeOwned;
 
-use crate::call::{BadEndpoint, CallFailed, Caller, Request};
+use crate::call::{BadEndpoint, CallFailed, Caller};
+use crate::routes::{self, Route};
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
@@ -41,7 +42,7 @@ impl Bootstrap {
         tenant: &TenantId,
         spec: &InitializeSpec,
     ) -> Result<InitializeAnswer, CallFailed> {
-        self.post(tenant, "initialize", spec).await
+        self.send(routes::initialize(tenant, spec)).await
     }
 
     /// Asks for a token of a principal, with what his roles give him.
@@ -53,19 +54,12 @@ impl Bootstrap {
         tenant: &TenantId,
         spec: &DevTokenSpec,
     ) -> Result<TokenAnswer, CallFailed> {
-        self.post(tenant, "dev-token", spec).await
+        self.send(routes::dev_token(tenant, spec)).await
     }
 
-    async fn post<T: serde::de::DeserializeOwned>(
-        &self,
-        tenant: &TenantId,
-        verb: &str,
-        body: &impl serde::Serialize,
-    ) -> Result<T, CallFailed> {
-        let path = vec!["internal", "bootstrap", "tenants", tenant.as_ref(), verb];
-        let mut request = Request::new(Method::POST, path).body(body);
-        request.header = Some((HEADER, Arc::clone(&self.secret)));
-        self.caller.call(request).await.map(|(_, answer)| answer)
+    async fn send<T: DeserializeOwned>(&self, mut route: Route<T>) -> Result<T, CallFailed> {
+        route.request.header = Some((HEADER, Arc::clone(&self.secret)));
+        self.caller.read(route).await
     }
 }
 

@@ -1,14 +1,11 @@
 //! One HTTP call and what can become of it.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use reqwest::{Method, StatusCode, Url};
-use serde::Serialize;
+use reqwest::{StatusCode, Url};
 use serde::de::DeserializeOwned;
 
 use crate::http::{self, HttpFailed};
-use crate::limits::{ANSWER_BYTES_MAX, CALL_TIMEOUT, CONNECT_TIMEOUT};
+use crate::limits::CONNECT_TIMEOUT;
+use crate::route::{Request, Route};
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
@@ -150,48 +147,6 @@ pub(crate) struct Caller {
     token: TokenSource,
 }
 
-/// One request.
-pub(crate) struct Request<'a> {
-    pub(crate) method: Method,
-    /// Parts of the path, each encoded on its own, so that no name can leave its place.
-    pub(crate) path: Vec<&'a str>,
-    pub(crate) query: Vec<(&'static str, String)>,
-    pub(crate) body: Option<serde_json::Value>,
-    pub(crate) header: Option<(&'static str, Arc<str>)>,
-    pub(crate) timeout: Duration,
-    /// Bytes of a good answer that are read.
-    pub(crate) answer_bytes_max: usize,
-}
-
-impl<'a> Request<'a> {
-    pub(crate) const fn new(method: Method, path: Vec<&'a str>) -> Self {
-        Self {
-            method,
-            path,
-            query: Vec::new(),
-            body: None,
-            header: None,
-            timeout: CALL_TIMEOUT,
-            answer_bytes_max: ANSWER_BYTES_MAX,
-        }
-    }
-
-    pub(crate) fn get(path: Vec<&'a str>) -> Self {
-        Self::new(Method::GET, path)
-    }
-
-    pub(crate) fn query(mut self, key: &'static str, value: &impl ToString) -> Self {
-        self.query.push((key, value.to_string()));
-        self
-    }
-
-    pub(crate) fn body(mut self, body: &impl Serialize) -> Self {
-        // The bodies are plain records with string keys, which always have a JSON form.
-        self.body = serde_json::to_value(body).ok();
-        self
-    }
-}
-
 impl Caller {
     pub(crate) fn new(url: &str, token: TokenSource, trust: &Trust) -> Result<Self, BadEndpoint> {
         let base = Url::parse(url).map_err(|error| BadEndpoint::NotAUrl {
@@ -250,7 +205,7 @@ impl Caller {
     /// Sends a request and reads the JSON of a good answer.
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,
-        request: Request<'_>,
+        request: Request,
     ) -> Result<(StatusCode, T), CallFailed> {
         let (status, bytes) = self.send(request).await?;
         let body =
@@ -258,19 +213,17 @@ impl Caller {
         Ok((status, body))
     }
 
-    /// Sends a request whose good answer has no body worth reading.
-    pub(crate) async fn send_only(&self, request: Request<'_>) -> Result<(), CallFailed> {
-        self.send(request).await.map(|_| ())
+    pub(crate) async fn read<T: DeserializeOwned>(&self, route: Route<T>) -> Result<T, CallFailed> {
+        Ok(self.call(route.request).await?.1)
     }
 
-    async fn send(&self, request: Request<'_>) -> Result<(StatusCode, Vec<u8>), CallFailed> {
-        let mut url = self.base.clone();
-        if let Ok(mut segments) = url.path_segments_mut() {
-            segments.pop_if_empty().extend(&request.path);
-        }
-        if !request.query.is_empty() {
-            url.query_pairs_mut().extend_pairs(&request.query);
-        }
+    /// Sends a request whose good answer has no body worth reading.
+    pub(crate) async fn send_only<T>(&self, route: Route<T>) -> Result<(), CallFailed> {
+        self.send(route.request).await.map(|_| ())
+    }
+
+    async fn send(&self, request: Request) -> Result<(StatusCode, Vec<u8>), CallFailed> {
+        let url = self.locate(&request.target);
         let mut builder = self
             .client
             .request(request.method, url)
@@ -296,6 +249,17 @@ impl Caller {
             held.refused(token);
         }
         sent.map_err(|failed| self.failure(failed, request.answer_bytes_max))
+    }
+
+    fn locate(&self, target: &str) -> Url {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        // A URL resolves dots, so such a name would lead to another route.
+        let parts = path.split('/').filter(|part| !matches!(*part, "." | ".."));
+        let path = parts.collect::<Vec<_>>().join("/");
+        let mut url = self.base.clone();
+        url.set_path(&format!("{}{path}", self.base.path().trim_end_matches('/')));
+        url.set_query((!query.is_empty()).then_some(query));
+        url
     }
 
     fn failure(&self, failed: HttpFailed, limit: usize) -> CallFailed {
@@ -385,6 +349,13 @@ mod tests {
         assert_eq!(refused(409, "conflict").retry(), Retry::Useless);
     }
 
+    #[test]
+    fn a_request_stays_below_the_address_whatever_its_names_are() {
+        let caller = Caller::new("http://cp/felix/", TokenSource::None, &Trust::default()).unwrap();
+        let url = caller.locate("/v1/a%2Fb/../c?since=1");
+        assert_eq!(url.as_str(), "http://cp/felix/v1/a%2Fb/c?since=1");
+    }
+
     #[tokio::test]
     async fn an_address_where_nobody_listens_is_unreachable() {
         let free = std::net::TcpListener::bind("127.0.0.1:0")
@@ -397,10 +368,7 @@ mod tests {
             &Trust::default(),
         )
         .unwrap();
-        let failed = caller
-            .send_only(Request::get(vec!["v1"]))
-            .await
-            .unwrap_err();
+        let failed = caller.send_only(crate::routes::ready()).await.unwrap_err();
         assert!(matches!(failed, CallFailed::Unreachable { .. }), "{failed}");
         assert_eq!(failed.retry(), Retry::Safe);
     }

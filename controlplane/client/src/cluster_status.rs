@@ -4,37 +4,26 @@ use serde_json::Value;
 
 use crate::api::Api;
 use crate::call::CallFailed;
+use crate::routes;
 
 impl Api {
     /// The items of `/v1/nodes`. Needs `node.view` over the cluster.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn list_brokers(&self) -> Result<Vec<Value>, CallFailed> {
-        self.all(&["v1", "nodes"]).await
+        self.all(routes::brokers()).await
     }
 
     /// The items of `/v1/shard-assignments`. Needs `node.view` over the cluster.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn list_assignments(&self) -> Result<Vec<Value>, CallFailed> {
-        self.all(&["v1", "shard-assignments"]).await
+        self.all(routes::assignments()).await
     }
 
     /// The answer of `/v1/shard-moves`. Needs `node.view` over the cluster.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn list_moves(&self) -> Result<Value, CallFailed> {
-        self.get(&["v1", "shard-moves"]).await
+        self.caller.read(routes::moves()).await
     }
 
     /// The answer of `/v1/system/info`.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn system_info(&self) -> Result<Value, CallFailed> {
-        self.get(&["v1", "system", "info"]).await
+        self.caller.read(routes::system_info()).await
     }
 }

@@ -4,9 +4,9 @@ use felix_meta::http::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, Hidden, RefreshSpec, RevokeTokenSpec, TokenAnswer,
 };
 use felix_model::TenantId;
-use reqwest::Method;
 
-use crate::call::{BadEndpoint, CallFailed, Caller, Request};
+use crate::call::{BadEndpoint, CallFailed, Caller};
+use crate::routes;
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
@@ -42,8 +42,8 @@ impl Exchanger {
         credential: &str,
         spec: &ExchangeSpec,
     ) -> Result<TokenAnswer, CallFailed> {
-        let request = Request::new(Method::POST, self.path("exchange")).body(spec);
-        self.with(credential).call(request).await.map(second)
+        let route = routes::tenant(&self.tenant).exchange_token(spec);
+        self.with(credential).read(route).await
     }
 
     /// Spends a refresh token for the next token, which keeps its audience and how it was narrowed.
@@ -55,44 +55,30 @@ impl Exchanger {
             refresh_token: Hidden(refresh_token.to_owned()),
             audience: None,
         };
-        let request = Request::new(Method::POST, self.path("refresh")).body(&spent);
-        self.caller.call(request).await.map(second)
+        let route = routes::tenant(&self.tenant).refresh_token(&spent);
+        self.caller.read(route).await
     }
 
     /// Ends the session that a refresh token continues. One that is not good ends nothing and is no error.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn end(&self, refresh_token: &str) -> Result<(), CallFailed> {
         let spent = RevokeTokenSpec {
             refresh_token: Hidden(refresh_token.to_owned()),
         };
-        let request = Request::new(Method::POST, self.path("revoke")).body(&spent);
-        self.caller.send_only(request).await
+        let route = routes::tenant(&self.tenant).revoke_token(&spent);
+        self.caller.send_only(route).await
     }
 
     /// Asks for a token with which the holder of `actor_token` acts for somebody.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn delegate(
         &self,
         actor_token: &str,
         spec: &DelegateSpec,
     ) -> Result<DelegateAnswer, CallFailed> {
-        let request = Request::new(Method::POST, self.path("delegate")).body(spec);
-        self.with(actor_token).call(request).await.map(second)
+        let route = routes::tenant(&self.tenant).delegate_token(spec);
+        self.with(actor_token).read(route).await
     }
 
     fn with(&self, credential: &str) -> Caller {
         self.caller.with_token(TokenSource::fixed(credential))
     }
-
-    fn path(&self, verb: &'static str) -> Vec<&str> {
-        vec!["v1", "tenants", self.tenant.as_ref(), "token", verb]
-    }
-}
-
-fn second<T>((_, answer): (reqwest::StatusCode, T)) -> T {
-    answer
 }

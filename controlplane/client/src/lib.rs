@@ -1,7 +1,7 @@
 //! The control plane from outside: follow the catalogue, send commands, ask for tokens.
 //!
-//! [`Api`] is one typed call per route. [`Follower`] keeps a copy of the catalogue that is as new as the control plane
-//! says it is: it long-polls one ordered feed, and [`Follower::refresh`] closes even that gap for whoever cannot wait.
+//! [`routes`] lists the requests, and [`Api`] sends them. [`Follower`] keeps a copy of the catalogue that is as new as the
+//! control plane says it is: it long-polls one ordered feed, and [`Follower::refresh`] closes even that gap.
 //!
 //! [`Held`] is a token that is replaced while calls are made with it, and [`Credential`] has it replaced in time.
 //!
@@ -22,6 +22,8 @@ pub mod http;
 pub mod limits;
 mod membership;
 mod renew;
+mod route;
+pub mod routes;
 mod templates;
 mod token;
 mod trust;

@@ -2,19 +2,17 @@
 
 use std::sync::Arc;
 
-use felix_meta::http::{
-    DiskSpace, Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer,
-};
+use felix_meta::http::{DiskSpace, Heartbeat, Registered, ShardRequests};
 use felix_meta::limits::SHARD_REQUESTS_MAX;
 use felix_meta::{BrokerId, BrokerSpec, BrokerState, Registration, Revision, ShardRequest};
 use felix_model::NodeId;
-use reqwest::Method;
 use tokio::time::sleep;
 
 use crate::api::Api;
-use crate::call::{CallFailed, Request, Retry};
+use crate::call::{CallFailed, Retry};
 use crate::follower::{Follower, Task};
 use crate::limits::{HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY};
+use crate::routes;
 
 /// Keeps a broker registered and live. Heartbeats stop when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -109,14 +107,8 @@ impl Membership {
                 broker_id: self.id(),
                 requests: requests.to_vec(),
             };
-            let request = post(&self.node_id, "shards").body(&body);
-            revision = self
-                .api
-                .caller
-                .call::<ShardsAnswer>(request)
-                .await?
-                .1
-                .revision;
+            let route = routes::change_shards(&self.node_id, &body);
+            revision = self.api.caller.read(route).await?.revision;
         }
         Ok(revision)
     }
@@ -124,16 +116,13 @@ impl Membership {
 
 impl Api {
     /// Registers a broker once. [`Membership::join`] also keeps it live.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn register_broker(&self, spec: &BrokerSpec) -> Result<Registered, CallFailed> {
         self.register(&spec.clone().into()).await
     }
 
     async fn register(&self, registration: &Registration) -> Result<Registered, CallFailed> {
-        let request = Request::new(Method::POST, vec!["v1", "nodes"]).body(registration);
-        Ok(self.caller.call(request).await?.1)
+        let route = routes::register_broker(registration);
+        self.caller.read(route).await
     }
 }
 
@@ -171,23 +160,20 @@ async fn heartbeat(
 ) -> Result<(), CallFailed> {
     let spec = &registration.spec;
     let (disk_id, seen) = (spec.disk_id.clone(), follower.map(Follower::furthest));
-    let mut request = post(&spec.node_id, "heartbeat").body(&Heartbeat {
+    let beat = Heartbeat {
         disk_id,
         seen,
         disk,
-    });
-    request.timeout = HEARTBEAT_TIMEOUT;
-    let (_, answer): (_, HeartbeatAnswer) = api.caller.call(request).await?;
+    };
+    let mut route = routes::heartbeat(&spec.node_id, &beat);
+    route.request.timeout = HEARTBEAT_TIMEOUT;
+    let answer = api.caller.read(route).await?;
     if answer.lifecycle != BrokerState::Live {
         api.register(registration).await?;
         tracing::info!("this broker was marked down and has registered again");
         sleep(HEARTBEAT_RETRY).await;
     }
     Ok(())
-}
-
-fn post<'a>(node_id: &'a NodeId, action: &'a str) -> Request<'a> {
-    Request::new(Method::POST, vec!["v1", "nodes", node_id.as_str(), action])
 }
 
 fn is_temporary(error: &CallFailed) -> bool {

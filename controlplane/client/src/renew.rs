@@ -2,11 +2,12 @@
 
 use std::fmt;
 
+use felix_meta::http::{Hidden, RefreshSpec};
 use felix_model::TenantId;
-use reqwest::Method;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use crate::call::{BadEndpoint, CallFailed, Caller, Request};
+use crate::call::{BadEndpoint, CallFailed, Caller};
+use crate::routes;
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
@@ -36,11 +37,6 @@ impl fmt::Debug for Renewed {
     }
 }
 
-#[derive(Serialize)]
-struct Spent<'a> {
-    refresh_token: &'a str,
-}
-
 impl Renewal {
     /// Prepares calls; nothing is sent yet.
     ///
@@ -56,8 +52,10 @@ impl Renewal {
     /// # Errors
     /// [`CallFailed`]. Refused, it never works again; unanswered, it may have been spent.
     pub async fn renew(&self, refresh_token: &str) -> Result<Renewed, CallFailed> {
-        let path = vec!["v1", "tenants", self.tenant.as_ref(), "token", "refresh"];
-        let request = Request::new(Method::POST, path).body(&Spent { refresh_token });
-        self.caller.call(request).await.map(|(_, renewed)| renewed)
+        let route = routes::tenant(&self.tenant).refresh_token(&RefreshSpec {
+            refresh_token: Hidden(refresh_token.to_owned()),
+            audience: None,
+        });
+        Ok(self.caller.call(route.request).await?.1)
     }
 }

@@ -3,42 +3,32 @@
 use felix_meta::http::ResourcesAnswer;
 use felix_meta::{TemplateRecord, TemplateSpec};
 use felix_model::{Namespace, TenantId};
-use reqwest::{Method, StatusCode};
 
 use crate::api::{Api, Made, below};
-use crate::call::{CallFailed, Request};
+use crate::call::CallFailed;
 
 impl Api {
     /// All templates of a namespace.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn templates(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
     ) -> Result<Vec<TemplateRecord>, CallFailed> {
-        self.all(&below(tenant, namespace, &["templates"])).await
+        self.all(below(tenant, namespace).templates()).await
     }
 
     /// One template.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn template(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         template: &str,
     ) -> Result<TemplateRecord, CallFailed> {
-        self.get(&below(tenant, namespace, &["templates", template]))
-            .await
+        let route = below(tenant, namespace).template(template);
+        self.caller.read(route).await
     }
 
     /// Sets a template, in place of the one of the same name.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn set_template(
         &self,
         tenant: &TenantId,
@@ -46,22 +36,19 @@ impl Api {
         template: &str,
         spec: &TemplateSpec,
     ) -> Result<TemplateRecord, CallFailed> {
-        let path = below(tenant, namespace, &["templates", template]);
-        self.read(Request::new(Method::PUT, path).body(spec)).await
+        let route = below(tenant, namespace).set_template(template, spec);
+        self.caller.read(route).await
     }
 
     /// Removes a template; its rooms stay.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn remove_template(
         &self,
         tenant: &TenantId,
         namespace: &Namespace,
         template: &str,
     ) -> Result<(), CallFailed> {
-        self.delete(&below(tenant, namespace, &["templates", template]))
-            .await
+        let route = below(tenant, namespace).delete("template", template);
+        self.caller.send_only(route).await
     }
 
     /// Opens the room of a scope: what is missing of it is made, all at once, and can be used when this returns. Opening
@@ -77,11 +64,7 @@ impl Api {
         template: &str,
         scope: &str,
     ) -> Result<Made<ResourcesAnswer>, CallFailed> {
-        let path = below(tenant, namespace, &["templates", template, "rooms", scope]);
-        let (status, item) = self.caller.call(Request::new(Method::POST, path)).await?;
-        Ok(Made {
-            created: status == StatusCode::CREATED,
-            item,
-        })
+        let route = below(tenant, namespace).open_room(template, scope);
+        self.make(route).await
     }
 }

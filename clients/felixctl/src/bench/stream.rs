@@ -55,7 +55,7 @@ impl Stream {
         let number = getrandom::u32().map_err(|error| Failure::failed(error.to_string()))?;
         let name = format!("bench-{number:08x}");
         let all = Collection::open(app, settings, kind).await?;
-        all.api.create(&all.base, &spec(&name)).await?;
+        all.api.call(all.routes.create(kind, &spec(&name))).await?;
         Ok(Self {
             name,
             own: Some(all),
@@ -65,7 +65,7 @@ impl Stream {
     /// Removes it if it is ours. A failure is only worth a word: the figures are there.
     pub(super) async fn close(self) {
         if let Some(all) = self.own
-            && let Err(failure) = all.api.delete(&all.path(&self.name)).await
+            && let Err(failure) = all.delete(&self.name).await
         {
             eprintln!("{} could not be removed: {}", self.name, failure.message);
         }

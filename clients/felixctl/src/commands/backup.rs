@@ -4,12 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use felix_controlplane_client::routes::{self, Route};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::App;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::Backup;
 use crate::contexts::write_private;
 use crate::exit::{Exit, Failure};
@@ -94,9 +95,10 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
     // The shards go first: a stream created while they are copied is then in the catalogue and
     // empty, which is a prefix of what it held. The other way round its records would belong to a
     // stream nobody knows.
-    let shards = copy(&broker, "/backup", &to.join(BROKER)).await?;
+    let shards = copy(&broker, routes::broker_backup(&to.join(BROKER).display())).await?;
     bar.set_message("copying the catalogue");
-    let catalogue = copy(&controlplane, "/v1/system/backup", &to.join(CONTROLPLANE)).await?;
+    let route = routes::backup(&to.join(CONTROLPLANE).display());
+    let catalogue = copy(&controlplane, route).await?;
     bar.finish_and_clear();
     let manifest = Manifest {
         format: FORMAT,
@@ -111,12 +113,11 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
     show(app, &to, &manifest)
 }
 
-async fn copy<T: DeserializeOwned>(api: &Api, route: &str, to: &Path) -> Result<T, Failure> {
-    let path = format!("{route}?to={}", quote(&to.to_string_lossy()));
+async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, Failure> {
     let unusable = |failure: Failure| {
         failure.with_hint("the backup is incomplete; remove the directory and try again")
     };
-    let answer = api.post(&path, None).await.map_err(|failure| {
+    let answer = api.call(route).await.map_err(|failure| {
         if failure.exit != Exit::OutcomeUnknown {
             return failure;
         }

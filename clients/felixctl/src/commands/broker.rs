@@ -1,11 +1,12 @@
 //! Lists, drains and removes the brokers of a cluster.
 
+use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 
 use super::App;
 use super::shard::wait_until;
 use super::stream::show_bytes;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::BrokerCommand;
 use crate::confirm;
 use crate::exit::Failure;
@@ -35,7 +36,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
     let row = if app.output.is_json() { row } else { table_row };
     match command {
         BrokerCommand::Ls => {
-            let brokers = api.list("/v1/nodes").await?;
+            let brokers = api.all(routes::brokers()).await?;
             app.output.report(&Report::list(
                 "felixctl.broker.ls/1",
                 LIST_FIELDS,
@@ -53,7 +54,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
             }
         }
         BrokerCommand::Info { name } => {
-            let broker = api.get(&path(&name)).await?;
+            let broker = api.call(routes::broker(&name)).await?;
             app.output.report(&Report::one(
                 "felixctl.broker.info/1",
                 INFO_FIELDS,
@@ -62,8 +63,8 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
         }
         BrokerCommand::Drain { name, wait } => drain(app, &api, &name, wait).await?,
         BrokerCommand::Restore { name } => {
-            api.patch(&path(&name), &json!({ "lifecycle": "live" }))
-                .await?;
+            let patch = json!({ "lifecycle": "live" });
+            api.call(routes::update_broker(&name, &patch)).await?;
             app.output.say(&format!("Broker {name} takes shards again. `felixctl shard rebalance` gives it its share now."))?;
         }
         BrokerCommand::Remove { name, yes } => {
@@ -72,7 +73,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
                 &name,
                 yes.into(),
             )?;
-            api.delete(&path(&name)).await?;
+            api.call(routes::remove_broker(&name)).await?;
             app.output.say(&format!(
                 "Broker {name} is removed. Once `felixctl shard ls` no longer names it, stop it and delete its data."
             ))?;
@@ -83,7 +84,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
                 &name,
                 yes.into(),
             )?;
-            api.post(&format!("{}/adopt", path(&name)), None).await?;
+            api.call(routes::adopt_broker(&name)).await?;
             app.output.say(&format!(
                 "Broker {name} now holds the existing streams and caches."
             ))?;
@@ -93,7 +94,7 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
 }
 
 async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failure> {
-    api.post(&format!("{}/drain", path(name)), None).await?;
+    api.call(routes::drain_broker(name)).await?;
     if !wait {
         return Ok(app.output.say(&format!(
             "Broker {name} is draining. `felixctl shard moves` shows the progress."
@@ -102,9 +103,7 @@ async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failu
     let number =
         |broker: &Value, pointer| broker.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
     wait_until(app, api, async |_| {
-        let broker = api
-            .get(&format!("{}?consistency=linearizable", path(name)))
-            .await?;
+        let broker = api.call(routes::broker(name).linearizable()).await?;
         if broker
             .pointer("/node/status/lifecycle")
             .is_some_and(|state| state == "live")
@@ -119,17 +118,14 @@ async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failu
     .await?;
     app.output
         .say(&format!("Broker {name} is drained and can be stopped."))?;
-    let kept = number(&api.get(&path(name)).await?, "/placement/load/replicas");
+    let broker = api.call(routes::broker(name)).await?;
+    let kept = number(&broker, "/placement/load/replicas");
     if kept > 0 {
         app.output.say(&format!(
             "There is no spare broker for {kept} of its replicas. Those shards have one copy fewer while it is stopped."
         ))?;
     }
     Ok(())
-}
-
-fn path(name: &str) -> String {
-    format!("/v1/nodes/{}", quote(name))
 }
 
 fn waits_for_data(broker: &Value) -> bool {

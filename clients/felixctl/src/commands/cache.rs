@@ -72,9 +72,11 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 put(body, "memory_bytes", create.memory_size);
                 put(body, "max_record_bytes", create.max_record_size);
             }
-            let path = caches.path(&create.cache);
-            create.replication.complete(api, &path, &mut body).await?;
-            let (created, cache) = api.create(&caches.base, &body).await?;
+            create
+                .replication
+                .complete(&caches, &create.cache, &mut body)
+                .await?;
+            let (created, cache) = api.make(caches.routes.create_cache(&body)).await?;
             app.output
                 .say(&format!("cache {} {}", create.cache, created.outcome()))?;
             Ok(app
@@ -88,7 +90,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
         } => {
             let consistency = consistency.as_deref().map(pascal);
             let body = json!({ "replication_factor": replication, "consistency": consistency });
-            let cache = api.patch(&caches.path(&cache), &body).await?;
+            let cache = api.call(caches.routes.update_cache(&cache, &body)).await?;
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)
@@ -97,7 +99,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             caches.find(&cache).await?;
             let what = format!("cache {cache} and every entry in it");
             confirm::destroy(&what, &cache, yes.into())?;
-            api.delete(&caches.path(&cache)).await?;
+            caches.delete(&cache).await?;
             Ok(app.output.say(&format!("cache {cache} is removed"))?)
         }
         CacheCommand::Get { .. }

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use felix_auth::Audience;
+use felix_controlplane_client::routes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -54,9 +55,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
                 Field::plain("lacking"),
             ];
             let api = app.controlplane(&app.settings()?).await?;
-            let answer = api
-                .post(&format!("/v1/fleet/finalize?dry_run={dry_run}"), None)
-                .await?;
+            let answer = api.call(routes::finalize(&dry_run)).await?;
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cluster.finalize/1", FIELDS, &answer))?)
@@ -112,10 +111,8 @@ async fn invite(app: &App, replace: Option<&str>, ttl: Duration) -> Result<(), F
             Failure::usage("only a cluster made by `felixctl cluster init` can invite hosts")
         })?;
     let body = json!({ "replace": replace, "ttl_seconds": ttl.as_secs() });
-    let answer = host_api(app, &settings, member)
-        .await?
-        .post("/v1/invitations", Some(&body))
-        .await?;
+    let api = host_api(app, &settings, member).await?;
+    let answer = api.call(routes::host_invite(&body)).await?;
     if app.output.is_json() {
         const FIELDS: &[Field] = &[Field::plain("command")];
         return Ok(app.output.report(&Report::one(

@@ -1,9 +1,10 @@
 //! Finds streams, caches and other named things at the control plane, and suggests names for those that are missing.
 
+use felix_controlplane_client::routes::{self, NamespaceRoutes};
 use serde_json::Value;
 
 use super::App;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 use crate::suggest::close_matches;
@@ -12,8 +13,7 @@ use crate::suggest::close_matches;
 #[derive(Debug)]
 pub(crate) struct Collection {
     pub(crate) api: Api,
-    /// The route that lists and creates them.
-    pub(crate) base: String,
+    pub(crate) routes: NamespaceRoutes,
     kind: &'static str,
 }
 
@@ -25,22 +25,25 @@ impl Collection {
         kind: &'static str,
     ) -> Result<Self, Failure> {
         let api = app.controlplane(settings).await?;
-        let (tenant, namespace) = (quote(settings.tenant()?), quote(settings.namespace()));
-        let base = format!("/v1/tenants/{tenant}/namespaces/{namespace}/{kind}s");
-        Ok(Self { api, base, kind })
+        let routes = routes::tenant(settings.tenant()?).namespace(settings.namespace());
+        Ok(Self { api, routes, kind })
     }
 
-    pub(crate) fn path(&self, name: &str) -> String {
-        format!("{}/{}", self.base, quote(name))
+    pub(super) async fn get(&self, name: &str) -> Result<Value, Failure> {
+        self.api.call(self.routes.get(self.kind, name)).await
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<Value, Failure> {
+        self.api.call(self.routes.delete(self.kind, name)).await
     }
 
     pub(super) async fn list(&self) -> Result<Vec<Value>, Failure> {
-        self.api.list(&self.base).await
+        self.api.all(self.routes.list(self.kind)).await
     }
 
     /// Reads one item. The error for a missing one suggests close names.
     pub(super) async fn find(&self, name: &str) -> Result<Value, Failure> {
-        match self.api.get(&self.path(name)).await {
+        match self.get(name).await {
             Err(failure) if failure.exit == Exit::NotFound => {
                 Err(failure.with_matches(self.close_to(name).await))
             }

@@ -125,7 +125,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         .strip_prefix(error.code())
         .and_then(|rest| rest.strip_prefix(": "));
     let failure = Failure::new(exit, said.unwrap_or(&text)).with_code(error.code());
-    let failure = match standing_in_the_way(error) {
+    let failure = match found_instead(error) {
         Some((name, number)) => failure.with_detail(name, number),
         None => failure,
     };
@@ -152,7 +152,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
     clippy::wildcard_enum_match_arm,
     reason = "no other error, nor one of a newer client, is about a condition"
 )]
-fn standing_in_the_way(error: &Error) -> Option<(&'static str, Option<u64>)> {
+fn found_instead(error: &Error) -> Option<(&'static str, Option<u64>)> {
     match error {
         Error::Cache(CacheFailed::VersionMismatch { current_version }) => {
             Some(("current_version", *current_version))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use felix_controlplane_client::routes;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -69,7 +70,7 @@ pub(super) async fn run(app: &App) -> Result<(), Failure> {
     let (settings, mut findings) = (app.settings()?, Findings::default());
     let ready = async {
         let api = app.controlplane(&settings).await?;
-        api.get("/v1/system/ready").await.map(|_| api)
+        api.call(routes::ready()).await.map(|_| api)
     };
     let advice = "check the context and `systemctl status felix`; most members must be running";
     if let Some(api) = findings.expect("control plane", ready.await, advice) {
@@ -113,7 +114,7 @@ async fn check_cluster(
     api: &Api,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    let brokers = api.list("/v1/nodes").await?;
+    let brokers = api.all(routes::brokers()).await?;
     if brokers.is_empty() {
         findings.add(Status::Ok, "cluster", "this is a single node", "");
         return Ok(());
@@ -148,7 +149,7 @@ async fn check_cluster(
         };
         let api = host_api(app, settings, host).await?;
         let asked = now_ms();
-        match api.get("/v1/status").await {
+        match api.call(routes::host_status()).await {
             Ok(status) => {
                 check_host(&check, &status, asked, findings);
                 hosts.insert(name, status);
@@ -172,17 +173,10 @@ async fn check_cluster(
         );
     }
     if !hosts.is_empty() {
-        check_members(
-            &api.list_whole("/v1/controlplane/members").await?,
-            &hosts,
-            findings,
-        );
+        check_members(&api.items(routes::members()).await?, &hosts, findings);
     }
-    check_shards(
-        &api.list("/v1/shard-assignments").await?,
-        brokers.len(),
-        findings,
-    );
+    let shards = api.all(routes::assignments()).await?;
+    check_shards(&shards, brokers.len(), findings);
     Ok(())
 }
 

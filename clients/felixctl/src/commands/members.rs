@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -11,8 +12,6 @@ use crate::cli::{ControlPlaneCommand, MembersCommand};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
-
-const PATH: &str = "/v1/controlplane/members";
 
 const FIELDS: &[Field] = &[
     Field::plain("member"),
@@ -32,7 +31,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
     let api = app.controlplane(&settings).await?;
     match command {
         MembersCommand::Ls => {
-            let all = api.list_whole(PATH).await?;
+            let all = api.items(routes::members()).await?;
             let report = Report::list("felixctl.controlplane.members.ls/1", FIELDS, all);
             Ok(app.output.report(&report)?)
         }
@@ -42,7 +41,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
             no_wait,
         } => {
             let body = json!({ "member": member, "address": address });
-            api.post(PATH, Some(&body)).await?;
+            api.call(routes::add_member(&body)).await?;
             if no_wait {
                 return Ok(app.output.say(&format!("member {member} is joining"))?);
             }
@@ -52,7 +51,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
         MembersCommand::Rm { member, yes } => {
             let what = format!("member {member} of the control plane's ledger");
             confirm::destroy(&what, &member.to_string(), yes.into())?;
-            api.delete(&format!("{PATH}/{member}")).await?;
+            api.call(routes::remove_member(&member)).await?;
             Ok(app.output.say(&format!("member {member} is removed"))?)
         }
     }
@@ -61,7 +60,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
 async fn until_it_votes(api: &Api, member: u64) -> Result<(), Failure> {
     let until = Instant::now() + VOTES_WITHIN;
     loop {
-        let all = api.list_whole(PATH).await?;
+        let all = api.items(routes::members()).await?;
         let row = all
             .iter()
             .find(|row| row.get("member").and_then(Value::as_u64) == Some(member));

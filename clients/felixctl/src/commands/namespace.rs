@@ -1,10 +1,11 @@
 //! `namespace ls | info | create | rm`.
 
+use felix_controlplane_client::routes::{self, TenantRoutes};
 use serde_json::{Value, json};
 
 use super::App;
 use super::collection::pick;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::NamespaceCommand;
 use crate::confirm;
 use crate::exit::Failure;
@@ -22,18 +23,18 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
     }
     let settings = app.settings()?;
     let api = app.controlplane(&settings).await?;
-    let base = format!("/v1/tenants/{}/namespaces", quote(settings.tenant()?));
+    let tenant = routes::tenant(settings.tenant()?);
     match command {
         // It went another way before.
         NamespaceCommand::Template(_) => Ok(()),
         NamespaceCommand::Ls => {
-            let all = api.list(&base).await?;
+            let all = api.all(tenant.namespaces()).await?;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.namespace.ls/1", FIELDS, all))?)
         }
         NamespaceCommand::Info { name } => {
-            let found = find(&api, &base, &name).await?;
+            let found = find(&api, &tenant, &name).await?;
             Ok(app
                 .output
                 .report(&Report::one("felixctl.namespace.info/1", FIELDS, &found))?)
@@ -41,7 +42,7 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
         NamespaceCommand::Create(create) => {
             let display_name = create.display_name.as_deref().unwrap_or(&create.name);
             let body = json!({ "namespace": create.name, "display_name": display_name });
-            let (created, namespace) = api.create(&base, &body).await?;
+            let (created, namespace) = api.make(tenant.create_namespace(&body)).await?;
             app.output
                 .say(&format!("namespace {} {}", create.name, created.outcome()))?;
             Ok(app.output.report(&Report::one(
@@ -51,16 +52,17 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
             ))?)
         }
         NamespaceCommand::Rm { name, yes } => {
-            find(&api, &base, &name).await?;
+            find(&api, &tenant, &name).await?;
             let what = format!("namespace {name} with its streams and caches");
             confirm::destroy(&what, &name, yes.into())?;
-            api.delete(&format!("{base}/{}", quote(&name))).await?;
+            api.call(tenant.delete_namespace(&name)).await?;
             Ok(app.output.say(&format!("namespace {name} is removed"))?)
         }
     }
 }
 
 /// The control plane has no route for one namespace, so the listing is searched.
-async fn find(api: &Api, base: &str, namespace: &str) -> Result<Value, Failure> {
-    pick(&api.list(base).await?, "namespace", namespace, "namespace")
+async fn find(api: &Api, tenant: &TenantRoutes, namespace: &str) -> Result<Value, Failure> {
+    let all = api.all(tenant.namespaces()).await?;
+    pick(&all, "namespace", namespace, "namespace")
 }

@@ -1,23 +1,24 @@
 //! Fills in `--replication` and `--consistency` when a stream or cache is created.
 
+use felix_controlplane_client::routes;
 use serde_json::Value;
 
+use super::Collection;
 use super::stream::{pascal, put};
-use crate::api::Api;
 use crate::cli::Replication;
 use crate::exit::Failure;
 
 impl Replication {
-    /// Adds both settings to the body that creates the stream or cache at `path`.
+    /// Adds both settings to the body that creates the stream or cache `name`.
     pub(super) async fn complete(
         &self,
-        api: &Api,
-        path: &str,
+        all: &Collection,
+        name: &str,
         body: &mut Value,
     ) -> Result<(), Failure> {
-        let number = |from: &Value, name: &str| from.get(name).and_then(Value::as_u64);
+        let number = |from: &Value, field: &str| from.get(field).and_then(Value::as_u64);
         // Repeating a create must succeed after the cluster has grown, so an existing stream supplies the defaults.
-        let existing = api.get(path).await.unwrap_or_default();
+        let existing = all.get(name).await.unwrap_or_default();
         let copies = match self
             .replication_factor
             .map(u64::from)
@@ -26,7 +27,7 @@ impl Replication {
             Some(copies) => copies,
             None if body.get("durable") == Some(&Value::Bool(false)) => 1,
             None => number(
-                &api.get("/v1/system/info").await?,
+                &all.api.call(routes::system_info()).await?,
                 "default_replication_factor",
             )
             .unwrap_or(1),

@@ -2,18 +2,17 @@
 
 mod moves;
 
+use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 
 pub(super) use self::moves::wait_until;
 use super::App;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::{ShardCommand, ShardName};
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 use crate::settings::Settings;
 use crate::trust::Tls;
-
-const ASSIGNMENTS: &str = "/v1/shard-assignments";
 
 const LOG_FIELDS: &[Field] = &[
     Field::plain("stream"),
@@ -98,21 +97,18 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             return moves::rebalance(app, &api().await?, wait).await;
         }
         ShardCommand::Pause => {
-            api().await?.post("/v1/placement/pause", None).await?;
+            api().await?.call(routes::pause_moves()).await?;
             return Ok(app
                 .output
                 .say("Moves are paused. Those in progress finish, and failover goes on.")?);
         }
         ShardCommand::Resume => {
-            api().await?.post("/v1/placement/resume", None).await?;
+            api().await?.call(routes::resume_moves()).await?;
             return Ok(app.output.say("Moves are resumed.")?);
         }
         ShardCommand::Promote { shard, accept_loss } => {
             let body = json!({ "resource": resource(&settings, &shard)?, "shard": shard.shard, "accept_loss": accept_loss });
-            api()
-                .await?
-                .post("/v1/placement/promote", Some(&body))
-                .await?;
+            api().await?.call(routes::promote(&body)).await?;
             app.output.say("The shard continues without its lost replicas. Records that only they held are gone.")?;
             info(app, &settings, &shard).await?
         }
@@ -121,7 +117,8 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
 }
 
 async fn assignments(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
-    app.controlplane(settings).await?.list(ASSIGNMENTS).await
+    let api = app.controlplane(settings).await?;
+    api.all(routes::assignments()).await
 }
 
 async fn logs(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
@@ -132,7 +129,7 @@ async fn logs(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
         app.timeout(),
         "the broker",
     )?;
-    Ok(list(&api.get("/shards").await?, "shards").to_vec())
+    Ok(list(&api.call(routes::broker_logs()).await?, "shards").to_vec())
 }
 
 async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Report, Failure> {
@@ -161,9 +158,8 @@ async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result
 
 /// The assignments of one stream or cache, by shard.
 async fn shards_of(api: &Api, resource: &str) -> Result<Vec<Value>, Failure> {
-    let (resource, limit) = (quote(resource), felix_meta::limits::SHARDS_MAX);
-    api.list_whole(&format!("{ASSIGNMENTS}?resource={resource}&limit={limit}"))
-        .await
+    let route = routes::assignments_of(resource, &felix_meta::limits::SHARDS_MAX);
+    api.items(route).await
 }
 
 fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {

@@ -67,7 +67,7 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
             let shards = found.get("shards").and_then(Value::as_u64).unwrap_or(1);
             let what = format!("stream {stream} ({shards} shards) and every record in it");
             confirm::destroy(&what, &stream, yes.into())?;
-            streams.all.api.delete(&streams.all.path(&stream)).await?;
+            streams.all.delete(&stream).await?;
             Ok(app.output.say(&format!("stream {stream} is removed"))?)
         }
     }
@@ -132,9 +132,13 @@ impl Streams<'_> {
         let mut body = create_body(create);
         create
             .replication
-            .complete(&self.all.api, &self.all.path(&create.stream), &mut body)
+            .complete(&self.all, &create.stream, &mut body)
             .await?;
-        let (created, stream) = self.all.api.create(&self.all.base, &body).await?;
+        let (created, stream) = self
+            .all
+            .api
+            .make(self.all.routes.create_stream(&body))
+            .await?;
         let (name, outcome) = (&create.stream, created.outcome());
         self.app.output.say(&format!("stream {name} {outcome}"))?;
         self.show(stream)
@@ -143,12 +147,8 @@ impl Streams<'_> {
     async fn set(&self, set: &StreamSet) -> Result<(), Failure> {
         let found = self.find(&set.stream).await?;
         let body = set_body(set, &found)?;
-        let stream = self
-            .all
-            .api
-            .patch(&self.all.path(&set.stream), &body)
-            .await?;
-        self.show(stream)
+        let route = self.all.routes.update_stream(&set.stream, &body);
+        self.show(self.all.api.call(route).await?)
     }
 }
 

@@ -4,7 +4,7 @@ use felix_meta::{CacheSpec, StreamSpec, TemplateSpec};
 use serde_json::{Value, json};
 
 use super::{App, Collection};
-use crate::api::{Created, quote};
+use crate::api::Created;
 use crate::cli::{TemplateCommand, TemplateSet};
 use crate::confirm;
 use crate::exit::Failure;
@@ -25,7 +25,7 @@ const ROOM_FIELDS: &[Field] = &[
 
 pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failure> {
     let templates = Collection::open(app, &app.settings()?, "template").await?;
-    let api = &templates.api;
+    let (api, routes) = (&templates.api, &templates.routes);
     match command {
         TemplateCommand::Ls => {
             let items = templates.list().await?.into_iter().map(named);
@@ -34,7 +34,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
                 .report(&Report::list("felixctl.template.ls/1", FIELDS, items))?)
         }
         TemplateCommand::Show { template } => {
-            let mut held = api.get(&templates.path(&template)).await?;
+            let mut held = templates.get(&template).await?;
             // What is left is the body that sets it.
             if let Some(fields) = held.as_object_mut() {
                 for name in ["tenant_id", "namespace", "template"] {
@@ -50,15 +50,13 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
                 Some(file) => super::template_file::read(file)?,
                 None => spec(&set)?,
             };
-            let body = json!(body);
-            api.put(&templates.path(&set.template), &body).await?;
+            api.call(routes.set_template(&set.template, &body)).await?;
             Ok(app
                 .output
                 .say(&format!("template {} is set", set.template))?)
         }
         TemplateCommand::Open { template, scope } => {
-            let room = format!("{}/rooms/{}", templates.path(&template), quote(&scope));
-            let (created, answer) = api.create(&room, &Value::Null).await?;
+            let (created, answer) = api.make(routes.open_room(&template, &scope)).await?;
             let state = match created {
                 Created::New => "is open",
                 Created::Unchanged => "was already open",
@@ -71,10 +69,10 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
             ))?)
         }
         TemplateCommand::Rm { template, yes } => {
-            api.get(&templates.path(&template)).await?;
+            templates.get(&template).await?;
             let what = format!("template {template}; its rooms stay");
             confirm::destroy(&what, &template, yes.into())?;
-            api.delete(&templates.path(&template)).await?;
+            templates.delete(&template).await?;
             Ok(app.output.say(&format!("template {template} is removed"))?)
         }
     }

@@ -1,10 +1,11 @@
 //! `tenant ls | info | create | rm`.
 
+use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 
 use super::App;
 use super::collection::pick;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::TenantCommand;
 use crate::confirm;
 use crate::exit::Failure;
@@ -16,7 +17,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
     let api = app.controlplane(&app.settings()?).await?;
     match command {
         TenantCommand::Ls => {
-            let all = api.list("/v1/tenants").await?;
+            let all = api.all(routes::tenants()).await?;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.tenant.ls/1", FIELDS, all))?)
@@ -30,7 +31,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
         TenantCommand::Create(create) => {
             let display_name = create.display_name.as_deref().unwrap_or(&create.tenant_id);
             let body = json!({ "tenant_id": create.tenant_id, "display_name": display_name });
-            let (created, tenant) = api.create("/v1/tenants", &body).await?;
+            let (created, tenant) = api.make(routes::create_tenant(&body)).await?;
             app.output.say(&format!(
                 "tenant {} {}",
                 create.tenant_id,
@@ -44,8 +45,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
             find(&api, &tenant_id).await?;
             let what = format!("tenant {tenant_id} with its namespaces, streams, caches and keys");
             confirm::destroy(&what, &tenant_id, yes.into())?;
-            api.delete(&format!("/v1/tenants/{}", quote(&tenant_id)))
-                .await?;
+            api.call(routes::delete_tenant(&tenant_id)).await?;
             Ok(app.output.say(&format!("tenant {tenant_id} is removed"))?)
         }
     }
@@ -53,6 +53,6 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
 
 /// The control plane has no route for one tenant, so the listing is searched.
 async fn find(api: &Api, tenant_id: &str) -> Result<Value, Failure> {
-    let all = api.list("/v1/tenants").await?;
+    let all = api.all(routes::tenants()).await?;
     pick(&all, "tenant_id", tenant_id, "tenant")
 }

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_auth::Audience;
-use felix_meta::http::{DevTokenSpec, TokenAnswer};
+use felix_controlplane_client::routes;
+use felix_meta::http::DevTokenSpec;
 use serde_json::{Value, json};
 
 use super::App;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::{TokenCommand, TokenMint};
 use crate::credentials::now_seconds;
 use crate::exit::Failure;
@@ -180,19 +181,16 @@ async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
         "the bootstrap listener",
     )?
     .with_header("x-felix-bootstrap-token", secret.trim())?;
-    let body = json!(DevTokenSpec {
+    let spec = DevTokenSpec {
         principal: mint.principal.clone(),
         permissions: mint.permissions.clone(),
         audience: Some(mint.audience.clone()),
         ttl_seconds: Some(MINTED_SECONDS),
         ..DevTokenSpec::default()
-    });
-    let path = format!(
-        "/internal/bootstrap/tenants/{}/dev-token",
-        quote(settings.tenant()?)
-    );
-    let answer: TokenAnswer = serde_json::from_value(api.post(&path, Some(&body)).await?)
-        .map_err(|_| Failure::failed("the bootstrap listener's answer holds no token"))?;
+    };
+    let route = routes::dev_token(settings.tenant()?, &spec);
+    let unreadable = |_| "the bootstrap listener's answer holds no token".into();
+    let answer = api.read(route, unreadable).await?;
     let token = answer.felix_token;
     const FIELDS: &[Field] = &[Field::plain("token"), Field::plain("expires_in_seconds")];
     if app.output.is_json() {

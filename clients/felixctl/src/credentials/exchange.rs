@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use felix_auth::Audience;
+use felix_controlplane_client::routes;
 use felix_meta::http::{ExchangeSpec, Hidden, RefreshSpec, RevokeTokenSpec, TokenAnswer};
-use serde_json::json;
 
 use super::{Issued, now_seconds};
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::trust::Tls;
@@ -37,11 +37,11 @@ impl Exchange {
         audience: Audience,
     ) -> Result<Issued, Failure> {
         let api = self.api(Some(credential.reveal().to_owned()))?;
-        let body = json!(ExchangeSpec {
+        let route = routes::tenant(&self.tenant).exchange_token(&ExchangeSpec {
             audience: Some(audience.name().into()),
             ..ExchangeSpec::default()
         });
-        issued(api.post(&self.path("exchange"), Some(&body)).await?)
+        issued(api.call(route).await?)
     }
 
     /// Spends a refresh token. What comes back holds the next one.
@@ -53,15 +53,11 @@ impl Exchange {
         refresh_token: &Secret,
         audience: Audience,
     ) -> Result<Issued, Failure> {
-        let body = json!(RefreshSpec {
+        let route = routes::tenant(&self.tenant).refresh_token(&RefreshSpec {
             refresh_token: Hidden(refresh_token.reveal().into()),
             audience: Some(audience.name().into()),
         });
-        issued(
-            self.api(None)?
-                .post(&self.path("refresh"), Some(&body))
-                .await?,
-        )
+        issued(self.api(None)?.call(route).await?)
     }
 
     /// Ends the session of a refresh token.
@@ -69,11 +65,9 @@ impl Exchange {
     /// # Errors
     /// When the control plane cannot be reached or refuses.
     pub async fn end(&self, refresh_token: &Secret) -> Result<(), Failure> {
-        let body = json!(RevokeTokenSpec {
-            refresh_token: Hidden(refresh_token.reveal().into())
-        });
-        let path = self.path("revoke");
-        self.api(None)?.post(&path, Some(&body)).await.map(drop)
+        let refresh_token = Hidden(refresh_token.reveal().into());
+        let route = routes::tenant(&self.tenant).revoke_token(&RevokeTokenSpec { refresh_token });
+        self.api(None)?.call(route).await.map(drop)
     }
 
     fn api(&self, token: Option<String>) -> Result<Api, Failure> {
@@ -84,10 +78,6 @@ impl Exchange {
             self.timeout,
             "the control plane",
         )
-    }
-
-    fn path(&self, call: &str) -> String {
-        format!("/v1/tenants/{}/token/{call}", quote(&self.tenant))
     }
 }
 
@@ -109,6 +99,8 @@ fn issued(answer: serde_json::Value) -> Result<Issued, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -5,11 +5,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use felix_controlplane_client::{Api, Bootstrap, CallFailed, TokenSource};
-use felix_meta::http::{DevTokenSpec, ServiceAccountSpec};
+use felix_controlplane_client::{Api, Bootstrap, CallFailed, TokenSource, routes};
+use felix_meta::http::{DevTokenSpec, ServiceAccountSpec, ServiceKeySpec};
 use felix_meta::record::Grouping;
 use felix_model::TenantId;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{certificates, seed};
 use crate::api;
@@ -102,8 +102,7 @@ async fn credential(api: &api::Api, directory: &Path, node: &str) -> Result<(), 
     if refresh.exists() {
         return Ok(());
     }
-    let path = format!("/v1/nodes/{node}/credential");
-    let answer = api.post(&path, None).await?;
+    let answer = api.call(routes::node_credential(node)).await?;
     let token = directory.join(format!("{node}.token"));
     keep(&token, text(&answer, "felix_token")?)?;
     keep(&refresh, text(&answer, "refresh_token")?)
@@ -115,15 +114,14 @@ async fn account(api: &api::Api, directory: &Path) -> Result<(), Failure> {
     if file.exists() {
         return Ok(());
     }
-    let accounts = format!("/v1/tenants/{}/service-accounts", seed::TENANT);
-    let body = json!(ServiceAccountSpec {
+    let tenant = routes::tenant(seed::TENANT);
+    let spec = ServiceAccountSpec {
         name: ACCOUNT.into(),
-        display_name: Some("Users of this machine".into())
-    });
-    api.create(&accounts, &body).await?;
-    let answer = api
-        .post(&format!("{accounts}/{ACCOUNT}/keys"), Some(&json!({})))
-        .await?;
+        display_name: Some("Users of this machine".into()),
+    };
+    api.call(tenant.create_account(&spec)).await?;
+    let key = tenant.add_account_key(ACCOUNT, &ServiceKeySpec::default());
+    let answer = api.call(key).await?;
     keep(&file, text(&answer, "key")?)
 }
 

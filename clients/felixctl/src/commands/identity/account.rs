@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use felix_controlplane_client::routes::TenantRoutes;
 use felix_meta::Grouping;
 use felix_meta::http::{ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec};
 use felix_model::TimeMs;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::grant_check::check_role;
 use super::{show_ms, tenant, text};
-use crate::api::{Api, Created, quote};
+use crate::api::{Api, Created};
 use crate::cli::{AccountCommand, AccountCreate, NewKey, ServiceKeyCommand};
 use crate::commands::App;
 use crate::confirm;
@@ -37,12 +38,13 @@ const KEY: &[Field] = &[
 ];
 
 pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Result<(), Failure> {
-    let (api, path) = tenant(app).await?;
-    let all = format!("{path}/service-accounts");
-    let one = |name: &str| format!("{all}/{}", quote(name));
+    let (api, routes) = tenant(app).await?;
+    let set_disabled = |name: &str, disabled| {
+        api.call(routes.update_account(name, &ServiceAccountPatch { disabled }))
+    };
     match command {
         AccountCommand::Ls => {
-            let items = api.list(&all).await?;
+            let items = api.all(routes.accounts()).await?;
             Ok(app.output.report(&Report::list(
                 "felixctl.service-account.ls/1",
                 FIELDS,
@@ -50,84 +52,81 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
             ))?)
         }
         AccountCommand::Show { name } => {
-            let found = api.get(&one(&name)).await?;
+            let found = api.call(routes.account(&name)).await?;
             Ok(app.output.report(&Report::one(
                 "felixctl.service-account.show/1",
                 FIELDS,
                 &found,
             ))?)
         }
-        AccountCommand::Create(create) => make(app, &api, &path, &create).await,
+        AccountCommand::Create(create) => make(app, &api, &routes, &create).await,
         AccountCommand::Disable { name, yes } => {
             let what = format!("the sessions of service account {name}");
             confirm::destroy(&what, &name, yes.into())?;
-            set_disabled(&api, &one(&name), true).await?;
+            set_disabled(&name, true).await?;
             Ok(app
                 .output
                 .say(&format!("service account {name} is disabled"))?)
         }
         AccountCommand::Enable { name } => {
-            set_disabled(&api, &one(&name), false).await?;
+            set_disabled(&name, false).await?;
             Ok(app
                 .output
                 .say(&format!("service account {name} is enabled"))?)
         }
         AccountCommand::Rm { name, yes } => {
-            api.get(&one(&name)).await?;
+            api.call(routes.account(&name)).await?;
             let what = format!("service account {name} with its keys and sessions");
             confirm::destroy(&what, &name, yes.into())?;
-            api.delete(&one(&name)).await?;
+            api.call(routes.delete_account(&name)).await?;
             Ok(app
                 .output
                 .say(&format!("service account {name} is removed"))?)
         }
         AccountCommand::Key(ServiceKeyCommand::Add { name, key }) => {
-            let issued = save_key(&key, ask_key(&api, &one(&name), key.expires_in)).await?;
+            let issued = save_key(&key, ask_key(&api, &routes, &name, key.expires_in)).await?;
             show_key(app, &name, &key, &issued)
         }
         AccountCommand::Key(ServiceKeyCommand::Rm { name, key_id, yes }) => {
             let what = format!("key {key_id} of service account {name} and its sessions");
             confirm::destroy(&what, &key_id, yes.into())?;
-            let path = format!("{}/keys/{}", one(&name), quote(&key_id));
-            api.delete(&path).await?;
+            api.call(routes.remove_account_key(&name, &key_id)).await?;
             Ok(app.output.say(&format!("key {key_id} is removed"))?)
         }
     }
 }
 
-async fn make(app: &App, api: &Api, path: &str, create: &AccountCreate) -> Result<(), Failure> {
+async fn make(
+    app: &App,
+    api: &Api,
+    routes: &TenantRoutes,
+    create: &AccountCreate,
+) -> Result<(), Failure> {
     let name = &create.name;
-    let body = json!(ServiceAccountSpec {
+    let spec = ServiceAccountSpec {
         name: name.clone(),
-        display_name: create.display_name.clone()
-    });
-    let account = format!("{path}/service-accounts/{}", quote(name));
-    let grouping = |role: &String| {
-        json!(Grouping {
-            user: principal(name),
-            role: role.clone()
-        })
+        display_name: create.display_name.clone(),
     };
-    let groupings = format!("{path}/rbac/groupings");
+    let grouping = |role: &String| Grouping {
+        user: principal(name),
+        role: role.clone(),
+    };
     let mut created = Created::Unchanged;
     let issued = save_key(&create.key, async {
-        created = api
-            .create(&format!("{path}/service-accounts"), &body)
-            .await?
-            .0;
+        created = api.make(routes.create_account(&spec)).await?.0;
         for role in &create.roles {
-            api.post(&groupings, Some(&grouping(role))).await?;
-            check_role(app.output, api, path, role).await;
+            api.call(routes.add_grouping(&grouping(role))).await?;
+            check_role(app.output, api, routes, role).await;
         }
-        ask_key(api, &account, create.key.expires_in).await
+        ask_key(api, routes, name, create.key.expires_in).await
     })
     .await;
     if issued.is_err() && created == Created::New {
         for role in &create.roles {
             // This fails for the roles that were never given.
-            let _ = api.delete_this(&groupings, &grouping(role)).await;
+            let _ = api.call(routes.remove_grouping(&grouping(role))).await;
         }
-        if api.delete(&account).await.is_err() {
+        if api.call(routes.delete_account(name)).await.is_err() {
             app.output.warn(&format!("service account {name} is incomplete; remove it with `felixctl service-account rm {name}`"));
         }
     }
@@ -137,11 +136,6 @@ async fn make(app: &App, api: &Api, path: &str, create: &AccountCreate) -> Resul
         principal(name)
     ))?;
     show_key(app, name, &create.key, &issued)
-}
-
-async fn set_disabled(api: &Api, account: &str, disabled: bool) -> Result<(), Failure> {
-    let body = json!(ServiceAccountPatch { disabled });
-    api.patch(account, &body).await.map(drop)
 }
 
 /// Creates the file of `--out` first, so that nothing is issued when it cannot be saved.
@@ -167,15 +161,16 @@ async fn save_key(
 
 async fn ask_key(
     api: &Api,
-    account: &str,
+    routes: &TenantRoutes,
+    name: &str,
     expires_in: Option<Duration>,
 ) -> Result<ServiceKeyAnswer, Failure> {
     let expires = expires_in.map(|life| now_seconds().saturating_add(life.as_secs()));
     let expires_at_ms = expires.map(|seconds| TimeMs(seconds.saturating_mul(1_000)));
-    let body = json!(ServiceKeySpec { expires_at_ms });
+    let route = routes.add_account_key(name, &ServiceKeySpec { expires_at_ms });
     // The parser's own words may quote the key.
-    serde_json::from_value(api.post(&format!("{account}/keys"), Some(&body)).await?)
-        .map_err(|_| Failure::failed("the control plane's answer holds no key"))
+    let unreadable = |_| "the control plane's answer holds no key".into();
+    api.read(route, unreadable).await
 }
 
 /// A new file that only its owner may read.

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use felix_controlplane_client::routes::{self, TenantRoutes};
 use felix_meta::audit::{ChainHead, verify};
 use felix_meta::http::AuditPage;
 use serde_json::{Value, json};
 
 use super::{show_ms, tenant};
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::{AuditCommand, AuditFilter, AuditLs};
 use crate::commands::App;
 use crate::exit::{Exit, Failure};
@@ -31,15 +32,20 @@ const FIELDS: &[Field] = &[
 
 pub(in crate::commands) async fn run(app: &App, command: AuditCommand) -> Result<(), Failure> {
     let (api, tenant) = tenant(app).await?;
+    let log = |filter| Log {
+        api,
+        tenant,
+        filter,
+    };
     match command {
-        AuditCommand::Ls(args) => list(app, &Log::new(api, &tenant, &args.filter), &args).await,
-        AuditCommand::Tail(filter) => tail(app, &Log::new(api, &tenant, &filter)).await,
+        AuditCommand::Ls(args) => list(app, &log(args.filter.clone()), &args).await,
+        AuditCommand::Tail(filter) => tail(app, &log(filter)).await,
         AuditCommand::Verify { cluster } => {
             let filter = AuditFilter {
                 cluster,
                 ..AuditFilter::default()
             };
-            check(app, &Log::new(api, &tenant, &filter)).await
+            check(app, &log(filter)).await
         }
     }
 }
@@ -47,34 +53,25 @@ pub(in crate::commands) async fn run(app: &App, command: AuditCommand) -> Result
 /// One of the two logs, seen through a filter.
 struct Log {
     api: Api,
-    path: String,
-    filter: String,
+    tenant: TenantRoutes,
+    filter: AuditFilter,
 }
 
 impl Log {
-    fn new(api: Api, tenant: &str, filter: &AuditFilter) -> Self {
-        let path = match filter.cluster {
-            true => "/v1/audit".to_owned(),
-            false => format!("{tenant}/audit"),
-        };
-        let principal = filter.principal.iter().map(|id| ("principal", id));
-        let what = filter.what.iter().map(|what| ("what", what));
-        let pair = |(name, value): (&str, &String)| format!("&{name}={}", quote(value));
-        Self {
-            api,
-            path,
-            filter: principal.chain(what).map(pair).collect(),
-        }
-    }
-
     /// The lines after a number, oldest first. With a filter, a page may be empty and not the last.
     async fn page(&self, after: u64) -> Result<AuditPage, Failure> {
-        let path = format!(
-            "{}?after={after}&limit={PAGE_LINES}{}",
-            self.path, self.filter
-        );
-        let page: AuditPage = serde_json::from_value(self.api.get(&path).await?)
-            .map_err(|error| Failure::failed(format!("the audit log is unreadable: {error}")))?;
+        let filter = &self.filter;
+        let mut route = match filter.cluster {
+            true => routes::audit(&after, &PAGE_LINES),
+            false => self.tenant.audit(&after, &PAGE_LINES),
+        };
+        for (name, value) in [("principal", &filter.principal), ("what", &filter.what)] {
+            if let Some(value) = value {
+                route = route.query(name, value);
+            }
+        }
+        let unreadable = |error| format!("the audit log is unreadable: {error}");
+        let page = self.api.read(route, unreadable).await?;
         if page.next_after.is_some_and(|next| next <= after) {
             return Err(Failure::failed(
                 "the control plane returned the same audit page twice",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use felix_controlplane_client::routes::TenantRoutes;
 use serde_json::Value;
 
 use super::text;
@@ -16,18 +17,15 @@ const TOKEN_BASE_BYTES: usize = 600;
 
 /// Checks a role that was just given or extended. The change itself has succeeded, so a caller who
 /// may not list the rules gets no warning and no error.
-pub(super) async fn check_role(output: Output, api: &Api, tenant: &str, role: &str) {
-    let groupings = api
-        .list(&format!("{tenant}/rbac/groupings"))
-        .await
-        .unwrap_or_default();
+pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes, role: &str) {
+    let groupings = api.all(tenant.groupings()).await.unwrap_or_default();
     let holders: Vec<&str> = select(&groupings, "role", role)
         .filter_map(|it| text(it, "user"))
         .collect();
     if holders.is_empty() {
         return;
     }
-    let Ok(rules) = api.list(&format!("{tenant}/rbac/policies")).await else {
+    let Ok(rules) = api.all(tenant.policies()).await else {
         return;
     };
     if permissions(role, &groupings, &rules).is_empty() {

@@ -1,9 +1,8 @@
 //! `idp ls | add | rm`.
 
-use serde_json::json;
+use felix_meta::{ClaimMappings, IssuerRecord};
 
 use super::tenant;
-use crate::api::quote;
 use crate::cli::{IdpAdd, IdpCommand};
 use crate::commands::App;
 use crate::commands::collection::pick;
@@ -20,17 +19,17 @@ const FIELDS: &[Field] = &[
 ];
 
 pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(), Failure> {
-    let (api, path) = tenant(app).await?;
-    let path = format!("{path}/idp-issuers");
+    let (api, routes) = tenant(app).await?;
     match command {
         IdpCommand::Ls => {
-            let all = api.list_whole(&path).await?;
+            let all = api.items(routes.issuers()).await?;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.idp.ls/1", FIELDS, all))?)
         }
         IdpCommand::Add(add) => {
-            api.post(&path, Some(&body(&add))).await?;
+            let add = record(add);
+            api.call(routes.add_issuer(&add)).await?;
             Ok(app.output.say(&format!(
                 "tokens of {} for {} are accepted",
                 add.issuer,
@@ -38,11 +37,11 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
             ))?)
         }
         IdpCommand::Rm { issuer, yes } => {
-            let all = api.list_whole(&path).await?;
+            let all = api.items(routes.issuers()).await?;
             pick(&all, "issuer", &issuer, "identity provider")?;
             let what = format!("identity provider {issuer} and all its sessions");
             confirm::destroy(&what, &issuer, yes.into())?;
-            api.delete(&format!("{path}/{}", quote(&issuer))).await?;
+            api.call(routes.remove_issuer(&issuer)).await?;
             Ok(app
                 .output
                 .say(&format!("{issuer} is not trusted any more"))?)
@@ -50,15 +49,15 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
     }
 }
 
-fn body(add: &IdpAdd) -> serde_json::Value {
-    json!({
-        "issuer": add.issuer,
-        "audiences": add.audiences,
-        "discovery_url": add.discovery_url,
-        "jwks_url": add.jwks_url,
-        "claim_mappings": {
-            "subject_claim": add.subject_claim,
-            "groups_claim": add.groups_claim,
+fn record(add: IdpAdd) -> IssuerRecord {
+    IssuerRecord {
+        issuer: add.issuer,
+        audiences: add.audiences,
+        discovery_url: add.discovery_url,
+        jwks_url: add.jwks_url,
+        claim_mappings: ClaimMappings {
+            subject_claim: add.subject_claim,
+            groups_claim: add.groups_claim,
         },
-    })
+    }
 }

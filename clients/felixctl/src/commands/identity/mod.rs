@@ -19,18 +19,19 @@ pub(super) use rbac::run as rbac;
 pub(super) use session::{revoke, run as session};
 pub(super) use signing::run as keys;
 
+use felix_controlplane_client::routes::{self, TenantRoutes};
 use serde_json::Value;
 
 use super::App;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::exit::Failure;
 use crate::parse::show_time;
 
-/// The control plane, and the path of the tenant in force.
-async fn tenant(app: &App) -> Result<(Api, String), Failure> {
+/// The control plane, and the routes of the tenant in force.
+async fn tenant(app: &App) -> Result<(Api, TenantRoutes), Failure> {
     let settings = app.settings()?;
-    let path = format!("/v1/tenants/{}", quote(settings.tenant()?));
-    Ok((app.controlplane(&settings).await?, path))
+    let tenant = routes::tenant(settings.tenant()?);
+    Ok((app.controlplane(&settings).await?, tenant))
 }
 
 /// A field that is text.

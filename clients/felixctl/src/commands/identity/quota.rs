@@ -3,7 +3,6 @@
 use serde_json::{Map, Value, json};
 
 use super::{tenant, text};
-use crate::api::quote;
 use crate::cli::{QuotaCommand, QuotaScope, QuotaSet};
 use crate::commands::App;
 use crate::confirm;
@@ -26,21 +25,24 @@ const FIELDS: &[Field] = &[
 const NONE: &str = "none";
 
 pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result<(), Failure> {
-    let (api, path) = tenant(app).await?;
-    let all = format!("{path}/quotas");
+    let (api, routes) = tenant(app).await?;
     match command {
         QuotaCommand::Ls => {
-            let items = api.list(&all).await?.into_iter().map(flat);
+            let items = api.all(routes.quotas()).await?.into_iter().map(flat);
             Ok(app
                 .output
                 .report(&Report::list("felixctl.quota.ls/1", FIELDS, items))?)
         }
         QuotaCommand::Set(set) => {
             let given = given(&set)?;
-            let path = format!("{all}{}", path_of(&set.scope));
-            let mut limits = held(api.list(&all).await?, &set.scope);
+            let mut limits = held(api.all(routes.quotas()).await?, &set.scope);
             limits.extend(given);
-            api.put(&path, &Value::Object(limits)).await?;
+            let route = match (&set.scope.of_namespace, &set.scope.of_principal) {
+                (Some(namespace), _) => routes.set_namespace_quota(namespace, &limits),
+                (None, Some(principal)) => routes.set_principal_quota(principal, &limits),
+                (None, None) => routes.set_quota(&limits),
+            };
+            api.call(route).await?;
             Ok(app.output.say(&format!(
                 "the limits of {} are set; brokers apply them within seconds",
                 name_of(&set.scope)
@@ -54,19 +56,16 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
                 .or(scope.of_principal.as_deref())
                 .unwrap_or("tenant");
             confirm::destroy(&format!("every limit of {name}"), asked, yes.into())?;
-            api.delete(&format!("{all}{}", path_of(&scope))).await?;
+            let route = match (&scope.of_namespace, &scope.of_principal) {
+                (Some(namespace), _) => routes.remove_namespace_quota(namespace),
+                (None, Some(principal)) => routes.remove_principal_quota(principal),
+                (None, None) => routes.remove_quota(),
+            };
+            api.call(route).await?;
             Ok(app
                 .output
                 .say(&format!("the limits of {name} are lifted"))?)
         }
-    }
-}
-
-fn path_of(scope: &QuotaScope) -> String {
-    match (&scope.of_namespace, &scope.of_principal) {
-        (Some(namespace), _) => format!("/namespaces/{}", quote(namespace)),
-        (None, Some(principal)) => format!("/principals/{}", quote(principal)),
-        (None, None) => String::new(),
     }
 }
 

@@ -1,7 +1,8 @@
 //! `rbac policy | grouping`.
 
 use felix_auth::{Action, Object, Permission};
-use serde_json::{Value, json};
+use felix_meta::{Grouping, Policy};
+use serde_json::Value;
 
 use super::grant_check::check_role;
 use super::{tenant, text};
@@ -29,8 +30,8 @@ pub(in crate::commands) async fn run(app: &App, command: RbacCommand) -> Result<
 async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
     match command {
         PolicyCommand::Ls { subject } => {
-            let (api, path) = tenant(app).await?;
-            let mut rules = api.list(&format!("{path}/rbac/policies")).await?;
+            let (api, routes) = tenant(app).await?;
+            let mut rules = api.all(routes.policies()).await?;
             rules.retain(|rule| is(rule, "subject", subject.as_deref()));
             Ok(app
                 .output
@@ -38,10 +39,9 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
         }
         PolicyCommand::Add(rule) => {
             check(&rule)?;
-            let (api, path) = tenant(app).await?;
-            api.post(&format!("{path}/rbac/policies"), Some(&policy_body(&rule)))
-                .await?;
-            check_role(app.output, &api, &path, &rule.subject).await;
+            let (api, routes) = tenant(app).await?;
+            api.call(routes.add_policy(&policy_body(&rule))).await?;
+            check_role(app.output, &api, &routes, &rule.subject).await;
             let PolicyRule {
                 subject,
                 object,
@@ -52,11 +52,10 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
             ))?)
         }
         PolicyCommand::Rm { rule, yes } => {
-            let (api, path) = tenant(app).await?;
+            let (api, routes) = tenant(app).await?;
             let what = format!("the rule {} {} {}", rule.subject, rule.object, rule.action);
             confirm::destroy(&what, &rule.subject, yes.into())?;
-            api.delete_this(&format!("{path}/rbac/policies"), &policy_body(&rule))
-                .await?;
+            api.call(routes.remove_policy(&policy_body(&rule))).await?;
             Ok(app.output.say(&format!(
                 "removed {what}; tokens that carry it are refused within seconds"
             ))?)
@@ -67,8 +66,8 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
 async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
     match command {
         GroupingCommand::Ls { user, role } => {
-            let (api, path) = tenant(app).await?;
-            let mut rules = api.list(&format!("{path}/rbac/groupings")).await?;
+            let (api, routes) = tenant(app).await?;
+            let mut rules = api.all(routes.groupings()).await?;
             rules.retain(|rule| {
                 is(rule, "user", user.as_deref()) && is(rule, "role", role.as_deref())
             });
@@ -79,23 +78,19 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
             ))?)
         }
         GroupingCommand::Add(rule) => {
-            let (api, path) = tenant(app).await?;
-            api.post(
-                &format!("{path}/rbac/groupings"),
-                Some(&grouping_body(&rule)),
-            )
-            .await?;
-            check_role(app.output, &api, &path, &rule.role).await;
+            let (api, routes) = tenant(app).await?;
+            api.call(routes.add_grouping(&grouping_body(&rule))).await?;
+            check_role(app.output, &api, &routes, &rule.role).await;
             let GroupingRule { user, role } = rule;
             Ok(app
                 .output
                 .say(&format!("{user} has {role}, starting with the next token"))?)
         }
         GroupingCommand::Rm { rule, yes } => {
-            let (api, path) = tenant(app).await?;
+            let (api, routes) = tenant(app).await?;
             let what = format!("{} from {}", rule.role, rule.user);
             confirm::destroy(&what, &rule.role, yes.into())?;
-            api.delete_this(&format!("{path}/rbac/groupings"), &grouping_body(&rule))
+            api.call(routes.remove_grouping(&grouping_body(&rule)))
                 .await?;
             Ok(app.output.say(&format!(
                 "removed {what}; tokens that carry it are refused within seconds"
@@ -108,12 +103,17 @@ fn is(rule: &Value, field: &str, wanted: Option<&str>) -> bool {
     wanted.is_none_or(|wanted| text(rule, field) == Some(wanted))
 }
 
-fn policy_body(rule: &PolicyRule) -> Value {
-    json!({ "subject": rule.subject, "object": rule.object, "action": rule.action })
+fn policy_body(rule: &PolicyRule) -> Policy {
+    Policy {
+        subject: rule.subject.clone(),
+        object: rule.object.clone(),
+        action: rule.action.clone(),
+    }
 }
 
-fn grouping_body(rule: &GroupingRule) -> Value {
-    json!({ "user": rule.user, "role": rule.role })
+fn grouping_body(rule: &GroupingRule) -> Grouping {
+    let GroupingRule { user, role } = rule.clone();
+    Grouping { user, role }
 }
 
 /// A rule with a slip in it is refused here, where the right spelling can be named.

@@ -1,9 +1,8 @@
 //! `session ls | end` and `revoke`.
 
-use serde_json::json;
+use felix_meta::http::RevocationSpec;
 
 use super::{show_ms, tenant, text};
-use crate::api::quote;
 use crate::cli::{Revoke, SessionCommand};
 use crate::commands::App;
 use crate::commands::collection::pick;
@@ -25,11 +24,10 @@ const FIELDS: &[Field] = &[
 ];
 
 pub(in crate::commands) async fn run(app: &App, command: SessionCommand) -> Result<(), Failure> {
-    let (api, path) = tenant(app).await?;
-    let path = format!("{path}/sessions");
+    let (api, routes) = tenant(app).await?;
     match command {
         SessionCommand::Ls { principal } => {
-            let mut all = api.list(&path).await?;
+            let mut all = api.all(routes.sessions()).await?;
             all.retain(|session| {
                 principal
                     .as_deref()
@@ -40,17 +38,12 @@ pub(in crate::commands) async fn run(app: &App, command: SessionCommand) -> Resu
                 .report(&Report::list("felixctl.session.ls/1", FIELDS, all))?)
         }
         SessionCommand::End { session_id, yes } => {
-            let session = pick(
-                &api.list(&path).await?,
-                "session_id",
-                &session_id,
-                "session",
-            )?;
+            let all = api.all(routes.sessions()).await?;
+            let session = pick(&all, "session_id", &session_id, "session")?;
             let whose = text(&session, "principal_id").unwrap_or_default();
             let what = format!("session {session_id} of {whose}");
             confirm::destroy(&what, &session_id, yes.into())?;
-            api.delete(&format!("{path}/{}", quote(&session_id)))
-                .await?;
+            api.call(routes.end_session(&session_id)).await?;
             Ok(app.output.say(&format!(
                 "session {session_id} has ended; brokers refuse its tokens within seconds"
             ))?)
@@ -59,13 +52,16 @@ pub(in crate::commands) async fn run(app: &App, command: SessionCommand) -> Resu
 }
 
 pub(in crate::commands) async fn revoke(app: &App, command: &Revoke) -> Result<(), Failure> {
-    let (api, path) = tenant(app).await?;
+    let (api, routes) = tenant(app).await?;
     let kind = command.kind.name();
     let what = format!("every token of {kind} {} issued until now", command.id);
     confirm::destroy(&what, &command.id, command.yes.into())?;
-    let body = json!({ "kind": kind, "id": command.id, "reason": command.reason });
-    api.post(&format!("{path}/revocations"), Some(&body))
-        .await?;
+    let spec = RevocationSpec {
+        kind: command.kind,
+        id: command.id.clone(),
+        reason: command.reason.clone(),
+    };
+    api.call(routes.revoke(&spec)).await?;
     Ok(app
         .output
         .say(&format!("{what} is refused within seconds"))?)

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use felix_controlplane_client::routes::{Route, TenantRoutes};
 use felix_meta::http::SigningKeys;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::tenant;
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::KeysCommand;
 use crate::commands::App;
 use crate::confirm;
@@ -16,19 +17,18 @@ use crate::output::{Field, Report};
 const FIELDS: &[Field] = &[Field::plain("kid"), Field::plain("state")];
 
 pub(in crate::commands) async fn run(app: &App, command: KeysCommand) -> Result<(), Failure> {
-    let (api, path) = tenant(app).await?;
-    let path = format!("{path}/signing-keys");
+    let (api, routes) = tenant(app).await?;
     match command {
-        KeysCommand::Ls => show(app, &keys(api.get(&path).await?)?),
+        KeysCommand::Ls => show(app, &keys(&api, routes.signing_keys()).await?),
         KeysCommand::Stage => {
-            let (staged, keys) = stage(&api, &path).await?;
+            let (staged, keys) = stage(&api, &routes).await?;
             app.output.say(&format!(
                 "key {staged} is staged; activate it to start signing"
             ))?;
             show(app, &keys)
         }
         KeysCommand::Activate { kid } => {
-            let keys = activate(&api, &path, &kid).await?;
+            let keys = keys(&api, routes.activate_key(&kid)).await?;
             app.output
                 .say(&format!("key {kid} is now the signing key"))?;
             show(app, &keys)
@@ -36,27 +36,32 @@ pub(in crate::commands) async fn run(app: &App, command: KeysCommand) -> Result<
         KeysCommand::Retire { kid, yes } => {
             let what = format!("key {kid} and revokes every token it signed");
             confirm::destroy(&what, &kid, yes.into())?;
-            api.delete(&format!("{path}/{}", quote(&kid))).await?;
+            api.call(routes.retire_key(&kid)).await?;
             Ok(app.output.say(&format!("key {kid} is retired"))?)
         }
         KeysCommand::Rotate {
             emergency: true,
             yes,
             ..
-        } => emergency(app, &api, &path, yes).await,
-        KeysCommand::Rotate { settle, .. } => rotate(app, &api, &path, settle).await,
+        } => emergency(app, &api, &routes, yes).await,
+        KeysCommand::Rotate { settle, .. } => rotate(app, &api, &routes, settle).await,
     }
 }
 
-async fn rotate(app: &App, api: &Api, path: &str, settle: Duration) -> Result<(), Failure> {
-    let old = keys(api.get(path).await?)?.current;
-    let (staged, _) = stage(api, path).await?;
+async fn rotate(
+    app: &App,
+    api: &Api,
+    routes: &TenantRoutes,
+    settle: Duration,
+) -> Result<(), Failure> {
+    let old = keys(api, routes.signing_keys()).await?.current;
+    let (staged, _) = stage(api, routes).await?;
     app.output.say(&format!(
         "key {staged} is staged; it signs in {} s, once every broker knows it",
         settle.as_secs()
     ))?;
     tokio::time::sleep(settle).await;
-    let keys = activate(api, path, &staged).await?;
+    let keys = keys(api, routes.activate_key(&staged)).await?;
     app.output.say(&format!(
         "key {staged} is now the signing key; run `felixctl keys retire {old}` once the last token of {old} has expired"
     ))?;
@@ -64,12 +69,12 @@ async fn rotate(app: &App, api: &Api, path: &str, settle: Duration) -> Result<()
 }
 
 /// A stolen key is worth nothing from the moment it is replaced, and nothing is waited for.
-async fn emergency(app: &App, api: &Api, path: &str, yes: bool) -> Result<(), Failure> {
+async fn emergency(app: &App, api: &Api, routes: &TenantRoutes, yes: bool) -> Result<(), Failure> {
     let settings = app.settings()?;
     let tenant = settings.tenant()?;
     let what = format!("every token of tenant {tenant} that was issued until now");
     confirm::destroy(&what, tenant, yes.into())?;
-    let keys = keys(api.post(&format!("{path}/emergency"), None).await?)?;
+    let keys = keys(api, routes.replace_keys()).await?;
     app.output.say(&format!(
         "key {} replaced all other keys; sessions renew automatically, and other tokens must be reissued",
         keys.current
@@ -78,9 +83,9 @@ async fn emergency(app: &App, api: &Api, path: &str, yes: bool) -> Result<(), Fa
 }
 
 /// Makes a key; its id is the one that was not there before.
-async fn stage(api: &Api, path: &str) -> Result<(String, SigningKeys), Failure> {
-    let before = keys(api.get(path).await?)?;
-    let after = keys(api.post(path, None).await?)?;
+async fn stage(api: &Api, routes: &TenantRoutes) -> Result<(String, SigningKeys), Failure> {
+    let before = keys(api, routes.signing_keys()).await?;
+    let after = keys(api, routes.stage_key()).await?;
     let staged = after
         .verifying
         .iter()
@@ -90,17 +95,9 @@ async fn stage(api: &Api, path: &str) -> Result<(String, SigningKeys), Failure> 
     Ok((staged, after))
 }
 
-async fn activate(api: &Api, path: &str, kid: &str) -> Result<SigningKeys, Failure> {
-    keys(
-        api.post(&format!("{path}/{}/activate", quote(kid)), None)
-            .await?,
-    )
-}
-
-fn keys(answer: Value) -> Result<SigningKeys, Failure> {
-    serde_json::from_value(answer).map_err(|error| {
-        Failure::failed(format!("the control plane's keys are unreadable: {error}"))
-    })
+async fn keys(api: &Api, route: Route<SigningKeys>) -> Result<SigningKeys, Failure> {
+    let unreadable = |error| format!("the control plane's keys are unreadable: {error}");
+    api.read(route, unreadable).await
 }
 
 fn show(app: &App, keys: &SigningKeys) -> Result<(), Failure> {

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 
 use super::{full_name, list, resource, shards_of, text};
-use crate::api::{Api, quote};
+use crate::api::Api;
 use crate::cli::ShardName;
 use crate::commands::App;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 use crate::settings::Settings;
 
-const MOVES: &str = "/v1/shard-moves";
 const POLL: Duration = Duration::from_millis(250);
 
 const FIELDS: &[Field] = &[
@@ -38,7 +38,7 @@ pub(super) async fn start(
     let body = json!({
         "tenant_id": tenant, "namespace": namespace, "stream": name, "kind": kind, "shard": shard.shard, "destination": to,
     });
-    let failure = match api.post(MOVES, Some(&body)).await {
+    let failure = match api.call(routes::start_move(&body)).await {
         Err(failure) if failure.exit == Exit::NotFound => failure,
         answer => return answer,
     };
@@ -59,16 +59,13 @@ pub(super) async fn cancel(
     settings: &Settings,
     shard: &ShardName,
 ) -> Result<(), Failure> {
-    let [kind, tenant, namespace, name] = parts(settings, shard)?.map(|part| quote(&part));
-    api.delete(&format!(
-        "{MOVES}/{tenant}/{namespace}/{name}/{}?kind={kind}",
-        shard.shard
-    ))
-    .await
+    let [kind, tenant, namespace, name] = parts(settings, shard)?;
+    let route = routes::cancel_move(&kind, &tenant, &namespace, &name, &shard.shard);
+    api.call(route).await.map(drop)
 }
 
 pub(super) async fn show(app: &App, api: &Api) -> Result<(), Failure> {
-    let moves = api.get(MOVES).await?;
+    let moves = api.call(routes::moves()).await?;
     app.output.report(&Report::list(
         "felixctl.shard.moves/1",
         FIELDS,
@@ -78,7 +75,7 @@ pub(super) async fn show(app: &App, api: &Api) -> Result<(), Failure> {
 }
 
 pub(super) async fn show_plan(app: &App, api: &Api) -> Result<(), Failure> {
-    let plan = api.get("/v1/placement/plan").await?;
+    let plan = api.call(routes::placement_plan()).await?;
     let rows = list(&plan, "items").iter().map(row);
     Ok(app.output.report(&Report::list(
         "felixctl.shard.plan/1",
@@ -89,7 +86,7 @@ pub(super) async fn show_plan(app: &App, api: &Api) -> Result<(), Failure> {
 
 pub(super) async fn rebalance(app: &App, api: &Api, wait: bool) -> Result<(), Failure> {
     let is_rebalancing = |status: &Value| status.get("rebalancing") == Some(&Value::Bool(true));
-    let status = api.post("/v1/placement/rebalance", None).await?;
+    let status = api.call(routes::rebalance()).await?;
     if wait {
         wait_until(app, api, async |moves| {
             Ok(is_rebalancing(moves).then(|| "Rebalancing".to_owned()))
@@ -134,9 +131,7 @@ pub(in crate::commands) async fn wait_until(
     let mut shown = String::new();
     loop {
         let look = async {
-            let moves = api
-                .get(&format!("{MOVES}?consistency=linearizable"))
-                .await?;
+            let moves = api.call(routes::moves().linearizable()).await?;
             Ok::<_, Failure>(
                 left(&moves)
                     .await?

@@ -1,0 +1,102 @@
+//! Describes one HTTP request and the type of its answer, without sending it.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::Method;
+use serde::Serialize;
+
+use crate::limits::{ANSWER_BYTES_MAX, CALL_TIMEOUT, PAGE_ITEMS};
+
+/// A request whose successful answer is a `T`. [`crate::routes`] makes them.
+#[derive(Debug)]
+pub struct Route<T> {
+    /// What to send.
+    pub request: Request,
+    answer: PhantomData<fn() -> T>,
+}
+
+/// One request. `Debug` hides its body and header, which may hold secrets.
+#[derive(Clone)]
+pub struct Request {
+    /// The HTTP method.
+    pub method: Method,
+    /// The path and the query, percent-encoded.
+    pub target: String,
+    /// The JSON body.
+    pub body: Option<serde_json::Value>,
+    pub(crate) header: Option<(&'static str, Arc<str>)>,
+    pub(crate) timeout: Duration,
+    pub(crate) answer_bytes_max: usize,
+}
+
+impl<T> Route<T> {
+    /// A request without a body. `target` must be percent-encoded already.
+    pub fn new(method: Method, target: impl Into<String>) -> Self {
+        let request = Request {
+            method,
+            target: target.into(),
+            body: None,
+            header: None,
+            timeout: CALL_TIMEOUT,
+            answer_bytes_max: ANSWER_BYTES_MAX,
+        };
+        let answer = PhantomData;
+        Self { request, answer }
+    }
+
+    /// Adds a parameter to the query.
+    #[must_use]
+    pub fn query(mut self, key: &str, value: &str) -> Self {
+        self.request.push_query(key, value);
+        self
+    }
+
+    /// Asks for the newest state, which the process that answers may not know yet.
+    #[must_use]
+    pub fn linearizable(self) -> Self {
+        self.query("consistency", "linearizable")
+    }
+
+    pub(crate) fn body(mut self, body: &impl Serialize) -> Self {
+        // The bodies are plain records with string keys, which always have a JSON form.
+        self.request.body = serde_json::to_value(body).ok();
+        self
+    }
+}
+
+impl Request {
+    /// The request for one page of this listing. The first page has no cursor.
+    #[must_use]
+    pub fn page(&self, cursor: Option<&str>) -> Self {
+        let mut page = self.clone();
+        page.push_query("limit", &PAGE_ITEMS.to_string());
+        if let Some(cursor) = cursor {
+            page.push_query("cursor", cursor);
+        }
+        page
+    }
+
+    fn push_query(&mut self, key: &str, value: &str) {
+        let separator = if self.target.contains('?') { '&' } else { '?' };
+        self.target += &format!("{separator}{key}={}", quote(value));
+    }
+}
+
+impl fmt::Debug for Request {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {}", self.method, self.target)
+    }
+}
+
+/// Percent-encodes one part of a path, or one value of a query.
+#[must_use]
+pub fn quote(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
