@@ -17,8 +17,7 @@ use felix_model::TimeMs;
 
 use super::assign::Partition;
 use super::consumer::MemberRecord;
-use super::group::{GroupId, Kind};
-use super::offsets::Position;
+use super::group::{GroupId, Kind, Position};
 use super::{classic_record, member_record};
 use crate::membership::{ClassicSnapshot, MemberId};
 

@@ -24,10 +24,9 @@ pub use self::member::MemberRecord;
 pub use self::native::{NativeAssignment, NativeCall, NativeRequest, NativeSession, Origin};
 pub use self::types::{
     Beat, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused, MemberAssignment,
-    Topic, TopicName,
+    NotCommitted, Topic, TopicName,
 };
 use super::assign::{Assignor, Partition, Wish, share_out};
-use super::offsets::NotCommitted;
 use crate::membership::{MemberId, MembershipRefused, Who};
 
 /// One group in which the broker shares out.

@@ -1,10 +1,9 @@
-//! All groups of one shard of the groups' stream.
+//! Keeps the groups of one shard of `_groups`, and handles the calls of their members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use felix_model::TimeMs;
 
-use super::assign::Partition;
 use super::change::Change;
 use super::consumer::{
     Beat, Consumer, HeartbeatRefused, MemberAssignment, NativeAssignment, NativeCall,
@@ -12,20 +11,16 @@ use super::consumer::{
 };
 use super::consumer_protocol::{CONSUMERS, FindTopic};
 use super::group::{Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Version};
-use super::offsets::{NotCommitted, OffsetCommit, Position};
 use crate::input::Ticket;
 use crate::membership::{
     ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId, MembershipRefused,
 };
 
-/// How long a group without members and offsets is kept. Kafka removes such groups at this interval.
-const UNUSED_GROUP_MS: u64 = 10 * 60_000;
-
 /// The groups of one shard.
 #[derive(Debug)]
 pub struct Coordinator {
     options: GroupOptions,
-    groups: BTreeMap<GroupId, Group>,
+    pub(super) groups: BTreeMap<GroupId, Group>,
     /// How many of them each tenant has.
     tenants: BTreeMap<String, usize>,
     /// When groups have to be looked at next.
@@ -158,7 +153,7 @@ impl Coordinator {
     }
 
     /// Whether a tenant may have one group more. One alone does not take the room of all.
-    fn has_room(&self, tenant: &str) -> Result<(), MembershipRefused> {
+    pub(super) fn has_room(&self, tenant: &str) -> Result<(), MembershipRefused> {
         let limit = self.options.groups_of_tenant_max;
         if self.tenants.get(tenant).is_some_and(|has| *has >= limit) {
             return Err(MembershipRefused::Full { limit });
@@ -420,106 +415,6 @@ impl Coordinator {
         }
     }
 
-    /// What a commit changes, once it is allowed.
-    ///
-    /// # Errors
-    /// Why it is not. Nothing changed.
-    pub fn commit(&self, id: &GroupId, ask: &OffsetCommit) -> Result<Vec<Change>, NotCommitted> {
-        match self.groups.get(id).map(|group| &group.members) {
-            None if ask.generation < 0 => self.has_room(&id.tenant)?,
-            None => {
-                let named = u32::try_from(ask.generation).unwrap_or(u32::MAX);
-                return Err(MembershipRefused::IllegalGeneration { current: 0, named }.into());
-            }
-            Some(Members::Classic(classic)) => {
-                let outside =
-                    ask.generation < 0 && (classic.is_empty() || ask.who.member.is_empty());
-                let generation = (!outside).then(|| u32::try_from(ask.generation).unwrap_or(0));
-                classic.may_commit(&ask.who, generation)?;
-            }
-            Some(Members::Consumer(consumer)) => {
-                consumer.may_commit(&ask.who, ask.generation)?;
-            }
-        }
-        let changes = ask
-            .positions
-            .iter()
-            .map(|(partition, position)| Change::Position {
-                group_id: id.clone(),
-                partition: *partition,
-                position: Some(position.clone()),
-            });
-        Ok(changes.collect())
-    }
-
-    /// The positions of a group; none of one that is not there.
-    pub fn positions(&self, id: &GroupId) -> Option<&BTreeMap<Partition, Position>> {
-        self.groups.get(id).map(|group| &group.positions)
-    }
-
-    /// Whether a member may ask for positions as one.
-    ///
-    /// # Errors
-    /// Why not.
-    pub fn may_ask(
-        &self,
-        id: &GroupId,
-        who: &crate::membership::Who,
-        epoch: i64,
-    ) -> Result<(), NotCommitted> {
-        match self.groups.get(id).map(|group| &group.members) {
-            Some(Members::Consumer(consumer)) if epoch >= 0 => consumer.may_commit(who, epoch),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// What forgetting positions changes.
-    ///
-    /// # Errors
-    /// [`NotCommitted::NoGroup`].
-    pub fn forget_positions(
-        &self,
-        id: &GroupId,
-        partitions: &[Partition],
-    ) -> Result<Vec<Change>, NotCommitted> {
-        let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
-        let there = partitions
-            .iter()
-            .filter(|partition| known.positions.contains_key(partition));
-        Ok(there.map(|partition| deleted(id, *partition)).collect())
-    }
-
-    /// What deleting a group changes.
-    ///
-    /// # Errors
-    /// [`NotCommitted::NoGroup`], or that it has members.
-    pub fn delete(&self, id: &GroupId) -> Result<Vec<Change>, NotCommitted> {
-        let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
-        if !known.members.is_empty() {
-            return Err(MembershipRefused::RebalanceInProgress.into());
-        }
-        Ok(everything(id, known))
-    }
-
-    /// What is to be forgotten because nobody has used it for long, or because its stream is gone.
-    pub fn sweep(&self, now: TimeMs, exists: &dyn Fn(&str, u64) -> bool) -> Vec<Change> {
-        let mut changes = Vec::new();
-        for (id, known) in &self.groups {
-            let mut keep_ms = self.options.retention_ms;
-            if known.positions.is_empty() {
-                keep_ms = keep_ms.min(UNUSED_GROUP_MS);
-            }
-            if known.members.is_empty() && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
-                changes.extend(everything(id, known));
-                continue;
-            }
-            let gone = known.positions.keys();
-            let gone = gone.filter(|partition| !exists(&id.tenant, partition.number));
-            changes.extend(gone.map(|partition| deleted(id, *partition)));
-        }
-        changes
-    }
-
     /// The groups of a tenant, by name.
     pub fn groups(&self, tenant: &str) -> impl Iterator<Item = (&str, &str, GroupView<'_>)> {
         let first = GroupId {
@@ -621,30 +516,4 @@ fn ticket(input: &ClassicInput) -> Option<Ticket> {
         | ClassicInput::Leave { ticket, .. } => Some(*ticket),
         ClassicInput::Tick | ClassicInput::Close => None,
     }
-}
-
-fn deleted(group_id: &GroupId, partition: Partition) -> Change {
-    Change::Position {
-        group_id: group_id.clone(),
-        partition,
-        position: None,
-    }
-}
-
-/// Deletes the positions first: a group is there until nothing of it is. Members are gone before it is; the log may not have
-/// that yet.
-fn everything(id: &GroupId, known: &Group) -> Vec<Change> {
-    let positions = known.positions.keys();
-    let mut changes: Vec<Change> = positions.map(|partition| deleted(id, *partition)).collect();
-    let members = known.unsure.iter().cloned();
-    changes.extend(members.map(|member| Change::Member {
-        group_id: id.clone(),
-        member,
-        kept: None,
-    }));
-    changes.push(Change::Group {
-        group_id: id.clone(),
-        kept: None,
-    });
-    changes
 }

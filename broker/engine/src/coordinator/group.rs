@@ -1,6 +1,7 @@
 //! One group, and what is said of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use felix_model::TimeMs;
 
@@ -8,11 +9,23 @@ use super::assign::Partition;
 use super::change::{Change, GroupRecord};
 use super::consumer::{Consumer, ConsumerOptions, ConsumerState, MemberRecord};
 use super::consumer_protocol::CONSUMERS;
-use super::offsets::Position;
 use crate::input::Ticket;
 use crate::membership::{
     ClassicAnswer, ClassicGroup, ClassicOptions, ClassicState, MemberId, MembershipRefused,
 };
+
+/// Where a group is in a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// The next offset to read.
+    pub offset: u64,
+    /// The generation of the last record read; -1 when that is not known.
+    pub generation: i64,
+    /// Whatever the group keeps beside it.
+    pub metadata: Arc<str>,
+    /// When it was committed.
+    pub committed_at: TimeMs,
+}
 
 /// A group: a tenant's, by its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -22,12 +22,12 @@ pub use self::change::{BadChange, Change, GroupRecord};
 pub use self::consumer::{
     Beat, ClassicSession, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState,
     HeartbeatRefused, MemberAssignment, MemberRecord, NativeAssignment, NativeCall, NativeRequest,
-    NativeSession, Origin, Topic, TopicName,
+    NativeSession, NotCommitted, Origin, Topic, TopicName,
 };
 pub use self::consumer_protocol::FindTopic;
 pub use self::core::Coordinator;
 pub use self::group::{
-    GroupAnswer, GroupEffect, GroupId, GroupOptions, GroupState, GroupView, Kind,
+    GroupAnswer, GroupEffect, GroupId, GroupOptions, GroupState, GroupView, Kind, Position,
 };
-pub use self::offsets::{METADATA_BYTES_MAX, NotCommitted, OffsetCommit, Position};
+pub use self::offsets::{METADATA_BYTES_MAX, OffsetCommit};
 pub use self::replay::Replay;

@@ -1,29 +1,23 @@
-//! Positions that groups commit.
+//! Commits, reads, deletes and expires the offsets of Kafka groups.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use felix_model::TimeMs;
 
 use super::assign::Partition;
-use crate::membership::Who;
+use super::change::Change;
+use super::consumer::NotCommitted;
+use super::core::Coordinator;
+use super::group::{Group, GroupId, Members, Position};
+use crate::membership::{MembershipRefused, Who};
 
 /// Bytes of what a group may keep beside a position.
 pub const METADATA_BYTES_MAX: usize = 4096;
 
-/// Where a group is in a shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position {
-    /// The next offset to read.
-    pub offset: u64,
-    /// The generation of the last record read; -1 when that is not known.
-    pub generation: i64,
-    /// Whatever the group keeps beside it.
-    pub metadata: Arc<str>,
-    /// When it was committed.
-    pub committed_at: TimeMs,
-}
+/// How long a group without members and offsets is kept. Kafka removes such groups at this interval.
+const UNUSED_GROUP_MS: u64 = 10 * 60_000;
 
-/// Somebody commits positions.
+/// A request to commit offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetCommit {
     /// Who; the member id is empty for somebody who is in no group and only uses its name.
@@ -34,19 +28,125 @@ pub struct OffsetCommit {
     pub positions: Vec<(Partition, Position)>,
 }
 
-/// Why positions were not committed. Nothing changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotCommitted {
-    /// The member's standing does not allow it.
-    #[error(transparent)]
-    Membership(#[from] crate::membership::MembershipRefused),
-    /// The member's epoch is not the one it has.
-    #[error("the member is at epoch {current}")]
-    StaleEpoch {
-        /// The one it has.
-        current: i64,
-    },
-    /// There is no such group.
-    #[error("there is no such group")]
-    NoGroup,
+impl Coordinator {
+    /// Checks a commit and returns the changes to write. They take effect in [`Self::apply`].
+    ///
+    /// # Errors
+    /// Why the commit is refused. Nothing changed.
+    pub fn commit(&self, id: &GroupId, ask: &OffsetCommit) -> Result<Vec<Change>, NotCommitted> {
+        match self.groups.get(id).map(|group| &group.members) {
+            None if ask.generation < 0 => self.has_room(&id.tenant)?,
+            None => {
+                let named = u32::try_from(ask.generation).unwrap_or(u32::MAX);
+                return Err(MembershipRefused::IllegalGeneration { current: 0, named }.into());
+            }
+            Some(Members::Classic(classic)) => {
+                let outside =
+                    ask.generation < 0 && (classic.is_empty() || ask.who.member.is_empty());
+                let generation = (!outside).then(|| u32::try_from(ask.generation).unwrap_or(0));
+                classic.may_commit(&ask.who, generation)?;
+            }
+            Some(Members::Consumer(consumer)) => {
+                consumer.may_commit(&ask.who, ask.generation)?;
+            }
+        }
+        let changes = ask
+            .positions
+            .iter()
+            .map(|(partition, position)| Change::Position {
+                group_id: id.clone(),
+                partition: *partition,
+                position: Some(position.clone()),
+            });
+        Ok(changes.collect())
+    }
+
+    /// The positions of a group; none of one that is not there.
+    pub fn positions(&self, id: &GroupId) -> Option<&BTreeMap<Partition, Position>> {
+        self.groups.get(id).map(|group| &group.positions)
+    }
+
+    /// Whether a member may ask for positions as one.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn may_ask(&self, id: &GroupId, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
+        match self.groups.get(id).map(|group| &group.members) {
+            Some(Members::Consumer(consumer)) if epoch >= 0 => consumer.may_commit(who, epoch),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// What forgetting positions changes.
+    ///
+    /// # Errors
+    /// [`NotCommitted::NoGroup`].
+    pub fn forget_positions(
+        &self,
+        id: &GroupId,
+        partitions: &[Partition],
+    ) -> Result<Vec<Change>, NotCommitted> {
+        let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
+        let there = partitions
+            .iter()
+            .filter(|partition| known.positions.contains_key(partition));
+        Ok(there.map(|partition| deleted(id, *partition)).collect())
+    }
+
+    /// What deleting a group changes.
+    ///
+    /// # Errors
+    /// [`NotCommitted::NoGroup`], or that it has members.
+    pub fn delete(&self, id: &GroupId) -> Result<Vec<Change>, NotCommitted> {
+        let known = self.groups.get(id).ok_or(NotCommitted::NoGroup)?;
+        if !known.members.is_empty() {
+            return Err(MembershipRefused::RebalanceInProgress.into());
+        }
+        Ok(everything(id, known))
+    }
+
+    /// What is to be forgotten because nobody has used it for long, or because its stream is gone.
+    pub fn sweep(&self, now: TimeMs, exists: &dyn Fn(&str, u64) -> bool) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (id, known) in &self.groups {
+            let mut keep_ms = self.options().retention_ms;
+            if known.positions.is_empty() {
+                keep_ms = keep_ms.min(UNUSED_GROUP_MS);
+            }
+            if known.members.is_empty() && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
+                changes.extend(everything(id, known));
+                continue;
+            }
+            let gone = known.positions.keys();
+            let gone = gone.filter(|partition| !exists(&id.tenant, partition.number));
+            changes.extend(gone.map(|partition| deleted(id, *partition)));
+        }
+        changes
+    }
+}
+
+fn deleted(group_id: &GroupId, partition: Partition) -> Change {
+    Change::Position {
+        group_id: group_id.clone(),
+        partition,
+        position: None,
+    }
+}
+
+/// Deletes the positions first: a group is there until nothing of it is. Members are gone before it is; the log may not have
+/// that yet.
+fn everything(id: &GroupId, known: &Group) -> Vec<Change> {
+    let positions = known.positions.keys();
+    let mut changes: Vec<Change> = positions.map(|partition| deleted(id, *partition)).collect();
+    let members = known.unsure.iter().cloned();
+    changes.extend(members.map(|member| Change::Member {
+        group_id: id.clone(),
+        member,
+        kept: None,
+    }));
+    changes.push(Change::Group {
+        group_id: id.clone(),
+        kept: None,
+    });
+    changes
 }

@@ -101,6 +101,23 @@ pub enum HeartbeatRefused {
     OtherKind,
 }
 
+/// Why positions were not committed. Nothing changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotCommitted {
+    /// The caller is not a current member.
+    #[error(transparent)]
+    Membership(#[from] MembershipRefused),
+    /// The member's epoch is not the one it has.
+    #[error("the member is at epoch {current}")]
+    StaleEpoch {
+        /// The one it has.
+        current: i64,
+    },
+    /// There is no such group.
+    #[error("there is no such group")]
+    NoGroup,
+}
+
 /// Where such a group stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerState {
