@@ -31,4 +31,19 @@ pub(crate) mod groups {
     renamed! { groups:
         Ask = GroupRequest, LaneRefused = GroupLogRefused, LetterView = DeadLetterView, Place = LogKind,
     }
+
+    impl crate::groups::LogKind {
+        /// The former name of [`Self::Group`].
+        #[deprecated]
+        #[expect(non_upper_case_globals, reason = "it was a variant")]
+        pub const Lane: Self = Self::Group;
+    }
+
+    impl crate::groups::Groups {
+        /// The former name of [`Self::group_log_end`].
+        #[deprecated]
+        pub fn lane_end(&self) -> felix_model::Offset {
+            self.group_log_end()
+        }
+    }
 }

@@ -342,7 +342,7 @@ impl Core {
         wants.sort_unstable();
         wants.dedup();
         self.reads.insert(read, reading);
-        let in_group_log = wants.iter().filter(|want| want.place == LogKind::Lane);
+        let in_group_log = wants.iter().filter(|want| want.place == LogKind::Group);
         let needs = in_group_log.map(|want| want.at.0 + 1).max().unwrap_or(0);
         if needs > self.committed {
             return self.early_reads.push((needs, read, wants));

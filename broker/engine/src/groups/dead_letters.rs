@@ -48,7 +48,7 @@ impl Group {
                 } else {
                     u64::MAX
                 };
-                let place = LogKind::Lane;
+                let place = LogKind::Group;
                 let at = Offset(at);
                 (view, Want { place, at })
             })

@@ -38,7 +38,7 @@ pub enum LogKind {
     /// In the log of the stream.
     Data,
     /// In the group log, among what the groups keep.
-    Lane,
+    Group,
 }
 
 /// One record that must be read.

@@ -172,7 +172,7 @@ impl Groups {
     }
 
     /// The end of what the group log has, or is about to have. Exclusive.
-    pub fn lane_end(&self) -> Offset {
+    pub fn group_log_end(&self) -> Offset {
         Offset(self.core.group_log.end())
     }
 

@@ -174,7 +174,7 @@ impl Keeping {
 
 impl Groups {
     /// What of the group log is needed, as of the newest checkpoint. Before anything is dropped by it, the group log must be
-    /// durable up to [`Groups::lane_end`] as it was when this was asked.
+    /// durable up to [`Groups::group_log_end`] as it was when this was asked.
     pub fn keeping(&self) -> Keeping {
         let mut refs = BTreeSet::new();
         for group in self.groups.values() {

@@ -219,7 +219,7 @@ impl Schedules {
                     record: None,
                 };
                 let want = Want {
-                    place: LogKind::Lane,
+                    place: LogKind::Group,
                     at: Offset(schedule.group_log),
                 };
                 Some((view, want))
@@ -256,7 +256,7 @@ impl Schedules {
             if let Some(schedule) = self.by_id.get_mut(&id) {
                 schedule.progress.needs = needs;
                 let want = Want {
-                    place: LogKind::Lane,
+                    place: LogKind::Group,
                     at: Offset(schedule.group_log),
                 };
                 core.read(Reading::Schedule(id), vec![want]);

@@ -476,7 +476,7 @@ pub(super) fn bytes_max(waiting: &Waiting) -> usize {
 pub(super) fn want(offset: u64, open: &Open) -> Want {
     match open.kept {
         Some(group_log) => Want {
-            place: LogKind::Lane,
+            place: LogKind::Group,
             at: Offset(group_log),
         },
         None => Want {

@@ -214,7 +214,7 @@ impl World {
                 .values()
                 .filter_map(|batch| batch.log().cloned())
                 .collect(),
-            LogKind::Lane => self
+            LogKind::Group => self
                 .group_log
                 .iter()
                 .map(|(batch, _)| batch.clone())
@@ -226,7 +226,7 @@ impl World {
             .find(|record| record.offset == want.at);
         let found = match want.place {
             LogKind::Data => found,
-            LogKind::Lane => found.and_then(|record| Groups::kept(want.at, &record)),
+            LogKind::Group => found.and_then(|record| Groups::kept(want.at, &record)),
         };
         found.map_or(Found::Nothing, Found::Record)
     }

@@ -370,7 +370,7 @@ impl Workers {
             self.tell(machine, Input::Checkpoint);
             if let Some(serving) = &mut self.serving {
                 let groups = &serving.groups;
-                serving.keeping = Some((groups.keeping(), groups.lane_end()));
+                serving.keeping = Some((groups.keeping(), groups.group_log_end()));
             }
             return;
         };
@@ -700,14 +700,14 @@ pub(super) fn group_log_input(report: Report) -> Input {
 pub(super) fn found(data: &LogReader, group_log: &LogReader, want: Want) -> Found {
     let log = match want.place {
         LogKind::Data => data,
-        LogKind::Lane => group_log,
+        LogKind::Group => group_log,
     };
     let Ok(record) = log.record(want.at) else {
         return Found::Unreadable;
     };
     let record = match want.place {
         LogKind::Data => record,
-        LogKind::Lane => record.and_then(|record| Groups::kept(want.at, &record)),
+        LogKind::Group => record.and_then(|record| Groups::kept(want.at, &record)),
     };
     record.map_or(Found::Nothing, Found::Record)
 }

@@ -214,7 +214,8 @@ impl Streams {
         }
         let core = replay.finish(moment, opened.end, &appended);
         // A second power cut must not keep the records that follow a cut and lose the cut itself.
-        let needs_flush = cut.is_some() || (replicated.is_none() && core.lane_end() > opened.end);
+        let needs_flush =
+            cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
         let timers = Arc::clone(&self.common.timers);
         let groups = QueueActor::new(core, group_log.clone(), actor, timers, self.runtime.clone());
         group_log.report_to(&groups);

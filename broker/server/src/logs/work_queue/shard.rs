@@ -372,7 +372,7 @@ fn find(
             }
             let log = match want.place {
                 LogKind::Data => data,
-                LogKind::Lane => group_log,
+                LogKind::Group => group_log,
             };
             match look(log, want, found.len()) {
                 Ok(looked) => page = Some(looked),
@@ -394,7 +394,7 @@ fn find(
             .and_then(|place| records.get(place));
         let record = match want.place {
             LogKind::Data => record.cloned(),
-            LogKind::Lane => record.and_then(|record| Groups::kept(want.at, record)),
+            LogKind::Group => record.and_then(|record| Groups::kept(want.at, record)),
         };
         bytes += record.as_ref().map_or(0, carried_bytes);
         found.push((want, record.map_or(Found::Nothing, Found::Record)));
