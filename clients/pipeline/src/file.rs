@@ -17,7 +17,7 @@ use crate::sample::Sample;
 use crate::sink::{Origin, Sink};
 use crate::source::{Change, Feed, Source};
 
-/// Lines that are read ahead of the lane.
+/// Lines that are read ahead of the task.
 const LINES_AHEAD: usize = 256;
 
 /// One partition whose offsets are line numbers. It keeps no position.

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 /// One line of a file source.
 pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
-/// What a lane reads at once. A larger record comes alone.
+/// What a task reads at once. A larger record comes alone.
 pub(crate) const READ_BYTES: usize = 2 << 20;
 /// The same bound for many small records.
 pub(crate) const READ_RECORDS: usize = 10_000;

@@ -21,7 +21,7 @@ pub const POSITION_HEADER: &str = "x-felix-position";
 const STEP_BACK: u64 = 4096;
 /// Beyond this many missed offsets, searching from the end is quicker than catching up.
 const CATCH_UP_MAX: u64 = 16 * STEP_BACK;
-/// After this many refusals in a row, the lane waits before it tries again.
+/// After this many refusals in a row, the task waits before it tries again.
 const REFUSALS_MAX: u32 = 16;
 
 /// One shard of a stream.

@@ -16,7 +16,7 @@ pub trait Sink: Send + Sync {
     /// Other sinks get only records that may overtake each other.
     fn keeps_order(&self) -> bool;
 
-    /// Discards what is queued, because a lane that queued it has lost its partition.
+    /// Discards what is queued, because a task that queued it has lost its partition.
     fn cancel(&self) {}
 }
 

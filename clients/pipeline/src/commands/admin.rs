@@ -135,33 +135,33 @@ impl Server {
     fn metrics(&self) -> String {
         type Gauge = fn(&PartitionStatus) -> Option<u64>;
         let gauges: [(&str, Gauge); 7] = [
-            ("in_flight", |lane| Some(lane.in_flight)),
-            ("lane_blocked", |lane| {
-                Some(u64::from(!lane.blocked.is_empty()))
+            ("in_flight", |part| Some(part.in_flight)),
+            ("lane_blocked", |part| {
+                Some(u64::from(!part.blocked.is_empty()))
             }),
-            ("lane_blocked_seconds", |lane| {
-                let since = lane.blocked.iter().map(|blocked| blocked.since_ms).min();
+            ("lane_blocked_seconds", |part| {
+                let since = part.blocked.iter().map(|blocked| blocked.since_ms).min();
                 Some(since.map_or(0, |since| crate::now_ms().abs_diff(since) / 1000))
             }),
-            ("committed_offset", |lane| lane.committed),
-            ("end_offset", |lane| lane.end),
-            ("committed_lag", |lane| lane.lag),
-            ("position_lag", |lane| {
-                Some(lane.end?.saturating_sub(lane.position?))
+            ("committed_offset", |part| part.committed),
+            ("end_offset", |part| part.end),
+            ("committed_lag", |part| part.lag),
+            ("position_lag", |part| {
+                Some(part.end?.saturating_sub(part.position?))
             }),
         ];
         let (status, mut text) = (self.status(), self.metrics.render());
         for (name, read) in gauges {
             let _ = writeln!(text, "# TYPE felix_pipeline_{name} gauge");
-            for (lane, value) in status
+            for (part, value) in status
                 .partitions
                 .iter()
-                .filter_map(|lane| Some((lane, read(lane)?)))
+                .filter_map(|part| Some((part, read(part)?)))
             {
                 let _ = writeln!(
                     text,
                     "felix_pipeline_{name}{{topic={:?},partition=\"{}\"}} {value}",
-                    lane.topic, lane.partition
+                    part.topic, part.partition
                 );
             }
         }

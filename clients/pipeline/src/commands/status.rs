@@ -128,9 +128,9 @@ impl Report {
                 instance.instance,
                 instance.partitions.len()
             ));
-            for lane in &instance.partitions {
-                let partition = Partition::new(&lane.topic, lane.partition);
-                for blocked in &lane.blocked {
+            for part in &instance.partitions {
+                let partition = Partition::new(&part.topic, part.partition);
+                for blocked in &part.blocked {
                     let at = blocked.offset.map_or_else(
                         || partition.to_string(),
                         |offset| partition.record_id(offset),

@@ -21,7 +21,7 @@ use crate::{lock, now_ms};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The way from one lane to one destination.
+/// The way from one task to one destination.
 pub(super) struct Route<'a> {
     pub(super) engine: &'a Engine,
     pub(super) ticket: &'a Ticket,

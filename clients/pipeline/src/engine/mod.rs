@@ -1,9 +1,9 @@
-//! Runs a pipeline: one lane for each assigned partition, and one loop that follows the group and commits.
+//! Runs a pipeline: one task for each assigned partition, and one loop that follows the group and commits.
 //!
 //! Commits and changes of ownership happen on that one loop, so a commit never overtakes the loss of its partition.
 
 mod delivery;
-mod lane;
+mod partition_task;
 pub(crate) mod status;
 
 use std::collections::{BTreeMap, HashSet};
@@ -16,8 +16,8 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::lane::Lane;
-pub(crate) use self::lane::transform_all;
+use self::partition_task::PartitionTask;
+pub(crate) use self::partition_task::transform_all;
 use self::status::Board;
 use crate::config::Plan;
 use crate::config::file::Delivery;
@@ -60,10 +60,10 @@ pub struct Engine {
     letters_sent: Mutex<(Instant, u64)>,
 }
 
-struct Lanes {
+struct PartitionTasks {
     engine: Arc<Engine>,
     tasks: JoinSet<Outcome>,
-    /// The token asks the lane to stop after its current batch.
+    /// The token asks the task to stop after its current batch.
     running: BTreeMap<Partition, (CancellationToken, AbortHandle)>,
     /// The tasks that have not been joined.
     unjoined: HashSet<Id>,
@@ -94,7 +94,7 @@ impl Engine {
     /// Runs until `stop` or the end of the input. Then it finishes the records in flight, commits and leaves the group.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) -> Outcome {
         let mut changes = self.endpoints.source.join()?;
-        let mut lanes = Lanes {
+        let mut assigned = PartitionTasks {
             engine: self.clone(),
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
@@ -103,28 +103,28 @@ impl Engine {
         };
         let mut tick = tokio::time::interval(self.plan.commit_interval);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while lanes.failure.is_none() {
+        while assigned.failure.is_none() {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 change = changes.recv() => match change {
-                    Some(change) => lanes.follow(change).await,
+                    Some(change) => assigned.follow(change).await,
                     None => break,
                 },
-                // A lane ends by itself only at the end of a file, or when it cannot go on.
-                Some(ended) = lanes.tasks.join_next_with_id() => {
-                    lanes.note(ended);
+                // A task ends by itself only at the end of a file, or when it cannot go on.
+                Some(ended) = assigned.tasks.join_next_with_id() => {
+                    assigned.note(ended);
                     break;
                 }
                 () = self.commit_wanted.notified() => self.commit().await,
                 _ = tick.tick() => self.commit().await,
             }
         }
-        let all: Vec<Partition> = lanes.running.keys().cloned().collect();
-        lanes.hand_over(&all).await;
+        let all: Vec<Partition> = assigned.running.keys().cloned().collect();
+        assigned.hand_over(&all).await;
         drop(changes);
         let _ = timeout(self.plan.drain_timeout, self.endpoints.source.leave()).await;
-        lanes.failure.map_or(Ok(()), Err)
+        assigned.failure.map_or(Ok(()), Err)
     }
 
     /// A failed commit is never a reason to stop or to rejoin: the next one covers it.
@@ -156,7 +156,7 @@ impl Engine {
     }
 }
 
-impl Lanes {
+impl PartitionTasks {
     async fn follow(&mut self, change: Change) {
         let note = |kind: &'static str, partitions: &[Partition]| {
             counter!("felix_pipeline_rebalances_total", "kind" => kind).increment(1);
@@ -172,7 +172,7 @@ impl Lanes {
                     let stop = CancellationToken::new();
                     let task = self
                         .tasks
-                        .spawn(Lane::new(self.engine.clone(), ticket, stop.clone()).run());
+                        .spawn(PartitionTask::new(self.engine.clone(), ticket, stop.clone()).run());
                     self.unjoined.insert(task.id());
                     self.running.insert(partition, (stop, task));
                 }
@@ -189,7 +189,7 @@ impl Lanes {
         }
     }
 
-    /// Lets lanes finish their batches, commits what they finished, and ends them.
+    /// Lets tasks finish their batches, commits what they finished, and ends them.
     async fn hand_over(&mut self, partitions: &[Partition]) {
         let engine = self.engine.clone();
         let deadline = Instant::now() + engine.plan.drain_timeout;
@@ -211,7 +211,7 @@ impl Lanes {
         self.abandon(partitions).await;
     }
 
-    /// Ends lanes at once, without a commit.
+    /// Ends tasks at once, without a commit.
     async fn abandon(&mut self, partitions: &[Partition]) {
         for (_, task) in partitions
             .iter()
@@ -242,10 +242,10 @@ impl Lanes {
     }
 
     fn any_runs(&self, partitions: &[Partition]) -> bool {
-        let mut lanes = partitions
+        let mut running = partitions
             .iter()
             .filter_map(|partition| self.running.get(partition));
-        lanes.any(|(_, task)| self.unjoined.contains(&task.id()))
+        running.any(|(_, task)| self.unjoined.contains(&task.id()))
     }
 
     fn note(&mut self, ended: Result<(Id, Outcome), JoinError>) {

@@ -12,7 +12,7 @@ use crate::limits::ALARM_AFTER;
 use crate::record::Partition;
 use crate::{lock, now_ms};
 
-/// Stand in for a destination's name when something else blocks a lane.
+/// Stand in for a destination's name when something else blocks a task.
 pub(super) const SOURCE: &str = "source";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 
@@ -55,7 +55,7 @@ pub(super) struct Board {
     alarms: u64,
 }
 
-/// Shows a lane as blocked from [`raise`](Self::raise) until it is cleared or dropped.
+/// Shows a task as blocked from [`raise`](Self::raise) until it is cleared or dropped.
 pub(super) struct Alarm<'a> {
     engine: &'a Engine,
     partition: &'a Partition,
@@ -67,26 +67,26 @@ impl Engine {
     pub(crate) fn status(&self, instance: &str) -> Status {
         let progress = lock(&self.tracker).progress();
         let board = lock(&self.board);
-        let partitions = progress.into_iter().map(|lane| {
+        let partitions = progress.into_iter().map(|part| {
             let end = board
                 .ends
-                .get(&lane.partition)
+                .get(&part.partition)
                 .copied()
-                .map(|end| end.max(lane.position.unwrap_or(0)));
+                .map(|end| end.max(part.position.unwrap_or(0)));
             let blocked = board
                 .blocked
                 .values()
-                .filter(|(partition, _)| *partition == lane.partition);
+                .filter(|(partition, _)| *partition == part.partition);
             PartitionStatus {
-                topic: lane.partition.topic.to_string(),
-                partition: lane.partition.index,
-                position: lane.position,
-                committed: lane.committed,
+                topic: part.partition.topic.to_string(),
+                partition: part.partition.index,
+                position: part.position,
+                committed: part.committed,
                 end,
                 lag: end
-                    .zip(lane.committed)
+                    .zip(part.committed)
                     .map(|(end, committed)| end.saturating_sub(committed)),
-                in_flight: lane.in_flight,
+                in_flight: part.in_flight,
                 blocked: blocked.map(|(_, blocked)| blocked.clone()).collect(),
             }
         });
@@ -99,10 +99,10 @@ impl Engine {
         }
     }
 
-    /// Asks the source where the assigned partitions end. A blocked lane reads nothing, so it would not know.
+    /// Asks the source where the assigned partitions end. A blocked task reads nothing, so it would not know.
     pub(crate) async fn measure_lag(&self) {
         let progress = lock(&self.tracker).progress();
-        let partitions: Vec<Partition> = progress.into_iter().map(|lane| lane.partition).collect();
+        let partitions: Vec<Partition> = progress.into_iter().map(|part| part.partition).collect();
         if !partitions.is_empty()
             && let Ok(ends) = self.endpoints.source.ends(&partitions).await
         {
@@ -114,7 +114,7 @@ impl Engine {
         self.committed.borrow().elapsed().as_secs_f64()
     }
 
-    /// Drops the record with this id if it blocks a lane, and says whether it does.
+    /// Drops the record with this id if it blocks a task, and says whether it does.
     pub(crate) fn skip(&self, id: &str) -> bool {
         let blocks = lock(&self.board)
             .blocked

@@ -41,13 +41,13 @@ const FUNCTIONS: [(&str, &str); 18] = [
     ("counter", "name, key"),
 ];
 
-/// Compiled patterns kept by one lane.
+/// Compiled patterns kept by one task.
 const PATTERNS_MAX: usize = 64;
 
 /// The keys of `hmac_sha256`, by name.
 pub(crate) type Secrets = BTreeMap<String, hmac::Key>;
 
-/// CEL cannot wait. A lookup that is not `known` fails and is noted as `wanted`; the lane fetches those together and
+/// CEL cannot wait. A lookup that is not `known` fails and is noted as `wanted`; the task fetches those together and
 /// evaluates again.
 #[derive(Default)]
 pub(crate) struct Lookups {

@@ -49,7 +49,7 @@ pub(crate) struct Subject<'a> {
     pub(crate) document: Document<'a>,
 }
 
-/// Evaluates expressions for one lane.
+/// Evaluates expressions for one task.
 pub(crate) struct Evaluator {
     root: Context<'static, 'static>,
     pub(crate) lookups: Arc<Mutex<Lookups>>,

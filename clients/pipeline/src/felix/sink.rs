@@ -1,4 +1,4 @@
-//! Appends to a stream. A shard gets one batch at a time from each lane, so a failure never reorders records.
+//! Appends to a stream. A shard gets one batch at a time from each task, so a failure never reorders records.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ pub(crate) struct StreamSink {
     publisher: Publisher,
     /// The stream's shards, and when they were last counted.
     width: Mutex<(Width, Instant)>,
-    /// The lanes of an `effectively_once` pipeline take turns at each shard.
+    /// The tasks of an `effectively_once` pipeline take turns at each shard.
     writers: Mutex<BTreeMap<u32, SharedWriter>>,
 }
 

@@ -55,7 +55,7 @@ impl TopicSink {
             // The broker judges the size. It refuses whole batches, so a record near the limit must travel alone.
             ("message.max.bytes", "1000000000"),
             ("batch.size", batch_bytes.as_str()),
-            // The lanes bound what is queued.
+            // The tasks bound what is queued.
             ("queue.buffering.max.messages", "0"),
             ("queue.buffering.max.kbytes", "2147483647"),
             (
@@ -249,7 +249,7 @@ impl Sink for TopicSink {
         true
     }
 
-    /// Other lanes lose their queued records too, and send them again.
+    /// Other tasks lose their queued records too, and send them again.
     fn cancel(&self) {
         lock(&self.producer).purge(PurgeConfig::default().queue().non_blocking());
     }

@@ -1,6 +1,6 @@
 //! Reads topics as a member of a consumer group.
 //!
-//! Each partition has its own bounded queue in librdkafka, so a slow lane holds up only its own fetches. One thread
+//! Each partition has its own bounded queue in librdkafka, so a slow task holds up only its own fetches. One thread
 //! polls for the group's events and nothing else, so it never misses `max.poll.interval.ms`.
 
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub(crate) struct TopicSource {
 struct Member {
     consumer: OnceLock<Weak<BaseConsumer<Self>>>,
     changes: OnceLock<mpsc::UnboundedSender<Change>>,
-    /// Split off at the assignment, until a lane takes them.
+    /// Split off at the assignment, until a task takes them.
     queues: Mutex<BTreeMap<Partition, PartitionQueue<Self>>>,
     is_leaving: AtomicBool,
 }

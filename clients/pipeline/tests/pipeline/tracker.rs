@@ -25,7 +25,7 @@ proptest! {
 }
 
 #[test]
-fn a_partition_that_comes_back_remembers_nothing_and_ignores_its_old_lane() {
+fn a_partition_that_comes_back_remembers_nothing_and_ignores_its_old_task() {
     let (mut tracker, partition) = (Tracker::new(Rule::OnFinish, 100), Partition::new("t", 0));
     let old = tracker.assign(partition.clone());
     tracker.admit(&old, 0..10, 1);

@@ -41,10 +41,10 @@ enum Fault {
     Pause,
     DestinationDown,
     DeadLettersDown,
-    /// A rebalance whose lanes cannot drain.
+    /// A rebalance whose tasks cannot drain.
     JoinWhileDown,
     Refusals,
-    SlowLane,
+    SlowPartition,
     Burst,
     /// Commits are refused, or stored without an answer and then repeated.
     CommitTrouble,
@@ -68,7 +68,7 @@ const FAULTS: [Fault; 16] = {
         DeadLettersDown,
         JoinWhileDown,
         Refusals,
-        SlowLane,
+        SlowPartition,
         Burst,
         CommitTrouble,
         ShardMove,
@@ -250,7 +250,7 @@ impl Group {
             }
         }
         self.link.state().fault = None;
-        sleep(Duration::from_secs(if fault == Fault::SlowLane {
+        sleep(Duration::from_secs(if fault == Fault::SlowPartition {
             120
         } else {
             70

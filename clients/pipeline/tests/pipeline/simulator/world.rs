@@ -306,7 +306,8 @@ impl Sink for SimulatedSink {
     ) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
             let (link, place) = (&self.link, self.place);
-            let is_slow = origin.partition.index == 0 && link.state().strikes(Fault::SlowLane, 1);
+            let is_slow =
+                origin.partition.index == 0 && link.state().strikes(Fault::SlowPartition, 1);
             if is_slow {
                 sleep(Duration::from_secs(7)).await;
             }

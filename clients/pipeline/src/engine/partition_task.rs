@@ -1,6 +1,6 @@
 //! Reads one partition, a batch at a time, and hands each batch to every destination.
 //!
-//! A lane reads no more until its batch is finished. That keeps the order and bounds the memory.
+//! A task reads no more until its batch is finished. That keeps the order and bounds the memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::transform::Transformed;
 /// Marks a lineage, because other consumers may have left other metadata in the group.
 const LINEAGE_PREFIX: &str = "felix-";
 
-pub(super) struct Lane {
+pub(super) struct PartitionTask {
     engine: Arc<Engine>,
     ticket: Ticket,
     stop: CancellationToken,
@@ -38,7 +38,7 @@ pub(super) struct Lane {
     position: u64,
 }
 
-impl Lane {
+impl PartitionTask {
     pub(super) fn new(engine: Arc<Engine>, ticket: Ticket, stop: CancellationToken) -> Self {
         Self {
             evaluator: Evaluator::new(&engine.secrets),
@@ -206,7 +206,7 @@ impl Lane {
         }
     }
 
-    /// Waits until the group has this lane's newest position.
+    /// Waits until the group has this task's newest position.
     async fn commit(&self) {
         let mut commits = self.engine.committed.subscribe();
         let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
