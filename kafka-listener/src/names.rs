@@ -10,7 +10,7 @@ use felix_meta::{BrokerId, Catalogue, TenantEntry};
 use felix_model::TenantId;
 
 use crate::limits::CATALOGUE_PAUSE;
-use crate::topics::{Place, Topics, place};
+use crate::topics::{NewStream, Topics, place};
 
 /// Names, through the catalogue this listener follows.
 #[derive(Debug)]
@@ -25,12 +25,12 @@ pub(crate) struct Names {
 
 /// What a login rests on: the keys of its tenant, and what of it was revoked.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct TenantAuth {
     pub(crate) keys: Arc<KeySet>,
     pub(crate) revocations: Arc<Revocations>,
 }
 
-impl Standing {
+impl TenantAuth {
     /// Whether nothing changed between the two.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.keys, &other.keys) && Arc::ptr_eq(&self.revocations, &other.revocations)
@@ -78,8 +78,8 @@ impl Names {
     }
 
     /// What logins of a tenant rest on; `None` once nobody knows the tenant.
-    pub(crate) fn standing(&self, tenant: &TenantId) -> Option<Standing> {
-        self.made(tenant).map(|made| Standing {
+    pub(crate) fn tenant_auth(&self, tenant: &TenantId) -> Option<TenantAuth> {
+        self.made(tenant).map(|made| TenantAuth {
             keys: made.keys,
             revocations: made.revocations,
         })
@@ -92,7 +92,7 @@ impl Names {
     }
 
     /// Where a topic that does not exist belongs; `None` when no stream can have its name.
-    pub(crate) fn place(&self, tenant: &TenantId, topic: &str) -> Option<Place> {
+    pub(crate) fn place(&self, tenant: &TenantId, topic: &str) -> Option<NewStream> {
         let entry = self.made(tenant)?.entry;
         place(&entry, topic).ok()
     }

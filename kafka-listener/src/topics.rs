@@ -45,7 +45,7 @@ pub(crate) struct Topics {
 
 /// Where a topic that does not exist would be made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct NewStream {
     pub(crate) namespace: Namespace,
     pub(crate) stream: StreamName,
 }
@@ -131,14 +131,14 @@ impl Topics {
 ///
 /// # Errors
 /// [`BadTopic`] when no stream can have the name.
-pub(crate) fn place(tenant: &TenantEntry, topic: &str) -> Result<Place, BadTopic> {
+pub(crate) fn place(tenant: &TenantEntry, topic: &str) -> Result<NewStream, BadTopic> {
     let bad = |error: felix_model::BadName| BadTopic(error.to_string());
     StreamName::check(topic).map_err(bad)?;
     let parts = topic.split_once('.').filter(|(first, rest)| {
         *first != DEFAULT_NAMESPACE && !rest.is_empty() && tenant.namespaces.contains_key(*first)
     });
     let (namespace, stream) = parts.unwrap_or((DEFAULT_NAMESPACE, topic));
-    Ok(Place {
+    Ok(NewStream {
         namespace: Namespace::new(namespace).map_err(bad)?,
         stream: StreamName::new(stream).map_err(bad)?,
     })

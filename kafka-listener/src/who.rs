@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
 use crate::limits::{LOGINS_SHARED_MAX, STREAMS_KEPT_MAX};
-use crate::names::{Names, Standing};
+use crate::names::{Names, TenantAuth};
 use crate::topics::{Topic, TopicId};
 use crate::upstream::Upstream;
 
@@ -31,7 +31,7 @@ pub(crate) struct Who {
     control: Option<ControlPlane>,
     raw: OnceCell<Raw>,
     /// What the login rested on when it was found to stand.
-    judged: Mutex<Option<Standing>>,
+    judged: Mutex<Option<TenantAuth>>,
     /// Streams that were used.
     streams: Mutex<HashMap<StreamKey, Arc<RawStream>>>,
 }
@@ -157,23 +157,26 @@ impl Who {
     /// Whether what his login rests on is still there. Judged again only when keys or revocations of the tenant
     /// changed since it was judged last.
     pub(crate) fn stands(&self, names: &Names, now: TimeMs) -> bool {
-        let Some(standing) = names.standing(self.tenant()) else {
+        let Some(tenant_auth) = names.tenant_auth(self.tenant()) else {
             return false;
         };
         let mut judged = lock(&self.judged);
-        if judged.as_ref().is_some_and(|judged| judged.is(&standing)) {
+        if judged
+            .as_ref()
+            .is_some_and(|judged| judged.is(&tenant_auth))
+        {
             return true;
         }
         let verified = verify(
             &self.token,
             self.tenant(),
             Audience::Broker,
-            &standing.keys,
+            &tenant_auth.keys,
             now,
         );
-        let stands = verified.is_ok() && standing.revocations.covers(&self.principal).is_none();
+        let stands = verified.is_ok() && tenant_auth.revocations.covers(&self.principal).is_none();
         if stands {
-            *judged = Some(standing);
+            *judged = Some(tenant_auth);
         }
         stands
     }

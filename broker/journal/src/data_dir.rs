@@ -110,9 +110,17 @@ pub struct DataDir {
     _lock: Arc<dyn DiskFile>,
 }
 
+/// The former name of [`LogLocation`].
+#[deprecated]
+pub type LogPlace = LogLocation;
+
+/// The former name of [`CacheLocation`].
+#[deprecated]
+pub type CachePlace = CacheLocation;
+
 /// A log found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPlace {
+pub struct LogLocation {
     /// The stream.
     pub stream: StreamId,
     /// Which stream of that name.
@@ -125,7 +133,7 @@ pub struct LogPlace {
 
 /// The log of a cache's shard, found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CachePlace {
+pub struct CacheLocation {
     /// The cache.
     pub cache: CacheId,
     /// Which cache of that name.
@@ -196,7 +204,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The disk's.
-    pub fn logs(&self, disk: &dyn Disk) -> Result<Vec<LogPlace>, DiskError> {
+    pub fn logs(&self, disk: &dyn Disk) -> Result<Vec<LogLocation>, DiskError> {
         logs(disk, &self.root)
     }
 }
@@ -277,12 +285,12 @@ pub fn group_log_beside(log_dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// The disk's.
-pub fn group_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
+pub fn group_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
     let mut found = Vec::new();
     for place in logs(disk, root)? {
         let dir = group_log_beside(&place.dir);
         if !directories_or_files(disk, &dir)?.is_empty() {
-            found.push(LogPlace { dir, ..place });
+            found.push(LogLocation { dir, ..place });
         }
     }
     Ok(found)
@@ -307,7 +315,7 @@ pub fn lane_beside(log_dir: &Path) -> PathBuf {
 /// # Errors
 /// The disk's.
 #[deprecated]
-pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
+pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
     group_logs(disk, root)
 }
 
@@ -336,7 +344,7 @@ pub fn cache_log_dir(
 ///
 /// # Errors
 /// The disk's.
-pub fn logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
+pub fn logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
     walk(disk, &root.join(STREAMS), place)
 }
 
@@ -344,7 +352,7 @@ pub fn logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogPlace>, DiskError> {
 ///
 /// # Errors
 /// The disk's.
-pub fn cache_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<CachePlace>, DiskError> {
+pub fn cache_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<CacheLocation>, DiskError> {
     walk(disk, &root.join(CACHES), cache_place)
 }
 
@@ -394,9 +402,9 @@ fn cache_place(
     cache: &str,
     shard: &str,
     dir: &Path,
-) -> Option<CachePlace> {
+) -> Option<CacheLocation> {
     let (cache, incarnation) = cache.rsplit_once('@')?;
-    Some(CachePlace {
+    Some(CacheLocation {
         cache: CacheId {
             tenant: tenant.parse().ok()?,
             namespace: namespace.parse().ok()?,
@@ -408,9 +416,15 @@ fn cache_place(
     })
 }
 
-fn place(tenant: &str, namespace: &str, stream: &str, shard: &str, dir: &Path) -> Option<LogPlace> {
+fn place(
+    tenant: &str,
+    namespace: &str,
+    stream: &str,
+    shard: &str,
+    dir: &Path,
+) -> Option<LogLocation> {
     let (stream, incarnation) = stream.rsplit_once('@')?;
-    Some(LogPlace {
+    Some(LogLocation {
         stream: StreamId::on_disk(tenant, namespace, &stream.replace("+/", "")).ok()?,
         incarnation: Incarnation(incarnation.parse().ok()?),
         shard: ShardIndex(shard.parse().ok()?),
@@ -569,7 +583,7 @@ mod tests {
         durable::create_dirs(&disk, &dir).unwrap();
         assert_eq!(data.logs(&disk).unwrap(), []);
         durable::create(&disk, &dir.join("durable.mark")).unwrap();
-        let place = LogPlace {
+        let place = LogLocation {
             stream,
             incarnation: Incarnation(7),
             shard: ShardIndex(2),

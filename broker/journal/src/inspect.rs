@@ -112,16 +112,20 @@ pub struct SegmentReport {
     /// Whether every batch passed its checksum and follows the one before it.
     pub valid: bool,
     /// The first place that did not.
-    pub bad: Option<BadPlace>,
+    pub bad: Option<BadBatch>,
     /// What the files derived from it are worth.
     pub index: Derived,
     /// The same of its seal.
     pub seal: Derived,
 }
 
-/// The first place of a segment that is not a good batch.
+/// The former name of [`BadBatch`].
+#[deprecated]
+pub type BadPlace = BadBatch;
+
+/// The first bytes of a segment that are not a good batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct BadPlace {
+pub struct BadBatch {
     /// Where it begins.
     pub position: u64,
     /// What is wrong there.
@@ -380,7 +384,7 @@ fn segment(
         let valid_after =
             valid_after(file.as_ref(), scan.position, scan.expected, bytes).doing("read", &path)?;
         report.valid = false;
-        report.bad = Some(BadPlace {
+        report.bad = Some(BadBatch {
             position: scan.position,
             why: kind.to_string(),
             valid_after,

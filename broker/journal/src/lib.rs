@@ -24,7 +24,7 @@ mod reader;
 pub mod repair;
 pub mod replica;
 
-pub use data_dir::{DataDir, DataDirRefused, Identity, LogPlace};
+pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
 pub use journal::{Completions, Journal, JournalOptions, LogHandle, SyncMode, WriteFailure};
@@ -34,3 +34,7 @@ pub use log::{
     RollFailed, SealJob, SyncFailed, SyncJob, TruncateRefused,
 };
 pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint};
+
+/// The former name of [`LogLocation`].
+#[deprecated]
+pub type LogPlace = LogLocation;

@@ -16,14 +16,14 @@ use crate::record::{
     StreamPatch, StreamRecord, StreamSpec, TenantRecord, VerifyingKey,
 };
 
+mod creation;
 mod identity;
 mod initialize;
-mod place;
 mod service;
 mod session;
 mod template;
 
-use place::Place;
+use creation::Creation;
 
 /// What a command comes to.
 #[expect(
@@ -324,13 +324,13 @@ impl Catalogue {
         check::unique(caches.iter().map(|spec| spec.cache.as_ref()))?;
         let space = self.find_namespace(tenant.as_ref(), namespace.as_ref())?;
         let incarnation = self.next_incarnation();
-        let place = Place {
+        let creation = Creation {
             tenant,
             namespace,
             incarnation,
         };
-        let (new_streams, differing_streams) = place.new_streams(space, streams);
-        let (new_caches, differing_caches) = place.new_caches(space, caches);
+        let (new_streams, differing_streams) = creation.new_streams(space, streams);
+        let (new_caches, differing_caches) = creation.new_caches(space, caches);
         let names: Vec<String> = differing_streams
             .into_iter()
             .chain(differing_caches)

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::history::History;
 use crate::ledger::{
-    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, Measure, ReadFailed, Standing,
+    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure, ReadFailed,
 };
 use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX};
 use crate::request;
@@ -188,9 +188,9 @@ impl Authority {
 
     /// How the ledger stands, and this process with it.
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> LedgerStatus {
         let Some(ledger) = self.ledger.upgrade() else {
-            return Standing::alone("none", Some("the control plane is shutting down".into()));
+            return LedgerStatus::alone("none", Some("the control plane is shutting down".into()));
         };
         let mut standing = ledger.standing();
         let broken = (self.commands.is_closed() || self.asks.is_closed())

@@ -23,8 +23,8 @@ use crate::ledger::{AddressRefused, MemoryLedger, OpenFailed, PostgresRefused};
 use crate::limits::DRAIN_TIME;
 use crate::listeners::{TlsRefused, certificates, serve};
 use crate::liveness;
-use crate::place;
 use crate::placement;
+use crate::storage;
 
 /// Why a control plane did not start.
 #[derive(Debug, thiserror::Error)]
@@ -151,7 +151,7 @@ impl ControlPlane {
         let opening = config.clone();
         // Opening reads and checks the whole ledger, which is too much to do on a runtime thread.
         let (authority, member) = tokio::task::spawn_blocking(move || {
-            let (ledger, member) = place::open_with_member(&opening, kind)?;
+            let (ledger, member) = storage::open_with_member(&opening, kind)?;
             Ok::<_, RunFailed>((Authority::start(ledger)?, member))
         })
         .await

@@ -3,7 +3,7 @@
 use felix_process::Export;
 use metrics::Gauge;
 
-use crate::ledger::{Measure, Standing};
+use crate::ledger::{LedgerStatus, Measure};
 
 /// Kind, name and help of every metric that does not depend on the kind of ledger.
 #[rustfmt::skip]
@@ -130,7 +130,7 @@ impl Stats {
 /// The ledger's state and its own metrics.
 #[derive(Debug)]
 pub(crate) struct Ledger {
-    pub(crate) standing: Standing,
+    pub(crate) standing: LedgerStatus,
     pub(crate) measures: Vec<Measure>,
 }
 

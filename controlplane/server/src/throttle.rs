@@ -16,14 +16,14 @@ use crate::limits::{
 /// Where somebody comes from: an IPv4 address, or the first half of an IPv6 one, because whoever has one of those has
 /// all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum Source {
     V4([u8; 4]),
     V6([u16; 4]),
     /// All for whom there was no room.
     Elsewhere,
 }
 
-impl From<IpAddr> for Place {
+impl From<IpAddr> for Source {
     fn from(address: IpAddr) -> Self {
         match address.to_canonical() {
             IpAddr::V4(address) => Self::V4(address.octets()),
@@ -66,16 +66,16 @@ pub(crate) struct TurnedAway;
 /// The accounts of all places. Clones are the same.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Throttle {
-    places: Arc<Mutex<BTreeMap<Place, Account>>>,
+    sources: Arc<Mutex<BTreeMap<Source, Account>>>,
 }
 
 impl Throttle {
     /// Lets somebody from this address be looked at, after a while if his place has failed too often.
     pub(crate) async fn pass(&self, from: IpAddr) -> Result<(), TurnedAway> {
-        let Some((wait, place)) = self.reserve(from, Instant::now())? else {
+        let Some((wait, source)) = self.reserve(from, Instant::now())? else {
             return Ok(());
         };
-        let _waiting = Waiting(self, place);
+        let _waiting = Waiting(self, source);
         tokio::time::sleep(wait).await;
         Ok(())
     }
@@ -87,8 +87,12 @@ impl Throttle {
     }
 
     /// How long to wait and in whose account; [`None`] for not at all. Who waits must say so when he is done.
-    fn reserve(&self, from: IpAddr, now: Instant) -> Result<Option<(Duration, Place)>, TurnedAway> {
-        self.with(from, now, |place, account| {
+    fn reserve(
+        &self,
+        from: IpAddr,
+        now: Instant,
+    ) -> Result<Option<(Duration, Source)>, TurnedAway> {
+        self.with(from, now, |source, account| {
             if account.left > 0.0 {
                 return Ok(None);
             }
@@ -97,39 +101,44 @@ impl Throttle {
             }
             account.waiting += 1;
             let turn = f64::from(account.waiting) / AUTH_FAILURES_PER_SECOND;
-            Ok(Some((Duration::from_secs_f64(turn), place)))
+            Ok(Some((Duration::from_secs_f64(turn), source)))
         })
     }
 
-    fn with<T>(&self, from: IpAddr, now: Instant, act: impl FnOnce(Place, &mut Account) -> T) -> T {
-        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut place = Place::from(from);
-        if places.len() >= AUTH_PLACES_MAX && !places.contains_key(&place) {
-            places.retain(|_, account| {
+    fn with<T>(
+        &self,
+        from: IpAddr,
+        now: Instant,
+        act: impl FnOnce(Source, &mut Account) -> T,
+    ) -> T {
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut source = Source::from(from);
+        if sources.len() >= AUTH_PLACES_MAX && !sources.contains_key(&source) {
+            sources.retain(|_, account| {
                 account.refill(now);
                 account.waiting > 0 || account.left < AUTH_FAILURES_AT_ONCE
             });
-            if places.len() >= AUTH_PLACES_MAX {
-                place = Place::Elsewhere;
+            if sources.len() >= AUTH_PLACES_MAX {
+                source = Source::Elsewhere;
             }
         }
-        let account = places.entry(place).or_insert_with(|| Account::full(now));
+        let account = sources.entry(source).or_insert_with(|| Account::full(now));
         account.refill(now);
-        act(place, account)
+        act(source, account)
     }
 
     /// Somebody waits no longer. Which account an address has may have changed meanwhile, so the one he was counted in
     /// is named; it is there as long as somebody waits in it.
-    fn done(&self, place: Place) {
-        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(account) = places.get_mut(&place) {
+    fn done(&self, source: Source) {
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(account) = sources.get_mut(&source) {
             account.waiting = account.waiting.saturating_sub(1);
         }
     }
 }
 
 /// Somebody who waits, until it is dropped.
-struct Waiting<'a>(&'a Throttle, Place);
+struct Waiting<'a>(&'a Throttle, Source);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -160,10 +169,10 @@ mod tests {
 
     #[test]
     fn a_network_of_ipv6_is_one_place() {
-        let place = |text: &str| Place::from(ip(text));
-        assert_eq!(place("2001:db8:1:2::1"), place("2001:db8:1:2:ffff::9"));
-        assert_ne!(place("2001:db8:1:2::1"), place("2001:db8:1:3::1"));
-        assert_eq!(place("::ffff:192.0.2.1"), place("192.0.2.1"));
+        let source = |text: &str| Source::from(ip(text));
+        assert_eq!(source("2001:db8:1:2::1"), source("2001:db8:1:2:ffff::9"));
+        assert_ne!(source("2001:db8:1:2::1"), source("2001:db8:1:3::1"));
+        assert_eq!(source("::ffff:192.0.2.1"), source("192.0.2.1"));
     }
 
     #[test]
@@ -173,8 +182,8 @@ mod tests {
             let from = IpAddr::from(n.to_be_bytes());
             throttle.with(from, now, |_, account| account.left -= 1.0);
         }
-        let places = throttle.places.lock().unwrap().len();
-        assert_eq!(places, AUTH_PLACES_MAX + 1);
+        let sources = throttle.sources.lock().unwrap().len();
+        assert_eq!(sources, AUTH_PLACES_MAX + 1);
     }
 
     #[test]
@@ -186,19 +195,19 @@ mod tests {
         }
         let late = ip("203.0.113.9");
         throttle.with(late, now, |_, account| account.left = 0.0);
-        let Ok(Some((_, place))) = throttle.reserve(late, now) else {
+        let Ok(Some((_, source))) = throttle.reserve(late, now) else {
             panic!("it does not wait");
         };
-        assert_eq!(place, Place::Elsewhere);
+        assert_eq!(source, Source::Elsewhere);
         throttle
-            .places
+            .sources
             .lock()
             .unwrap()
-            .remove(&Place::V4([0, 0, 0, 0]));
-        throttle.done(place);
-        let places = throttle.places.lock().unwrap();
-        assert_eq!(places[&Place::Elsewhere].waiting, 0);
-        assert!(!places.contains_key(&Place::from(late)));
+            .remove(&Source::V4([0, 0, 0, 0]));
+        throttle.done(source);
+        let sources = throttle.sources.lock().unwrap();
+        assert_eq!(sources[&Source::Elsewhere].waiting, 0);
+        assert!(!sources.contains_key(&Source::from(late)));
     }
 
     fn ip(text: &str) -> IpAddr {

@@ -15,8 +15,8 @@ use crate::authority::{Authority, StartFailed};
 use crate::config::{Config, StorageBackend};
 use crate::ledger::{AppendRefused, ConfirmFailed, DiskLedger, Ledger, ReadFailed};
 use crate::limits::REPLAY_BYTES;
-use crate::place;
 use crate::server::RunFailed;
+use crate::storage;
 
 mod file;
 
@@ -106,7 +106,7 @@ pub struct Transferred {
 /// # Errors
 /// [`TransferFailed`]; there is no file of that name then, unless there was one before.
 pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFailed> {
-    let ledger = place::open(config, config.backend())?;
+    let ledger = storage::open(config, config.backend())?;
     let revision = ledger.confirm()?;
     let mut writing = Writing::create(file, &config.cluster_id, revision)?;
     let done = for_all(&*ledger, revision, |record| writing.record(record))?;
@@ -128,7 +128,7 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
             expected: config.cluster_id.clone(),
         });
     }
-    let ledger = place::open(config, config.backend())?;
+    let ledger = storage::open(config, config.backend())?;
     let mut reading = Reading::open(file)?;
     let done = fill(&*ledger, head.revision, &mut || reading.page())?;
     if let Some(mark) = crate::authority::mark_restored(&*ledger)? {
@@ -150,12 +150,12 @@ pub fn migrate(
     if from == to {
         return Err(TransferFailed::Same(from));
     }
-    let source = place::open(config, from)?;
+    let source = storage::open(config, from)?;
     let before = source.confirm()?;
     if before == Revision(0) {
         return Err(TransferFailed::Nothing(from));
     }
-    let target = place::open(config, to)?;
+    let target = storage::open(config, to)?;
     let mut checked = record_checker();
     for_all(&*source, before, |record| Ok(checked(record)?))?;
     let mut at = Revision(0);
@@ -185,7 +185,7 @@ pub(crate) async fn copy_live(
     let revision = authority.confirmed().await?.revision();
     let (dir, cluster) = (to.to_owned(), cluster.clone());
     let target = blocking(move || -> Result<DiskLedger, TransferFailed> {
-        let target = place::open_dir(&dir, &cluster)?;
+        let target = storage::open_dir(&dir, &cluster)?;
         match target.revision() {
             Revision(0) => Ok(target),
             found => Err(TransferFailed::NotEmpty { found }),

@@ -15,8 +15,8 @@ use felix_process::Slot;
 
 use super::limits::{BODY_BYTES, CALLS, LIVES};
 use super::people::{Credential, Person};
-use super::places::Room;
 use super::refusal::Refusal;
+use super::user_limits::Room;
 use crate::address::Seen;
 use crate::app::App;
 use crate::identity::Secret;

@@ -7,7 +7,7 @@ use felix_meta::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
-use super::groups::{self, Standing};
+use super::groups::{self, ShardProgress};
 use super::records::Log;
 use super::refusal::Refusal;
 use super::streams::{self, Shard};
@@ -68,7 +68,7 @@ pub(super) async fn plan(
             stream: &stream,
             shard: shard.shard,
         };
-        let target = log.place(&wanted.to, shard).await?;
+        let target = log.start_position(&wanted.to, shard).await?;
         moves.push(Move::of(standing, shard, target));
     }
     Ok(Json(Moves { moves }))
@@ -111,7 +111,7 @@ pub(super) async fn seek(
 
 /// A group and the shards it reads.
 struct Found {
-    standings: Vec<Standing>,
+    standings: Vec<ShardProgress>,
     shards: Vec<Shard>,
 }
 
@@ -128,7 +128,7 @@ impl Found {
     }
 
     /// Standings with their shards: of one shard, or of all.
-    fn pairs(&self, only: Option<u32>) -> Result<Vec<(&Standing, &Shard)>, Refusal> {
+    fn pairs(&self, only: Option<u32>) -> Result<Vec<(&ShardProgress, &Shard)>, Refusal> {
         let wanted = |shard: u32| only.is_none_or(|only| only == shard);
         let pairs = self
             .standings
@@ -151,7 +151,7 @@ impl Found {
 }
 
 impl Move {
-    fn of(standing: &Standing, shard: &Shard, target: u64) -> Self {
+    fn of(standing: &ShardProgress, shard: &Shard, target: u64) -> Self {
         Self {
             shard: shard.shard,
             current: standing.committed,

@@ -19,7 +19,7 @@ const AT_ONCE: usize = 8;
 
 /// How a group is doing on one shard.
 #[derive(Debug, Serialize)]
-pub(super) struct Standing {
+pub(super) struct ShardProgress {
     pub(super) shard: u32,
     pub(super) committed: Option<u64>,
     pub(super) tail: u64,
@@ -34,7 +34,7 @@ pub(super) struct Standing {
 pub(super) struct Group {
     stream: String,
     group: String,
-    pub(super) shards: Vec<Standing>,
+    pub(super) shards: Vec<ShardProgress>,
 }
 
 /// One worker of a group.
@@ -54,7 +54,7 @@ pub(super) struct Wanted {
     after: Option<String>,
 }
 
-impl Standing {
+impl ShardProgress {
     fn of(shard: u32, found: &GroupStanding) -> Self {
         Self {
             shard,
@@ -165,7 +165,7 @@ async fn complete(
             Some(found) => found,
             None => handle.describe(shard).await?,
         };
-        standings.push(Standing::of(shard, &found));
+        standings.push(ShardProgress::of(shard, &found));
     }
     Ok(Group {
         stream: stream.to_owned(),

@@ -54,11 +54,11 @@ pub(super) struct Question {
 pub(super) struct Explained {
     allowed: bool,
     because: String,
-    near: Vec<Near>,
+    near: Vec<NearMiss>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Near {
+struct NearMiss {
     grant: String,
     lacks: &'static str,
 }
@@ -175,7 +175,7 @@ fn answer(permissions: &Permissions, question: &Question) -> Result<Explained, R
         Verdict::OtherTenant => "It belongs to another tenant.".to_owned(),
         Verdict::Missing => format!("None of your permissions allows {action} on it."),
     };
-    let near = explanation.near.iter().map(|miss| Near {
+    let near = explanation.near.iter().map(|miss| NearMiss {
         grant: miss.grant.to_string(),
         lacks: match miss.lacks {
             Lacks::Action => "is for another action",
@@ -211,7 +211,7 @@ fn of_many(permissions: &Permissions, ask: &Permission) -> Explained {
             ),
             near: grants
                 .take(5)
-                .map(|grant| Near {
+                .map(|grant| NearMiss {
                     grant: grant.to_string(),
                     lacks: "does not cover all of it",
                 })

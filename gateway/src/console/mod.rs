@@ -20,16 +20,16 @@ mod live;
 mod manage;
 mod me;
 mod people;
-mod place;
-mod places;
 mod publish;
 mod records;
 mod refusal;
 mod retry_policy;
 mod search;
 mod shown;
+mod start_position;
 mod streams;
 mod tail;
+mod user_limits;
 
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{any, get, post};

@@ -21,8 +21,8 @@ use super::claims::Claims;
 use super::limits::{
     CALL_TIMEOUT, CONNECT_TIMEOUT, IDLE, PEOPLE, STRANGERS, STRANGERS_PER_ADDRESS, TOKENS,
 };
-use super::places::Places;
 use super::refusal::Refusal;
+use super::user_limits::UserLimits;
 use crate::address::Seen;
 use crate::app::App;
 use crate::config::Config;
@@ -52,7 +52,7 @@ pub(crate) struct Console {
     api: Api,
     people: Mutex<BTreeMap<[u8; 32], Arc<Person>>>,
     /// What people take of it while they ask.
-    pub(super) places: Places,
+    pub(super) places: UserLimits,
     /// Tokens that a broker is asked about, by where they come from.
     strangers: Arc<Slots<IpAddr>>,
 }
@@ -92,7 +92,7 @@ impl Console {
             tenant,
             api,
             people: Mutex::default(),
-            places: Places::default(),
+            places: UserLimits::default(),
             strangers: Arc::default(),
         })
     }

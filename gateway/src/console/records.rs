@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
 use super::limits::{FETCH_BYTES, FETCHES, ROWS};
-use super::place::{self, Place};
 use super::refusal::Refusal;
 use super::shown::{Extent, Row};
+use super::start_position::{self, StartPosition};
 use super::streams::{self, Shard, error};
 
 /// Rows of a page when no number was asked for.
@@ -189,12 +189,12 @@ impl Log<'_> {
     }
 
     /// Finds the offset of a place.
-    pub(super) async fn place(&self, text: &str, shard: &Shard) -> Result<u64, Refusal> {
-        let from = match place::parse(text, SystemTime::now())? {
-            Place::Earliest => shard.start,
-            Place::Latest => shard.end,
-            Place::Offset(offset) => offset,
-            Place::Time(time) => {
+    pub(super) async fn start_position(&self, text: &str, shard: &Shard) -> Result<u64, Refusal> {
+        let from = match start_position::parse(text, SystemTime::now())? {
+            StartPosition::Earliest => shard.start,
+            StartPosition::Latest => shard.end,
+            StartPosition::Offset(offset) => offset,
+            StartPosition::Time(time) => {
                 let found = self.client.offset_for_time(self.stream, self.shard, time);
                 found.await?.unwrap_or(shard.end)
             }
@@ -255,7 +255,7 @@ pub(super) async fn page(
     let page = match wanted.before.as_deref() {
         None => {
             let from = wanted.from.as_deref().unwrap_or("earliest");
-            let from = log.place(from, &shard).await?;
+            let from = log.start_position(from, &shard).await?;
             onwards(&log, &shard, from, count).await?
         }
         Some("end") => below(&log, &shard, shard.end, count).await?,

@@ -62,7 +62,7 @@ pub(super) async fn search(
         shard: wanted.shard,
     };
     let from = log
-        .place(wanted.from.as_deref().unwrap_or("earliest"), &shard)
+        .start_position(wanted.from.as_deref().unwrap_or("earliest"), &shard)
         .await?;
     let most = wanted
         .most

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use super::caller::Onlooker;
 use super::limits::TAIL_SHARDS;
 use super::live::{self, Teller, Told};
-use super::place::{self, Place};
 use super::refusal::Refusal;
 use super::shown::{Extent, Row};
+use super::start_position::{self, StartPosition};
 use super::streams::{self, Stream};
 
 /// Where a browser says how far it came.
@@ -94,23 +94,23 @@ fn starts(
         Some(shard) => Some(shard.parse::<u32>().map_err(Refusal::invalid)?),
     };
     let from = wanted.from.as_deref().unwrap_or("latest");
-    let place = place::parse(from, SystemTime::now())?;
+    let start_position = start_position::parse(from, SystemTime::now())?;
     let logs = live::read_places::<LogId>(&wanted.logs);
     let starts: Vec<(u32, Start)> = stream
         .shards
         .iter()
         .filter(|shard| only.is_none_or(|only| shard.shard == only))
         .map(|shard| {
-            let start = match (places.get(&shard.shard), place) {
+            let start = match (places.get(&shard.shard), start_position) {
                 (Some(&offset), _) if stream.durable => match logs.get(&shard.shard) {
                     Some(&log) => Start::Position(LogPosition { log, offset }),
                     None => Start::Offset(offset),
                 },
-                (_, Place::Latest) if stream.durable => Start::Offset(shard.end),
-                (_, Place::Latest) => Start::Latest,
-                (_, Place::Earliest) => Start::Earliest,
-                (_, Place::Offset(offset)) => Start::Offset(offset),
-                (_, Place::Time(time)) => Start::Time(time),
+                (_, StartPosition::Latest) if stream.durable => Start::Offset(shard.end),
+                (_, StartPosition::Latest) => Start::Latest,
+                (_, StartPosition::Earliest) => Start::Earliest,
+                (_, StartPosition::Offset(offset)) => Start::Offset(offset),
+                (_, StartPosition::Time(time)) => Start::Time(time),
             };
             (shard.shard, start)
         })
@@ -161,8 +161,8 @@ impl Follow {
                 Some(Signal::Batch(batch)) => {
                     teller.lost(batch.lost_before());
                     for event in batch.events() {
-                        let place = event.offset.map(|at| (event.shard, at.saturating_add(1)));
-                        teller.item(Row::of_event(&event, Extent::Preview), place);
+                        let resume_at = event.offset.map(|at| (event.shard, at.saturating_add(1)));
+                        teller.item(Row::of_event(&event, Extent::Preview), resume_at);
                     }
                 }
                 Some(Signal::Lagged { lost, .. }) => teller.lost(lost),

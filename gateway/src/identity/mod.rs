@@ -33,7 +33,7 @@ pub(crate) use ask::Ask;
 pub(crate) use credential::expiry;
 pub(crate) use felix_login::Secret;
 pub(crate) use refused::{Ended, Refused};
-pub(crate) use slots::{Attached, Place, Slots};
+pub(crate) use slots::{Attached, SlotGuard, Slots};
 
 use actor::Actor;
 use closer::Closer;

@@ -30,7 +30,7 @@ struct Slot {
 #[derive(Debug)]
 pub(crate) struct Attached {
     pub(crate) client: Client,
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<SlotGuard>,
 }
 
 impl Attached {
@@ -54,9 +54,9 @@ impl Attached {
 
 /// Counts somebody on a slot while it is held.
 #[derive(Debug)]
-pub(crate) struct Place(Arc<AtomicUsize>);
+pub(crate) struct SlotGuard(Arc<AtomicUsize>);
 
-impl Drop for Place {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -96,7 +96,7 @@ impl Slots {
 
     /// The slot with the fewest people, with one more on it. When all are full there is one more slot: how many people
     /// there are at once is bounded by who counts sockets.
-    fn take(&self) -> (Arc<Slot>, Place) {
+    fn take(&self) -> (Arc<Slot>, SlotGuard) {
         let found = emptiest(&self.slots.read().unwrap_or_else(PoisonError::into_inner));
         if let Some(slot) = found {
             return slot.taken();
@@ -120,9 +120,9 @@ fn emptiest(slots: &[Arc<Slot>]) -> Option<Arc<Slot>> {
 }
 
 impl Slot {
-    fn taken(self: Arc<Self>) -> (Arc<Self>, Place) {
+    fn taken(self: Arc<Self>) -> (Arc<Self>, SlotGuard) {
         self.people.fetch_add(1, Ordering::Relaxed);
-        let place = Place(Arc::clone(&self.people));
+        let place = SlotGuard(Arc::clone(&self.people));
         (self, place)
     }
 }

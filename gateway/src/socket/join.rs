@@ -10,7 +10,7 @@ use felix_process::Slot;
 
 use super::{Goodbye, failed, say};
 use crate::app::App;
-use crate::identity::{Ask, Attached, Granted, Place, Presented, Refused, Secret, now};
+use crate::identity::{Ask, Attached, Granted, Presented, Refused, Secret, SlotGuard, now};
 use crate::limits::{FIRST_ANSWER_TIMEOUT, FIRST_MESSAGE_TIMEOUT, JOIN_TIMEOUT, SESSIONS_WAIT};
 use crate::metrics::Limited;
 use crate::origin;
@@ -42,11 +42,15 @@ pub(super) struct Joined {
     /// The scope's value.
     pub(super) value: String,
     /// Its places among those of its address, of its person and of a shared connection.
-    pub(super) places: Places,
+    pub(super) places: Permits,
 }
 
 /// Held for as long as a browser is there.
-pub(super) type Places = (Option<Slot<IpAddr>>, Option<Slot<Arc<str>>>, Option<Place>);
+pub(super) type Permits = (
+    Option<Slot<IpAddr>>,
+    Option<Slot<Arc<str>>>,
+    Option<SlotGuard>,
+);
 
 /// Waits for the first message and answers it. `waiting` is where the socket is counted until it has joined.
 ///
@@ -111,7 +115,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let join = Join::read(text, &scope.field)?;
     let (features, names) = Features::agree(&join.features, join.session.is_some());
     let namespace = namespace(app, join.namespace)?;
-    let asks = Asks::of(scope, (&app.config.tenant, &namespace), &join.scope)?;
+    let asks = ScopePermissions::of(scope, (&app.config.tenant, &namespace), &join.scope)?;
     let ip_max = scope.limits.sessions_per_ip;
     let at_ip = place(ip_max, |most| app.at_ip.take(caller.ip, usize::MAX, most))
         .ok_or_else(|| crowded(app, Limited::IpSessions, features))?;
@@ -233,7 +237,7 @@ pub(super) fn refused(refused: Refused) -> Fault {
 }
 
 /// The permissions that a scope comes to, by resource and action.
-pub(super) struct Asks {
+pub(super) struct ScopePermissions {
     publish: Vec<Option<Permission>>,
     subscribe: Vec<Option<Permission>>,
     read: Vec<Option<Permission>>,
@@ -247,7 +251,7 @@ pub(super) struct Asks {
 /// Tenant and namespace.
 type Where<'a> = (&'a str, &'a str);
 
-impl Asks {
+impl ScopePermissions {
     pub(super) fn of(scope: &Scope, at: Where<'_>, value: &str) -> Result<Self, Fault> {
         let mut asks = Self {
             publish: Vec::new(),

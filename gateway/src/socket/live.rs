@@ -12,7 +12,7 @@ use felix_auth::Permissions;
 use futures_util::Stream as _;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt as _};
 
-use super::join::{Asks, Joined, Places};
+use super::join::{Joined, Permits, ScopePermissions};
 use crate::app::App;
 use crate::identity::{Granted, Refused, Secret, now};
 use crate::session::answer::Answer;
@@ -34,14 +34,14 @@ enum Counted {
     Read,
 }
 
-type Asked = Pin<Box<dyn Future<Output = (Counted, String)> + Send>>;
+type PendingReply = Pin<Box<dyn Future<Output = (Counted, String)> + Send>>;
 
 /// A session and all that is under way for it.
 pub(super) struct Live {
     pub(super) app: App,
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
-    asks: Asks,
+    asks: ScopePermissions,
     /// What the session's rights were read from.
     judged: Arc<Permissions>,
     calls: Calls,
@@ -54,13 +54,13 @@ pub(super) struct Live {
     watches: Vec<(usize, Watching)>,
     starting: Option<Beginning>,
     running: FuturesOrdered<Answering>,
-    asked: FuturesUnordered<Asked>,
+    asked: FuturesUnordered<PendingReply>,
     pub(super) throttle: Option<f64>,
-    pub(super) places: Places,
+    pub(super) places: Permits,
 }
 
 impl Live {
-    pub(super) fn new(app: App, joined: Joined, asks: Asks) -> Self {
+    pub(super) fn new(app: App, joined: Joined, asks: ScopePermissions) -> Self {
         let Joined {
             session,
             granted,

@@ -154,10 +154,15 @@ async fn upgrade(
 }
 
 /// Where a socket is counted: for as long as it stands, and until it has joined.
-type Held = (Arc<Connection>, Option<Slot<IpAddr>>);
+type Admission = (Arc<Connection>, Option<Slot<IpAddr>>);
 
 /// A browser's whole visit.
-async fn talk(app: App, (connection, waiting): Held, caller: join::Caller, mut socket: WebSocket) {
+async fn talk(
+    app: App,
+    (connection, waiting): Admission,
+    caller: join::Caller,
+    mut socket: WebSocket,
+) {
     // Each stage in a place of its own: an idle browser takes no memory for what letting it in needed.
     let goodbye = match Box::pin(join::join(&app, caller, waiting, &mut socket)).await {
         Ok(joined) => Box::pin(serve::serve(&app, joined, &connection, &mut socket)).await,

@@ -15,7 +15,7 @@ use tokio::task::unconstrained;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::beat::{Beat, Due, Taking};
-use super::join::{Asks, Joined};
+use super::join::{Joined, ScopePermissions};
 use super::live::Live;
 use super::{Goodbye, failed};
 use crate::app::App;
@@ -42,7 +42,7 @@ pub(super) async fn serve(
 ) -> Goodbye {
     let at = (app.config.tenant.as_str(), joined.namespace.as_str());
     // They could be built when it joined.
-    let Ok(asks) = Asks::of(&app.scope, at, &joined.value) else {
+    let Ok(asks) = ScopePermissions::of(&app.scope, at, &joined.value) else {
         return Goodbye::Gone;
     };
     app.metrics.sessions.increment(1.0);

@@ -48,7 +48,7 @@ impl Default for Manners {
 
 /// What it was asked: the verb, the credential, the body.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RecordedCall {
     pub(crate) verb: String,
     pub(crate) bearer: String,
     pub(crate) body: Value,
@@ -57,7 +57,7 @@ pub(crate) struct Asked {
 #[derive(Default)]
 struct Book {
     manners: Option<Manners>,
-    asked: Vec<Asked>,
+    asked: Vec<RecordedCall>,
     minted: u64,
     /// The next refresh token of each session, by its number.
     live: Vec<String>,
@@ -98,7 +98,7 @@ impl ControlPlane {
     }
 
     /// What was asked with this verb, in order.
-    pub(crate) fn asked(&self, verb: &str) -> Vec<Asked> {
+    pub(crate) fn asked(&self, verb: &str) -> Vec<RecordedCall> {
         let book = self.book();
         book.asked
             .iter()
@@ -149,7 +149,7 @@ async fn answer(
         .to_owned();
     let manners = {
         let mut book = plane.book();
-        book.asked.push(Asked {
+        book.asked.push(RecordedCall {
             verb: verb.clone(),
             bearer: bearer.clone(),
             body: body.clone(),

@@ -10,7 +10,7 @@ use felix_model::{Namespace, Routing};
 
 use super::Ctx;
 use crate::limits::PARTITIONS_DEFAULT;
-use crate::topics::Place;
+use crate::topics::NewStream;
 use crate::wire::codes::{
     CLUSTER_AUTHORIZATION_FAILED, INVALID_CONFIG, POLICY_VIOLATION, REQUEST_TIMED_OUT,
     THROTTLING_QUOTA_EXCEEDED, TOPIC_ALREADY_EXISTS, TOPIC_AUTHORIZATION_FAILED,
@@ -84,7 +84,7 @@ pub(super) fn retention_default(ctx: &Ctx, namespace: &Namespace) -> Retention {
 /// [`Refused`] with the code and the words of the control plane.
 pub(super) async fn create(
     ctx: &Ctx,
-    place: &Place,
+    place: &NewStream,
     topic: &NewTopic,
 ) -> Result<StreamRecord, Refused> {
     let mut spec = StreamSpec::new(place.stream.clone());

@@ -26,7 +26,7 @@ use crate::limits;
 
 mod output;
 mod pace;
-mod place;
+mod replace;
 mod sift;
 
 use output::Output;

@@ -2,7 +2,7 @@
 
 use felix_model::{Namespace, TenantId};
 
-use super::{Conflict, Decision, Place, Refused, room};
+use super::{Conflict, Creation, Decision, Refused, room};
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
 use crate::event::Event;
@@ -76,14 +76,14 @@ impl Catalogue {
         let space = self.find_namespace(tenant.as_ref(), namespace.as_ref())?;
         let held = self.find_template(tenant.as_ref(), namespace.as_ref(), template)?;
         let (streams, caches) = held.record.room(scope).map_err(Invalid::Name)?;
-        let place = Place {
+        let creation = Creation {
             tenant,
             namespace,
             incarnation: self.next_incarnation(),
         };
         // What is there already stays as it is: the room is somebody's by now, and this only completes it.
-        let (streams, _) = place.new_streams(space, &streams);
-        let (caches, _) = place.new_caches(space, &caches);
+        let (streams, _) = creation.new_streams(space, &streams);
+        let (caches, _) = creation.new_caches(space, &caches);
         if streams.is_empty() && caches.is_empty() {
             return Ok(Decision::Unchanged);
         }

@@ -16,7 +16,7 @@ use crate::limits::{
 
 /// Which part of an audit is asked for.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Asked {
+pub(crate) struct AuditQuery {
     /// Lines with a higher number.
     pub(crate) after: u64,
     /// How many lines at most.
@@ -27,7 +27,7 @@ pub(crate) struct Asked {
     pub(crate) what: Option<String>,
 }
 
-impl Asked {
+impl AuditQuery {
     fn wants(&self, item: &AuditItem) -> bool {
         let principal = self.principal.as_deref().is_none_or(|principal| {
             let by = item.by.as_ref();
@@ -73,7 +73,7 @@ impl Index {
         &self,
         authority: &Authority,
         tenant: Option<&TenantId>,
-        asked: &Asked,
+        asked: &AuditQuery,
     ) -> Result<AuditPage, ReadFailed> {
         let Lines { at, more, head } = self.lines(authority, tenant, asked.after).await?;
         let mut page = AuditPage {

@@ -7,4 +7,4 @@ mod buffer;
 mod index;
 
 pub(crate) use buffer::{AuditBuffer, Note};
-pub(crate) use index::{Asked, Index};
+pub(crate) use index::{AuditQuery, Index};

@@ -249,7 +249,7 @@ async fn private_keys_are_in_the_ledger_and_in_nothing_that_is_shown() {
 #[tokio::test]
 async fn a_running_ledger_is_trimmed_and_its_past_is_still_read() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || start(crate::place::open_dir(dir.path(), &"test".parse().unwrap()).unwrap());
+    let open = || start(crate::storage::open_dir(dir.path(), &"test".parse().unwrap()).unwrap());
     let (authority, name) = (open(), |n| format!("t{n}"));
     for hundred in 0..=crate::limits::SNAPSHOT_ENTRIES / 100 {
         let mut writes = tokio::task::JoinSet::new();
@@ -421,7 +421,7 @@ impl BreakingLedger {
         panic!("a defect, as this test wants it")
     }
 
-    fn standing_(&self) -> Standing {
+    fn standing_(&self) -> LedgerStatus {
         self.inner.standing()
     }
 }
@@ -434,9 +434,9 @@ impl FailingLedger {
         self.inner.append(at, records)
     }
 
-    fn standing_(&self) -> Standing {
+    fn standing_(&self) -> LedgerStatus {
         let left = *self.allowed.lock().unwrap();
-        Standing::alone("failing", (left == 0).then(|| "EIO".into()))
+        LedgerStatus::alone("failing", (left == 0).then(|| "EIO".into()))
     }
 }
 
@@ -450,7 +450,7 @@ impl FullLedger {
         self.inner.append(at, records)
     }
 
-    fn standing_(&self) -> Standing {
+    fn standing_(&self) -> LedgerStatus {
         self.inner.standing()
     }
 }
@@ -463,7 +463,7 @@ impl RacingLedger {
         self.inner.append(at, records)
     }
 
-    fn standing_(&self) -> Standing {
+    fn standing_(&self) -> LedgerStatus {
         self.inner.standing()
     }
 }
@@ -477,7 +477,7 @@ impl ForgetfulLedger {
         }
     }
 
-    fn standing_(&self) -> Standing {
+    fn standing_(&self) -> LedgerStatus {
         self.inner.standing()
     }
 }
@@ -513,7 +513,7 @@ macro_rules! delegate {
                 self.inner.snapshot()
             }
 
-            fn standing(&self) -> Standing {
+            fn standing(&self) -> LedgerStatus {
                 self.standing_()
             }
 

@@ -14,7 +14,7 @@ use super::body::name;
 use super::caller::Ticket;
 use super::error::Refusal;
 use crate::app::App;
-use crate::audit::Asked;
+use crate::audit::AuditQuery;
 use crate::limits::AUDIT_ITEMS;
 
 /// What was done in a tenant, in order, each line chained to the one before. `next_after` says where to go on; with
@@ -90,7 +90,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Lines {
 }
 
 impl Lines {
-    fn read(&self) -> Result<Asked, Refusal> {
+    fn read(&self) -> Result<AuditQuery, Refusal> {
         if self.malformed {
             return Err(Refusal::invalid("the query cannot be read"));
         }
@@ -105,7 +105,7 @@ impl Lines {
             text.parse()
                 .map_err(|_| Refusal::invalid("`after` must be the number of a line"))
         })?;
-        Ok(Asked {
+        Ok(AuditQuery {
             after,
             limit,
             principal: self.principal.clone(),

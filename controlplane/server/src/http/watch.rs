@@ -30,7 +30,7 @@ pub(super) async fn bootstrap(State(app): State<App>, request: Request, next: Ne
 async fn around(app: &App, listener: &'static str, request: Request, next: Next) -> Response {
     let under_way = app.stats.begin();
     let current = Current::of(&request);
-    let asked = Asked {
+    let asked = RequestLine {
         listener,
         method: request.method().clone(),
         path: request.uri().path().to_owned(),
@@ -62,14 +62,14 @@ fn in_one_form(response: Response) -> Response {
 }
 
 /// What was asked. The query is left out: it says nothing of who was refused.
-struct Asked {
+struct RequestLine {
     listener: &'static str,
     method: Method,
     path: String,
 }
 
 /// Notes a refusal for want of rights or of a credential.
-fn note(app: &App, asked: &Asked, response: &Response) {
+fn note(app: &App, asked: &RequestLine, response: &Response) {
     let status = response.status();
     if status != StatusCode::UNAUTHORIZED && status != StatusCode::FORBIDDEN {
         return;
@@ -100,7 +100,7 @@ fn code(response: &Response) -> &'static str {
 }
 
 /// Tells the log of what was not answered as asked.
-fn tell(asked: &Asked, current: &Current, response: &Response) {
+fn tell(asked: &RequestLine, current: &Current, response: &Response) {
     let status = response.status();
     let ours = status.is_server_error();
     if !ours && (!status.is_client_error() || !may_log()) {

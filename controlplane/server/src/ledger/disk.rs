@@ -20,7 +20,7 @@ use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
 use tokio::sync::watch;
 
 use super::archive::Archive;
-use super::{AppendRefused, ConfirmFailed, Ledger, NotWhole, ReadFailed, Standing, whole};
+use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, NotWhole, ReadFailed, whole};
 
 /// The directory of the log.
 const LEDGER: &str = "ledger";
@@ -199,13 +199,13 @@ impl Ledger for DiskLedger {
             .map_err(ReadFailed::from_error)
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> LedgerStatus {
         // A long flush is no trouble, and nobody waits for it here.
         let failed = match self.writing.try_lock() {
             Ok(writing) => writing.failed.clone(),
             Err(_) => None,
         };
-        Standing::alone("disk", failed)
+        LedgerStatus::alone("disk", failed)
     }
 
     fn close(self: Box<Self>) {

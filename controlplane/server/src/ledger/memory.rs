@@ -6,7 +6,7 @@ use bytes::Bytes;
 use felix_meta::Revision;
 use tokio::sync::watch;
 
-use super::{AppendRefused, ConfirmFailed, Ledger, ReadFailed, Standing};
+use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
 
 /// Records in a vector. Clones write and read the same ones, as instances over one store do.
 #[derive(Clone, Debug)]
@@ -87,8 +87,8 @@ impl Ledger for MemoryLedger {
         Ok(self.kept().snapshot.clone())
     }
 
-    fn standing(&self) -> Standing {
-        Standing::alone("memory", None)
+    fn standing(&self) -> LedgerStatus {
+        LedgerStatus::alone("memory", None)
     }
 
     fn close(self: Box<Self>) {}

@@ -96,7 +96,7 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     }
 
     /// How it stands now. Cheap and without waiting: asked by every probe.
-    fn standing(&self) -> Standing;
+    fn standing(&self) -> LedgerStatus;
 
     /// What else an operator may watch. Cheap and without waiting.
     fn measures(&self) -> Vec<Measure> {
@@ -107,9 +107,13 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     fn close(self: Box<Self>);
 }
 
-/// How a ledger stands.
+/// The former name of [`LedgerStatus`].
+#[deprecated]
+pub type Standing = LedgerStatus;
+
+/// Whether a ledger is ready, and who leads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct LedgerStatus {
     /// `memory`, `disk`, `postgres` or `raft`.
     pub kind: &'static str,
     /// Who this process is among those that keep the ledger; empty where they have no names.
@@ -125,7 +129,7 @@ pub struct Standing {
     pub why_not: Option<String>,
 }
 
-impl Standing {
+impl LedgerStatus {
     /// A ledger that one process keeps for itself, and that works unless `why_not` says otherwise.
     #[must_use]
     pub fn alone(kind: &'static str, why_not: Option<String>) -> Self {

@@ -11,7 +11,7 @@ use super::*;
 
 #[test]
 fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
-    let place = Place::new();
+    let place = Scratch::new();
     let records = write_some(&place.config("old"));
     let file = place.file("backup");
     let done = backup(&place.config("old"), &file).unwrap();
@@ -23,7 +23,7 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
     // Again is no harm, and goes on where an attempt ended.
     assert_eq!(restore(&place.config("new"), &file).unwrap(), done);
     let half = place.config("half");
-    let ledger = place::open(&half, StorageBackend::Disk).unwrap();
+    let ledger = storage::open(&half, StorageBackend::Disk).unwrap();
     ledger.append(Revision(0), &records[..2]).unwrap();
     ledger.close();
     restore(&half, &file).unwrap();
@@ -32,7 +32,7 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
 
 #[test]
 fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
-    let place = Place::new();
+    let place = Scratch::new();
     let broker = serde_json::json!({
         "node_id": "b", "client_addr": "b:1", "advertise_addr": "b:2", "disk_id": "d", "fingerprint": "0".repeat(64),
     });
@@ -48,7 +48,7 @@ fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
 
 #[test]
 fn a_ledger_that_holds_anything_else_takes_nothing() {
-    let place = Place::new();
+    let place = Scratch::new();
     write_some(&place.config("old"));
     let file = place.file("backup");
     backup(&place.config("old"), &file).unwrap();
@@ -74,7 +74,7 @@ fn a_ledger_that_holds_anything_else_takes_nothing() {
 
 #[test]
 fn a_backup_of_another_cluster_is_refused() {
-    let place = Place::new();
+    let place = Scratch::new();
     write_some(&place.config("old"));
     let file = place.file("backup");
     backup(&place.config("old"), &file).unwrap();
@@ -90,7 +90,7 @@ fn a_backup_of_another_cluster_is_refused() {
 
 #[test]
 fn a_backup_that_was_cut_off_or_changed_anywhere_restores_nothing() {
-    let place = Place::new();
+    let place = Scratch::new();
     write_some(&place.config("old"));
     let file = place.file("backup");
     backup(&place.config("old"), &file).unwrap();
@@ -115,7 +115,7 @@ fn a_backup_that_was_cut_off_or_changed_anywhere_restores_nothing() {
 
 #[test]
 fn a_backup_replaces_no_file_and_leaves_none_when_it_fails() {
-    let place = Place::new();
+    let place = Scratch::new();
     write_some(&place.config("old"));
     let file = place.file("backup");
     std::fs::write(&file, "precious").unwrap();
@@ -126,7 +126,7 @@ fn a_backup_replaces_no_file_and_leaves_none_when_it_fails() {
 
 #[test]
 fn moving_to_where_it_is_already_is_refused() {
-    let place = Place::new();
+    let place = Scratch::new();
     let refused = migrate(
         &place.config("old"),
         StorageBackend::Disk,
@@ -137,7 +137,7 @@ fn moving_to_where_it_is_already_is_refused() {
 
 #[tokio::test]
 async fn a_copy_of_a_running_ledger_is_a_data_directory_that_opens() {
-    let place = Place::new();
+    let place = Scratch::new();
     let config = place.config("old");
     let records = write_some(&config);
     let authority = start(&config);
@@ -158,9 +158,9 @@ async fn a_copy_of_a_running_ledger_is_a_data_directory_that_opens() {
     assert!(matches!(again, Err(TransferFailed::NotEmpty { .. })));
 }
 
-struct Place(TempDir);
+struct Scratch(TempDir);
 
-impl Place {
+impl Scratch {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -204,7 +204,7 @@ fn write_some(config: &Config) -> Vec<Bytes> {
 }
 
 fn start(config: &Config) -> Authority {
-    Authority::start(place::open(config, config.backend()).unwrap()).unwrap()
+    Authority::start(storage::open(config, config.backend()).unwrap()).unwrap()
 }
 
 fn submit(authority: &Authority, tenant: &str) {
@@ -223,7 +223,7 @@ fn record(name: &str) -> TenantRecord {
 }
 
 fn read(config: &Config) -> Vec<Bytes> {
-    let ledger = place::open(config, config.backend()).unwrap();
+    let ledger = storage::open(config, config.backend()).unwrap();
     let mut records = Vec::new();
     let newest = ledger.revision();
     for_all(&*ledger, newest, |record| {

@@ -8,7 +8,7 @@ use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, Raw
 use futures_util::future::{join_all, select_all};
 
 use super::Got;
-use super::request::{Place, Request, Wanted};
+use super::request::{Request, TopicPartition, Wanted};
 use crate::api::{Ctx, too_long};
 use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
 use crate::routes::Target;
@@ -164,7 +164,7 @@ fn streams(found: &[(&Wanted, &Topic)]) -> Result<List<FetchStream>, Box<dyn std
     Ok(List::build(built?)?)
 }
 
-fn got(place: &Place, shard: &FetchedShard, records: Pieces) -> Got {
+fn got(place: &TopicPartition, shard: &FetchedShard, records: Pieces) -> Got {
     let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
     if shard.error != NONE {
         return Got::empty(place.clone(), shard.error, -1);

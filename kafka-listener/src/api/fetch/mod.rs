@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use felix_client::raw::Pieces;
 
-use self::request::{Place, Request, TopicKey, Wanted};
+use self::request::{Request, TopicKey, TopicPartition, Wanted};
 pub(crate) use self::sessions::FetchSessions;
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length, utf8};
 use crate::conn::Work;
@@ -33,7 +33,7 @@ const DIVERGING_TAG: u32 = 0;
 /// What was got of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Got {
-    place: Place,
+    place: TopicPartition,
     error: i16,
     high_watermark: i64,
     stable: i64,
@@ -44,7 +44,7 @@ struct Got {
 }
 
 impl Got {
-    fn empty(place: Place, error: i16, high_watermark: i64) -> Self {
+    fn empty(place: TopicPartition, error: i16, high_watermark: i64) -> Self {
         Self {
             place,
             error,
@@ -147,7 +147,7 @@ fn look(ctx: &Ctx, topics: &Topics, wanted: &Wanted) -> Result<Arc<Topic>, i16> 
 }
 
 /// The topic of a partition that exists.
-fn find(ctx: &Ctx, topics: &Topics, place: &Place) -> Result<Arc<Topic>, i16> {
+fn find(ctx: &Ctx, topics: &Topics, place: &TopicPartition) -> Result<Arc<Topic>, i16> {
     let topic = match &place.topic {
         TopicKey::Name(name) => metadata::named(ctx, topics, utf8(name))?,
         TopicKey::Id(id) => topics
@@ -289,8 +289,8 @@ fn finish(mut parts: Vec<Bytes>) -> Answer {
 mod tests {
     use super::*;
 
-    fn place(name: &'static str, partition: i32) -> Place {
-        Place {
+    fn place(name: &'static str, partition: i32) -> TopicPartition {
+        TopicPartition {
             topic: TopicKey::Name(Bytes::from_static(name.as_bytes())),
             partition,
         }

@@ -17,7 +17,7 @@ pub(super) struct Request {
     pub(super) session_id: i32,
     pub(super) session_epoch: i32,
     pub(super) wanted: Vec<Wanted>,
-    pub(super) forgotten: Vec<Place>,
+    pub(super) forgotten: Vec<TopicPartition>,
 }
 
 /// How a topic is named.
@@ -29,7 +29,7 @@ pub(crate) enum TopicKey {
 
 /// One partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Place {
+pub(crate) struct TopicPartition {
     pub(crate) topic: TopicKey,
     pub(crate) partition: i32,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Place {
 /// What is wanted of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    pub(crate) place: Place,
+    pub(crate) place: TopicPartition,
     pub(crate) current_leader_epoch: i32,
     pub(crate) offset: i64,
     pub(crate) last_fetched_epoch: i32,
@@ -118,7 +118,7 @@ fn read_topic(
         let max_bytes = reader.i32()?;
         reader.skip_tags(flexible)?;
         wanted.push(Wanted {
-            place: Place {
+            place: TopicPartition {
                 topic: topic.clone(),
                 partition,
             },
@@ -135,12 +135,12 @@ fn read_forgotten(
     version: i16,
     flexible: bool,
     reader: &mut Reader,
-) -> Result<Vec<Place>, Malformed> {
+) -> Result<Vec<TopicPartition>, Malformed> {
     let mut forgotten = Vec::new();
     for _ in 0..reader.count(flexible, 3)? {
         let topic = read_key(version, flexible, reader)?;
         for _ in 0..reader.count(flexible, 4)? {
-            forgotten.push(Place {
+            forgotten.push(TopicPartition {
                 topic: topic.clone(),
                 partition: reader.i32()?,
             });

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 use super::Got;
-use super::request::{Place, Request, TopicKey, Wanted};
+use super::request::{Request, TopicKey, TopicPartition, Wanted};
 use crate::limits::{
     FETCH_SESSION_IDLE, FETCH_SESSION_PARTITIONS_MAX, FETCH_SESSIONS_MAX,
     FETCH_SESSIONS_PARTITIONS_MAX, FETCH_SESSIONS_PARTITIONS_PER_TENANT_MAX,
@@ -41,11 +41,11 @@ struct Session {
     next: i32,
     used: Instant,
     by_id: bool,
-    partitions: BTreeMap<Place, Held>,
+    partitions: BTreeMap<TopicPartition, CachedPartition>,
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct CachedPartition {
     wanted: Wanted,
     /// What was told last: high watermark and log start.
     told: Option<(i64, i64)>,
@@ -116,7 +116,7 @@ impl FetchSessions {
         };
         let by_id = wanted.iter().any(|one| is_id(&one.place.topic));
         let partitions = wanted.iter().map(|one| {
-            let held = Held {
+            let held = CachedPartition {
                 wanted: one.clone(),
                 told: None,
                 turn: 0,
@@ -175,7 +175,7 @@ impl FetchSessions {
                 Entry::Vacant(free)
                     if has_room && count < FETCH_SESSION_PARTITIONS_MAX && is_there(&wanted) =>
                 {
-                    free.insert(Held {
+                    free.insert(CachedPartition {
                         wanted,
                         told: None,
                         turn: 0,
@@ -185,7 +185,7 @@ impl FetchSessions {
                 Entry::Vacant(_) => return Err(FETCH_SESSION_ID_NOT_FOUND),
             }
         }
-        let mut held: Vec<&Held> = session.partitions.values().collect();
+        let mut held: Vec<&CachedPartition> = session.partitions.values().collect();
         held.sort_by_key(|held| held.turn);
         Ok(Plan {
             session_id: request.session_id,
@@ -288,7 +288,7 @@ mod tests {
 
     fn wanted(partition: i32, offset: i64) -> Wanted {
         Wanted {
-            place: Place {
+            place: TopicPartition {
                 topic: TopicKey::Name("t".into()),
                 partition,
             },

@@ -12,7 +12,7 @@ use felix_client::raw::{
 use kafka_protocol::messages::consumer_group_describe_response::{
     Assignment as Shown, DescribedGroup, Member, TopicPartitions as ShownPartitions,
 };
-use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions as Held;
+use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions as OwnedPartitions;
 use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
@@ -142,7 +142,7 @@ fn place(ctx: &Ctx, topics: &Topics, name: &str) -> Option<StreamName> {
     })
 }
 
-fn holds(topics: &Topics, held: &[Held]) -> Result<List<ConsumerTopic>, Wrong> {
+fn holds(topics: &Topics, held: &[OwnedPartitions]) -> Result<List<ConsumerTopic>, Wrong> {
     let too_long = |_| (INVALID_REQUEST, "the request is too long");
     let mut all = Vec::with_capacity(held.len());
     for held in held {

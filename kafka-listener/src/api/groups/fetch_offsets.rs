@@ -26,7 +26,7 @@ const SEVERAL_FROM: i16 = 8;
 
 /// The partitions of one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Asked {
+struct RequestTopic {
     topic: TopicName,
     partitions: Vec<i32>,
 }
@@ -44,7 +44,7 @@ struct Question {
     epoch: i64,
     stable: bool,
     /// Absent for all that the group has.
-    topics: Option<Vec<Asked>>,
+    topics: Option<Vec<RequestTopic>>,
 }
 
 pub(in super::super) async fn answer(
@@ -70,7 +70,7 @@ pub(in super::super) async fn answer(
         return OffsetFetchResponse::default().with_groups(gather(work).await);
     }
     let topics = request.topics.map(|topics| {
-        let topics = topics.into_iter().map(|topic| Asked {
+        let topics = topics.into_iter().map(|topic| RequestTopic {
             topic: topic.name,
             partitions: topic.partition_indexes,
         });
@@ -106,7 +106,7 @@ async fn of_group(
     group: OffsetFetchRequestGroup,
 ) -> OffsetFetchResponseGroup {
     let topics = group.topics.map(|topics| {
-        let topics = topics.into_iter().map(|topic| Asked {
+        let topics = topics.into_iter().map(|topic| RequestTopic {
             topic: topic.name,
             partitions: topic.partition_indexes,
         });
@@ -126,7 +126,7 @@ async fn of_group(
     }
 }
 
-async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<Asked>)> {
+async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<RequestTopic>)> {
     let names = question.topics.iter().flatten();
     let topics = ctx
         .topics_with(names.map(|asked| asked.topic.as_str()))
@@ -178,9 +178,9 @@ async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [Found]) {
 }
 
 /// Each topic once, and of it each partition once: with a position come up to four kilobytes.
-fn distinct(asked: Vec<Asked>) -> Vec<Asked> {
+fn distinct(asked: Vec<RequestTopic>) -> Vec<RequestTopic> {
     let mut places: HashMap<TopicName, usize> = HashMap::with_capacity(asked.len());
-    let mut all: Vec<Asked> = Vec::with_capacity(asked.len());
+    let mut all: Vec<RequestTopic> = Vec::with_capacity(asked.len());
     for asked in asked {
         match places.entry(asked.topic.clone()) {
             Entry::Vacant(place) => {
@@ -200,7 +200,7 @@ fn distinct(asked: Vec<Asked>) -> Vec<Asked> {
 }
 
 /// The topics that exist and may be seen; there are no positions in others.
-fn known(ctx: &Ctx, topics: &Topics, asked: &[Asked]) -> Result<List<ShardsOf>, i16> {
+fn known(ctx: &Ctx, topics: &Topics, asked: &[RequestTopic]) -> Result<List<ShardsOf>, i16> {
     let known = asked.iter().filter_map(|asked| {
         let topic = metadata::named(ctx, topics, asked.topic.as_str()).ok()?;
         let shards = asked.partitions.iter();
@@ -231,7 +231,7 @@ fn none(partition: i32, error: i16) -> CommittedShard {
     }
 }
 
-fn failed(asked: Asked, error: i16) -> Found {
+fn failed(asked: RequestTopic, error: i16) -> Found {
     let partitions = asked.partitions.iter();
     Found {
         partitions: partitions.map(|one| (*one, none(*one, error))).collect(),
@@ -240,14 +240,14 @@ fn failed(asked: Asked, error: i16) -> Found {
 }
 
 /// What was committed in each partition that was asked for.
-fn pick(topics: &Topics, asked: Vec<Asked>, committed: &KafkaCommitted) -> Vec<Found> {
+fn pick(topics: &Topics, asked: Vec<RequestTopic>, committed: &KafkaCommitted) -> Vec<Found> {
     let by_topic = committed.streams.iter().filter_map(|stream| {
         let topic = topics.of_stream(stream.namespace.as_str(), stream.stream.as_str())?;
         let shards = stream.shards.iter().map(|shard| (shard.shard, shard));
         Some((topic.id, shards.collect()))
     });
     let by_topic: HashMap<TopicId, HashMap<u32, CommittedShard>> = by_topic.collect();
-    let pick = |asked: Asked| {
+    let pick = |asked: RequestTopic| {
         let topic = topics.named(asked.topic.as_str());
         let of_topic = topic.and_then(|topic| by_topic.get(&topic.id));
         let partitions = asked.partitions.iter().map(|partition| {
@@ -316,8 +316,8 @@ fn new_form(found: Found) -> OffsetFetchResponseTopics {
 mod tests {
     use super::*;
 
-    fn asked(topic: &str, partitions: &[i32]) -> Asked {
-        Asked {
+    fn asked(topic: &str, partitions: &[i32]) -> RequestTopic {
+        RequestTopic {
             topic: TopicName(text(topic)),
             partitions: partitions.to_vec(),
         }

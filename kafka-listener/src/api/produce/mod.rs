@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::gaps::Gaps;
 use self::gaps::PartitionId;
-use self::request::{Asked, Partition, Request, TopicKey};
+use self::request::{Partition, Request, RequestTopic, TopicKey};
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length};
 use crate::api::settings::batch_bytes_max;
 use crate::conn::Work;
@@ -156,7 +156,7 @@ async fn topics(ctx: &Ctx, request: &Request) -> Arc<Topics> {
     ctx.topics_with(names).await
 }
 
-fn look(ctx: &Ctx, topics: &Topics, asked: &Asked) -> Result<Arc<Topic>, i16> {
+fn look(ctx: &Ctx, topics: &Topics, asked: &RequestTopic) -> Result<Arc<Topic>, i16> {
     match &asked.key {
         TopicKey::Name(name) => metadata::named(ctx, topics, super::utf8(name)),
         TopicKey::Id(id) => topics
@@ -431,7 +431,7 @@ mod tests {
             transactional: false,
             acks,
             timeout_ms: 1,
-            topics: vec![Asked {
+            topics: vec![RequestTopic {
                 key: TopicKey::Name("t".into()),
                 partitions: vec![Partition {
                     index: 3,

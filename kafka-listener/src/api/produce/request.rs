@@ -12,7 +12,7 @@ pub(super) struct Request {
     pub(super) transactional: bool,
     pub(super) acks: i16,
     pub(super) timeout_ms: i32,
-    pub(super) topics: Vec<Asked>,
+    pub(super) topics: Vec<RequestTopic>,
 }
 
 /// How a topic is named.
@@ -24,7 +24,7 @@ pub(super) enum TopicKey {
 
 /// The partitions of one topic.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct RequestTopic {
     pub(super) key: TopicKey,
     pub(super) partitions: Vec<Partition>,
 }
@@ -64,7 +64,7 @@ impl Request {
                 partitions.push(Partition { index, records });
             }
             reader.skip_tags(flexible)?;
-            topics.push(Asked { key, partitions });
+            topics.push(RequestTopic { key, partitions });
         }
         reader.skip_tags(flexible)?;
         Ok(Self {

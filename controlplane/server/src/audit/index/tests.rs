@@ -44,7 +44,11 @@ fn record() -> AuditRecord {
 }
 
 /// Every line of a chain that is asked for, page by page, and the end that the last page says.
-async fn all(authority: &Authority, tenant: &str, asked: Asked) -> (Vec<AuditItem>, ChainHead) {
+async fn all(
+    authority: &Authority,
+    tenant: &str,
+    asked: AuditQuery,
+) -> (Vec<AuditItem>, ChainHead) {
     let (index, tenant) = (Index::default(), tenant.parse().unwrap());
     let (mut asked, mut items) = (asked, Vec::new());
     loop {
@@ -65,9 +69,9 @@ async fn all(authority: &Authority, tenant: &str, asked: Asked) -> (Vec<AuditIte
 async fn pages_of_any_size_hold_every_line_once_and_end_at_the_head() {
     let authority = apart(7, 3).await;
     for limit in 1..10 {
-        let asked = Asked {
+        let asked = AuditQuery {
             limit,
-            ..Asked::default()
+            ..AuditQuery::default()
         };
         let (items, head) = all(&authority, "few", asked).await;
         // The line of the tenant's making is the first.
@@ -81,10 +85,10 @@ async fn lines_that_are_far_apart_are_read_without_what_is_between_them() {
     let gap = AUDIT_GAP_READ as usize + 1;
     let authority = apart(20, gap).await;
     let (index, tenant) = (Index::default(), "few".parse().unwrap());
-    let asked = Asked {
+    let asked = AuditQuery {
         limit: 1000,
         what: Some("nothing of this kind".into()),
-        ..Asked::default()
+        ..AuditQuery::default()
     };
     let lines = index.lines(&authority, Some(&tenant), 0).await.unwrap();
     let mut read = 0;
@@ -115,9 +119,9 @@ async fn a_head_is_that_of_the_lines_it_comes_with_while_others_write() {
     });
     let (index, tenant) = (Index::default(), "few".parse().unwrap());
     for _ in 0..200 {
-        let asked = Asked {
+        let asked = AuditQuery {
             limit: usize::MAX,
-            ..Asked::default()
+            ..AuditQuery::default()
         };
         let page = index.page(&authority, Some(&tenant), &asked).await.unwrap();
         if page.next_after.is_none() {
@@ -131,10 +135,10 @@ async fn a_head_is_that_of_the_lines_it_comes_with_while_others_write() {
 async fn the_newest_lines_are_found_without_reading_the_whole_ledger() {
     let authority = apart(10, 100).await;
     let (index, end) = (Index::default(), authority.catalogue().cluster_chain().seq);
-    let asked = Asked {
+    let asked = AuditQuery {
         after: end - 100,
         limit: 100,
-        ..Asked::default()
+        ..AuditQuery::default()
     };
     let page = index.page(&authority, None, &asked).await.unwrap();
     assert!(page.items.iter().map(|item| item.seq).eq(end - 99..=end));

@@ -20,8 +20,8 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
-    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, Measure, ReadFailed,
-    Standing,
+    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
+    ReadFailed,
 };
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_RECORDS_KEPT,
@@ -417,11 +417,11 @@ impl Ledger for PostgresLedger {
             .ok()
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> LedgerStatus {
         let why_not = self.core.why_not();
-        Standing {
+        LedgerStatus {
             leads: false,
-            ..Standing::alone("postgres", why_not)
+            ..LedgerStatus::alone("postgres", why_not)
         }
     }
 

@@ -369,7 +369,7 @@ fn cluster() -> ClusterId {
 }
 
 /// Waits until the ledger says so, looking again and again.
-fn until(ledger: &PostgresLedger, says: impl Fn(&Standing) -> bool) {
+fn until(ledger: &PostgresLedger, says: impl Fn(&LedgerStatus) -> bool) {
     wait::<()>(async {
         while !says(&ledger.standing()) {
             tokio::time::sleep(Duration::from_millis(20)).await;

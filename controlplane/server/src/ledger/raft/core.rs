@@ -16,7 +16,7 @@ use super::log_failed::LogFailed;
 use super::log_store::LogStore;
 use super::machine::{InstallFailed, Machine};
 use super::network::{Caller, Network};
-use super::place::{Draw, Identity, Place, PlaceRefused};
+use super::raft_dir::{Draw, Identity, RaftDir, RaftDirRefused};
 use super::records::{Reach, RecordLog, RecordsFailed};
 use super::snapshot::Incoming;
 use super::stats::Counts;
@@ -118,7 +118,7 @@ impl Layout {
 pub enum MemberFailed {
     /// Its directory is not used.
     #[error(transparent)]
-    Place(#[from] PlaceRefused),
+    RaftDir(#[from] RaftDirRefused),
     /// Its raft log is not used.
     #[error(transparent)]
     Log(#[from] LogFailed),
@@ -150,7 +150,7 @@ pub struct Core {
     pub(crate) log: LogStore,
     pub(crate) records: Arc<RecordLog>,
     pub(crate) caller: Caller,
-    pub(crate) place: Place,
+    pub(crate) raft_dir: RaftDir,
     /// The snapshot that is coming in. Held while one is installed.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<Incoming>>>,
     pub(crate) counts: Counts,
@@ -184,14 +184,14 @@ impl Core {
         options: MemberOptions,
         transport: Option<Arc<dyn Transport>>,
     ) -> Result<Arc<Self>, MemberFailed> {
-        let place = Place::new(disk, data_dir);
+        let raft_dir = RaftDir::new(disk, data_dir);
         let layout = options.layout.options();
-        let identity = match place.identity(&options.cluster, options.member)? {
+        let identity = match raft_dir.identity(&options.cluster, options.member)? {
             Some(identity) => identity,
-            None => create(&place, layout, &options)?,
+            None => create(&raft_dir, layout, &options)?,
         };
-        let log = LogStore::open(place.clone(), layout, identity.storage, options.member)?;
-        let records = Arc::new(RecordLog::open(place.clone(), layout)?);
+        let log = LogStore::open(raft_dir.clone(), layout, identity.storage, options.member)?;
+        let records = Arc::new(RecordLog::open(raft_dir.clone(), layout)?);
         let machine = Machine::open(Arc::clone(&records))?;
         log.agree_with(records.reach().applied)?;
         let transport = transport.unwrap_or_else(|| Arc::new(Alone));
@@ -211,7 +211,7 @@ impl Core {
             log,
             records,
             caller,
-            place,
+            raft_dir,
             incoming: Arc::default(),
             counts: Counts::default(),
             heartbeats: Mutex::default(),
@@ -403,13 +403,13 @@ const LAG_MAX: u64 = 1000;
 
 /// Makes an empty directory this member's, on a disk of a new name.
 fn create(
-    place: &Place,
+    raft_dir: &RaftDir,
     layout: LogOptions,
     options: &MemberOptions,
 ) -> Result<Identity, MemberFailed> {
     let storage = StorageId((options.draw)());
-    LogStore::create(place, layout, storage)?;
-    let identity = place.claim(&options.cluster, options.member, storage)?;
+    LogStore::create(raft_dir, layout, storage)?;
+    let identity = raft_dir.claim(&options.cluster, options.member, storage)?;
     tracing::info!(member = options.member, %storage, "a new raft ledger");
     Ok(identity)
 }

@@ -17,8 +17,8 @@ use super::core::{Core, MemberFailed, MemberOptions};
 use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRefused};
 use super::transport::Transport;
 use crate::ledger::{
-    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, Measure, ReadFailed,
-    Standing,
+    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
+    ReadFailed,
 };
 
 /// Threads of a member's runtime: its log, its records and its calls each may wait for something else.
@@ -302,9 +302,9 @@ impl Ledger for RaftLedger {
         self.wait(self.core.pool_disks(reports))
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> LedgerStatus {
         let why_not = self.core.why_not();
-        Standing {
+        LedgerStatus {
             kind: "raft",
             member: self.core.member().to_string(),
             leader: self.core.leader().map(|leader| leader.to_string()),

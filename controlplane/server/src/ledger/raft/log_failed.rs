@@ -4,7 +4,7 @@ use felix_journal::{AppendFailed, OpenRefused, ReadRefused, SyncFailed, Truncate
 use felix_model::batch::BuildRefused;
 use openraft::{AnyError, ErrorSubject, ErrorVerb, StorageIOError};
 
-use super::place::PlaceRefused;
+use super::raft_dir::RaftDirRefused;
 use super::types::StorageError;
 
 /// Why the log failed.
@@ -27,7 +27,7 @@ pub enum LogFailed {
     Truncate(#[from] TruncateRefused),
     /// A file beside it failed.
     #[error(transparent)]
-    Place(#[from] PlaceRefused),
+    RaftDir(#[from] RaftDirRefused),
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] felix_journal::DiskError),

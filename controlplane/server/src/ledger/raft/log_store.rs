@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, Malformed};
 use super::log_failed::LogFailed;
-use super::place::{Place, PlaceRefused};
+use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::room::when_there_is_room;
 use super::types::{Entry, LogId, StorageError, StorageId, Types, Vote};
 use crate::ledger::{NotWhole, whole};
@@ -53,12 +53,12 @@ struct LogFile {
 /// The raft log. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
-    held: Arc<Mutex<Held>>,
+    held: Arc<Mutex<StoreState>>,
 }
 
 #[derive(Debug)]
-struct Held {
-    place: Place,
+struct StoreState {
+    raft_dir: RaftDir,
     options: LogOptions,
     log: Log,
     reader: LogReader,
@@ -70,29 +70,29 @@ struct Held {
 impl LogStore {
     /// Creates an empty log; what an interrupted creation left behind goes.
     pub(crate) fn create(
-        place: &Place,
+        raft_dir: &RaftDir,
         options: LogOptions,
         storage: StorageId,
     ) -> Result<(), LogFailed> {
-        durable::create_dirs(&*place.disk, &place.root)?;
+        durable::create_dirs(&*raft_dir.disk, &raft_dir.root)?;
         let file = LogFile {
             storage,
             directory: 0,
             base: 0,
             purged: None,
         };
-        remove_directories(place, None)?;
-        place.remove(LOST)?;
-        let (log, _) = Log::open(Arc::clone(&place.disk), &directory(place, 0), options)?;
+        remove_directories(raft_dir, None)?;
+        raft_dir.remove(LOST)?;
+        let (log, _) = Log::open(Arc::clone(&raft_dir.disk), &directory(raft_dir, 0), options)?;
         log.close()?;
-        place.write(
+        raft_dir.write(
             VOTE,
             &VoteFile {
                 storage,
                 vote: None,
             },
         )?;
-        Ok(place.write(LOG, &file)?)
+        Ok(raft_dir.write(LOG, &file)?)
     }
 
     /// Opens the log of a disk.
@@ -100,29 +100,29 @@ impl LogStore {
     /// # Errors
     /// [`LogFailed`]; `Partial` when something of it is missing.
     pub(crate) fn open(
-        place: Place,
+        raft_dir: RaftDir,
         options: LogOptions,
         storage: StorageId,
         member: u64,
     ) -> Result<Self, LogFailed> {
-        let partial = |file| PlaceRefused::Partial {
-            dir: place.root.clone(),
+        let partial = |file| RaftDirRefused::Partial {
+            dir: raft_dir.root.clone(),
             file,
         };
-        let vote: VoteFile = place.read(VOTE)?.ok_or_else(|| partial(VOTE))?;
-        let file: LogFile = place.read(LOG)?.ok_or_else(|| partial(LOG))?;
+        let vote: VoteFile = raft_dir.read(VOTE)?.ok_or_else(|| partial(VOTE))?;
+        let file: LogFile = raft_dir.read(LOG)?.ok_or_else(|| partial(LOG))?;
         if vote.storage != storage {
             return Err(partial(VOTE).into());
         }
         if file.storage != storage {
             return Err(partial(LOG).into());
         }
-        remove_directories(&place, Some(file.directory))?;
-        let dir = directory(&place, file.directory);
-        if place.disk.list(&dir).is_err() {
+        remove_directories(&raft_dir, Some(file.directory))?;
+        let dir = directory(&raft_dir, file.directory);
+        if raft_dir.disk.list(&dir).is_err() {
             return Err(partial(LOG).into());
         }
-        let opened = whole::open(&place.disk, &dir, options, &place.file(LOST));
+        let opened = whole::open(&raft_dir.disk, &dir, options, &raft_dir.file(LOST));
         let (log, recovered) = opened.map_err(|why| match why {
             NotWhole::Lost { bytes, .. } => LogFailed::Lost { bytes },
             NotWhole::Open(refused) => LogFailed::Open(refused),
@@ -132,12 +132,12 @@ impl LogStore {
             let bytes = recovered.truncated_bytes;
             tracing::warn!(bytes, "cut a torn tail off the raft log");
         }
-        let mut held = Held {
+        let mut held = StoreState {
             reader: log.reader(),
             log,
             last: file.purged,
             vote: vote.vote.map(|vote| without_leadership(vote, member)),
-            place,
+            raft_dir,
             options,
             file,
         };
@@ -150,7 +150,7 @@ impl LogStore {
         })
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
+    fn held(&self) -> MutexGuard<'_, StoreState> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -187,7 +187,7 @@ impl LogStore {
     }
 }
 
-impl Held {
+impl StoreState {
     /// Index of the first entry that is readable.
     fn first(&self) -> u64 {
         self.file.purged.map_or(0, |purged| purged.index + 1)
@@ -280,7 +280,7 @@ impl Held {
             purged: Some(upto),
             ..self.file.clone()
         };
-        self.place.write(LOG, &file)?;
+        self.raft_dir.write(LOG, &file)?;
         self.file = file;
 
         let end = Offset(upto.index + 1 - self.file.base);
@@ -299,15 +299,17 @@ impl Held {
             purged: Some(purged),
             ..self.file.clone()
         };
-        let dir = directory(&self.place, file.directory);
-        durable::remove_log(&*self.place.disk, &dir)?;
-        let (log, _) = Log::open(Arc::clone(&self.place.disk), &dir, self.options)?;
-        self.place.write(LOG, &file)?;
+        let dir = directory(&self.raft_dir, file.directory);
+        durable::remove_log(&*self.raft_dir.disk, &dir)?;
+        let (log, _) = Log::open(Arc::clone(&self.raft_dir.disk), &dir, self.options)?;
+        self.raft_dir.write(LOG, &file)?;
         self.reader = log.reader();
         self.log = log;
         self.last = Some(purged);
         let old = std::mem::replace(&mut self.file, file).directory;
-        if let Err(error) = durable::remove_log(&*self.place.disk, &directory(&self.place, old)) {
+        if let Err(error) =
+            durable::remove_log(&*self.raft_dir.disk, &directory(&self.raft_dir, old))
+        {
             tracing::warn!(%error, "an old raft log was not removed");
         }
         Ok(())
@@ -318,7 +320,7 @@ impl Held {
             storage: self.file.storage,
             vote: Some(vote),
         };
-        self.place.write(VOTE, &file)?;
+        self.raft_dir.write(VOTE, &file)?;
         self.vote = Some(vote);
         Ok(())
     }
@@ -334,15 +336,17 @@ fn without_leadership(vote: Vote, member: u64) -> Vote {
     }
 }
 
-fn directory(place: &Place, number: u64) -> PathBuf {
-    place.file(&format!("log-{number}"))
+fn directory(raft_dir: &RaftDir, number: u64) -> PathBuf {
+    raft_dir.file(&format!("log-{number}"))
 }
 
 /// Removes log directories but the one that counts.
-fn remove_directories(place: &Place, but: Option<u64>) -> Result<(), LogFailed> {
-    let entries = match place.disk.list(&place.root) {
+fn remove_directories(raft_dir: &RaftDir, but: Option<u64>) -> Result<(), LogFailed> {
+    let entries = match raft_dir.disk.list(&raft_dir.root) {
         Ok(entries) => entries,
-        Err(error) => return Err(felix_journal::DiskError::new("list", &place.root, &error).into()),
+        Err(error) => {
+            return Err(felix_journal::DiskError::new("list", &raft_dir.root, &error).into());
+        }
     };
     for entry in entries.into_iter().filter(|entry| entry.is_dir) {
         let name = entry.name.strip_suffix(".dropped").unwrap_or(&entry.name);
@@ -351,7 +355,7 @@ fn remove_directories(place: &Place, but: Option<u64>) -> Result<(), LogFailed> 
             .and_then(|number| number.parse().ok());
         let stale = number.is_some_and(|number: u64| Some(number) != but);
         if stale || (number.is_some() && name.len() != entry.name.len()) {
-            durable::remove_log(&*place.disk, &place.file(name))?;
+            durable::remove_log(&*raft_dir.disk, &raft_dir.file(name))?;
         }
     }
     Ok(())

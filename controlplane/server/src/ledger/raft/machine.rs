@@ -14,8 +14,8 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::place::{Place, PlaceRefused};
-use super::records::{Held, RecordLog, RecordsFailed};
+use super::raft_dir::{RaftDir, RaftDirRefused};
+use super::records::{RecordLog, RecordState, RecordsFailed};
 use super::room::when_there_is_room;
 use super::snapshot::{self, StageFailed, Staged};
 use super::types::{Answer, Entry, LogId, Member, StorageError, StoredMembership, Types};
@@ -48,7 +48,7 @@ pub enum InstallFailed {
     Records(#[from] RecordsFailed),
     /// A file beside them failed.
     #[error(transparent)]
-    Place(#[from] PlaceRefused),
+    RaftDir(#[from] RaftDirRefused),
     /// What was received is not whole.
     #[error(transparent)]
     Staged(#[from] StageFailed),
@@ -69,7 +69,7 @@ impl Machine {
     /// Over records that are open, after finishing a snapshot whose installation was interrupted.
     pub(crate) fn open(records: Arc<RecordLog>) -> Result<Self, InstallFailed> {
         let mut held = records.held();
-        let unfinished: Option<Installing> = held.place.read(INSTALLING)?;
+        let unfinished: Option<Installing> = held.raft_dir.read(INSTALLING)?;
         if let Some(Installing { meta, description }) = &unfinished {
             tracing::info!(
                 revision = description.revision,
@@ -77,7 +77,7 @@ impl Machine {
             );
             install(&mut held, meta, description)?;
         } else {
-            snapshot::clear(&held.place)?;
+            snapshot::clear(&held.raft_dir)?;
         }
         drop(held);
         records.tell();
@@ -122,12 +122,16 @@ impl Machine {
 }
 
 /// Installs a snapshot that is complete; does nothing over again when it was interrupted.
-fn install(held: &mut Held, meta: &Meta, description: &Description) -> Result<(), InstallFailed> {
-    let place = held.place.clone();
+fn install(
+    held: &mut RecordState,
+    meta: &Meta,
+    description: &Description,
+) -> Result<(), InstallFailed> {
+    let raft_dir = held.raft_dir.clone();
     if let Some(staged) = &description.staged
         && held.reach().revision < description.revision
     {
-        snapshot::take(&place, staged, held)?;
+        snapshot::take(&raft_dir, staged, held)?;
     }
     let found = held.reach().revision;
     if found < description.revision {
@@ -140,8 +144,8 @@ fn install(held: &mut Held, meta: &Meta, description: &Description) -> Result<()
         held.membership = meta.last_membership.clone();
     }
     held.write_down()?;
-    place.remove(INSTALLING)?;
-    snapshot::clear(&place)?;
+    raft_dir.remove(INSTALLING)?;
+    snapshot::clear(&raft_dir)?;
     Ok(())
 }
 
@@ -220,7 +224,7 @@ impl RaftStateMachine<Types> for Machine {
                         meta: meta.clone(),
                         description: description.clone(),
                     };
-                    held.place.write(INSTALLING, &installing)?;
+                    held.raft_dir.write(INSTALLING, &installing)?;
                     install(&mut held, meta, &description)?;
                     Ok(description.clone())
                 })
@@ -262,6 +266,6 @@ impl RaftSnapshotBuilder<Types> for Machine {
 }
 
 /// Where a received snapshot lies.
-pub(crate) fn staging_file(place: &Place) -> PathBuf {
-    place.file(snapshot::INCOMING)
+pub(crate) fn staging_file(raft_dir: &RaftDir) -> PathBuf {
+    raft_dir.file(snapshot::INCOMING)
 }

@@ -5,7 +5,7 @@
 //! runtime of its own: a member's log blocks while the disk does, and nothing else shall wait for that.
 //!
 //! Begin with `core.rs`, then `propose.rs` for the life of an append, `members.rs` for who belongs to it, and
-//! `place.rs` for what lies on the disk.
+//! `raft_dir.rs` for what lies on the disk.
 
 mod adopt;
 mod codec;
@@ -19,8 +19,8 @@ mod members;
 mod message;
 mod network;
 pub mod peers;
-mod place;
 mod propose;
+mod raft_dir;
 mod records;
 mod room;
 mod serve;
@@ -41,8 +41,12 @@ pub use log_failed::LogFailed;
 pub use machine::InstallFailed;
 pub use members::Listed;
 pub use message::{Change, Refused};
-pub use place::{Draw, Identity, PlaceRefused, RAFT, member_of};
+pub use raft_dir::{Draw, Identity, RAFT, RaftDirRefused, member_of};
 pub use records::{Reach, RecordLog, RecordsFailed};
 pub use snapshot::StageFailed;
 pub use transport::{Alone, CallFailed, Calling, Peer, Transport};
 pub use types::{Answer, Member, Proposal, ProposalId, StorageId, Types};
+
+/// The former name of [`RaftDirRefused`].
+#[deprecated]
+pub type PlaceRefused = RaftDirRefused;

@@ -170,7 +170,7 @@ impl Core {
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         // The raft log and the records both take them.
         let needed = bytes.saturating_mul(2).saturating_add(RESERVE_BYTES);
-        match self.place.disk.space(&self.place.root) {
+        match self.raft_dir.disk.space(&self.raft_dir.root) {
             Ok(space) => space.available >= needed,
             // The write itself will say what is wrong.
             Err(_) => true,

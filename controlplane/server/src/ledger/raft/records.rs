@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use felix_meta::Revision;
 
 use super::codec;
-use super::place::{Place, PlaceRefused};
+use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::types::{Answer, LogId, Proposal, ProposalId, StoredMembership};
 use crate::ledger::ReadFailed;
 use crate::ledger::archive::Archive;
@@ -48,7 +48,7 @@ pub enum RecordsFailed {
     Sync(#[from] SyncFailed),
     /// A file beside it failed.
     #[error(transparent)]
-    Place(#[from] PlaceRefused),
+    RaftDir(#[from] RaftDirRefused),
     /// An append is too large.
     #[error("the records do not fit: {0}")]
     Unfit(#[from] BuildRefused),
@@ -99,7 +99,7 @@ impl Reach {
 /// The records, for whoever reads, and for the one who applies.
 #[derive(Debug)]
 pub struct RecordLog {
-    held: Mutex<Held>,
+    held: Mutex<RecordState>,
     reader: Arc<Archive>,
     /// What was told to everybody. It may be behind what is held, for a moment.
     told: Mutex<Reach>,
@@ -108,8 +108,8 @@ pub struct RecordLog {
 }
 
 #[derive(Debug)]
-pub(crate) struct Held {
-    pub(crate) place: Place,
+pub(crate) struct RecordState {
+    pub(crate) raft_dir: RaftDir,
     log: Log,
     reader: Arc<Archive>,
     pub(crate) applied: Option<LogId>,
@@ -123,9 +123,10 @@ impl RecordLog {
     ///
     /// # Errors
     /// [`RecordsFailed`].
-    pub(crate) fn open(place: Place, options: LogOptions) -> Result<Self, RecordsFailed> {
-        let kept: Applied = place.read(APPLIED)?.unwrap_or_default();
-        let (log, recovered) = Log::open(Arc::clone(&place.disk), &place.file(RECORDS), options)?;
+    pub(crate) fn open(raft_dir: RaftDir, options: LogOptions) -> Result<Self, RecordsFailed> {
+        let kept: Applied = raft_dir.read(APPLIED)?.unwrap_or_default();
+        let (log, recovered) =
+            Log::open(Arc::clone(&raft_dir.disk), &raft_dir.file(RECORDS), options)?;
         let found = recovered.end.0;
         if found < kept.revision {
             return Err(RecordsFailed::Missing {
@@ -134,8 +135,8 @@ impl RecordLog {
             });
         }
         let reader = Arc::new(Archive::open(
-            Arc::clone(&place.disk),
-            &place.file(RECORDS),
+            Arc::clone(&raft_dir.disk),
+            &raft_dir.file(RECORDS),
             log.reader(),
             log.start(),
         )?);
@@ -143,8 +144,8 @@ impl RecordLog {
             0 => None,
             end => Some(stamp_at(&reader, end - 1)?.log_id),
         };
-        let held = Held {
-            place,
+        let held = RecordState {
+            raft_dir,
             log,
             reader: Arc::clone(&reader),
             applied: kept.log_id.max(last),
@@ -160,7 +161,7 @@ impl RecordLog {
         })
     }
 
-    pub(crate) fn held(&self) -> MutexGuard<'_, Held> {
+    pub(crate) fn held(&self) -> MutexGuard<'_, RecordState> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -258,7 +259,7 @@ impl RecordLog {
     }
 }
 
-impl Held {
+impl RecordState {
     pub(crate) fn reach(&self) -> Reach {
         Reach {
             applied: self.applied,
@@ -313,7 +314,7 @@ impl Held {
             membership: self.membership.clone(),
             revision: self.log.end().0,
         };
-        self.place.write(APPLIED, &applied)?;
+        self.raft_dir.write(APPLIED, &applied)?;
         self.unwritten = 0;
         Ok(applied)
     }

@@ -10,7 +10,7 @@ use felix_journal::{AppendFailed, DiskError, OpenRefused, TruncateRefused};
 
 use super::log_failed::LogFailed;
 use super::machine::InstallFailed;
-use super::place::PlaceRefused;
+use super::raft_dir::RaftDirRefused;
 use super::records::RecordsFailed;
 use super::snapshot::StageFailed;
 
@@ -22,7 +22,7 @@ pub(crate) trait Full {
     fn is_full(&self) -> bool;
 }
 
-impl Full for PlaceRefused {
+impl Full for RaftDirRefused {
     fn is_full(&self) -> bool {
         matches!(self, Self::Disk(error) if error.is_full())
     }
@@ -32,7 +32,7 @@ impl Full for LogFailed {
     fn is_full(&self) -> bool {
         match self {
             Self::Append(failed) => *failed == AppendFailed::Full,
-            Self::Place(refused) => refused.is_full(),
+            Self::RaftDir(refused) => refused.is_full(),
             Self::Open(OpenRefused::Io(error))
             | Self::Truncate(TruncateRefused::Io(error))
             | Self::Disk(error) => DiskError::is_full(error),
@@ -52,7 +52,7 @@ impl Full for RecordsFailed {
     fn is_full(&self) -> bool {
         match self {
             Self::Append(failed) => *failed == AppendFailed::Full,
-            Self::Place(refused) => refused.is_full(),
+            Self::RaftDir(refused) => refused.is_full(),
             Self::Open(_)
             | Self::Read(_)
             | Self::Sync(_)
@@ -67,7 +67,9 @@ impl Full for InstallFailed {
     fn is_full(&self) -> bool {
         match self {
             Self::Records(failed) | Self::Staged(StageFailed::Records(failed)) => failed.is_full(),
-            Self::Place(refused) | Self::Staged(StageFailed::Place(refused)) => refused.is_full(),
+            Self::RaftDir(refused) | Self::Staged(StageFailed::RaftDir(refused)) => {
+                refused.is_full()
+            }
             Self::Staged(_) | Self::Description(_) => false,
         }
     }

@@ -170,7 +170,7 @@ impl Core {
             .try_lock()
             .map_err(|_| Refused::not("busy", "a snapshot is being installed"))?;
         let have = self.records.reach().revision;
-        let begun = Incoming::begin(&self.place, id, have);
+        let begun = Incoming::begin(&self.raft_dir, id, have);
         *incoming = Some(begun.map_err(|error| Refused::not("failed", error))?);
         Ok(Said::Have(have))
     }

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::machine::staging_file;
-use super::place::{Place, PlaceRefused};
-use super::records::{Held, RecordsFailed, stamp_of};
+use super::raft_dir::{RaftDir, RaftDirRefused};
+use super::records::{RecordState, RecordsFailed, stamp_of};
 
 /// The file of a snapshot that is being received.
 pub(crate) const INCOMING: &str = "incoming";
@@ -46,7 +46,7 @@ pub enum StageFailed {
     Disk(#[from] DiskError),
     /// A file beside it failed.
     #[error(transparent)]
-    Place(#[from] PlaceRefused),
+    RaftDir(#[from] RaftDirRefused),
     /// The records failed.
     #[error(transparent)]
     Records(#[from] RecordsFailed),
@@ -87,10 +87,10 @@ pub(crate) struct Incoming {
 
 impl Incoming {
     /// Begins a transfer of what lies behind a revision. What an earlier one left goes.
-    pub(crate) fn begin(place: &Place, id: &str, after: u64) -> Result<Self, StageFailed> {
-        clear(place)?;
-        let path = staging_file(place);
-        let file = durable::create(&*place.disk, &path)?;
+    pub(crate) fn begin(raft_dir: &RaftDir, id: &str, after: u64) -> Result<Self, StageFailed> {
+        clear(raft_dir)?;
+        let path = staging_file(raft_dir);
+        let file = durable::create(&*raft_dir.disk, &path)?;
         Ok(Self {
             id: id.to_owned(),
             file,
@@ -170,13 +170,17 @@ impl Incoming {
 }
 
 /// Removes what was received.
-pub(crate) fn clear(place: &Place) -> Result<(), PlaceRefused> {
-    place.remove(INCOMING)
+pub(crate) fn clear(raft_dir: &RaftDir) -> Result<(), RaftDirRefused> {
+    raft_dir.remove(INCOMING)
 }
 
 /// Adds what was received to the records; what is there already is passed over.
-pub(crate) fn take(place: &Place, staged: &Staged, held: &mut Held) -> Result<(), StageFailed> {
-    let file = open_checked(place, staged)?;
+pub(crate) fn take(
+    raft_dir: &RaftDir,
+    staged: &Staged,
+    held: &mut RecordState,
+) -> Result<(), StageFailed> {
+    let file = open_checked(raft_dir, staged)?;
     let mut have = held.reach().revision;
     let (mut position, mut rest) = (0, BytesMut::new());
     while position < staged.bytes {
@@ -202,9 +206,9 @@ pub(crate) fn take(place: &Place, staged: &Staged, held: &mut Held) -> Result<()
 }
 
 /// Opens the staged file and reads it through once: nothing of it is used before all of it is known to be whole.
-fn open_checked(place: &Place, staged: &Staged) -> Result<Arc<dyn DiskFile>, StageFailed> {
-    let path = staging_file(place);
-    let disk: &dyn Disk = &*place.disk;
+fn open_checked(raft_dir: &RaftDir, staged: &Staged) -> Result<Arc<dyn DiskFile>, StageFailed> {
+    let path = staging_file(raft_dir);
+    let disk: &dyn Disk = &*raft_dir.disk;
     let file = disk
         .open_read_only(&path)
         .map_err(|error| DiskError::new("open", &path, &error))?;

@@ -12,7 +12,7 @@ use openraft::{LogIdOptionExt as _, OptionalSend, RaftLogReader};
 
 use super::log_store::LogStore;
 use super::machine::Machine;
-use super::place::Place;
+use super::raft_dir::RaftDir;
 use super::records::RecordLog;
 use super::types::{Entry, LogId, StorageError, StorageId, Types, Vote};
 
@@ -25,11 +25,11 @@ struct EmptyDisk;
 
 impl StoreBuilder<Types, Consecutive, Machine> for EmptyDisk {
     async fn build(&self) -> Result<((), Consecutive, Machine), StorageError> {
-        let place = Place::new(Arc::new(SimDisk::new(1)), Path::new("/data"));
+        let raft_dir = RaftDir::new(Arc::new(SimDisk::new(1)), Path::new("/data"));
         let (options, storage) = (LogOptions::default(), StorageId(1));
-        LogStore::create(&place, options, storage).unwrap();
-        let log = LogStore::open(place.clone(), options, storage, 1).unwrap();
-        let records = RecordLog::open(place, options).unwrap();
+        LogStore::create(&raft_dir, options, storage).unwrap();
+        let log = LogStore::open(raft_dir.clone(), options, storage, 1).unwrap();
+        let records = RecordLog::open(raft_dir, options).unwrap();
         Ok((
             (),
             Consecutive(log),

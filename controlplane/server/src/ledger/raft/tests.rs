@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::ledger::contract::{Stand, append, keeps, ledger_contract, read_all};
-use crate::ledger::{AppendRefused, ConfirmFailed, Ledger, ReadFailed, Standing};
+use crate::ledger::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
 
 struct One(tempfile::TempDir);
 
@@ -313,7 +313,7 @@ impl Ledger for Shared {
         self.0.pool_disks(reports)
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> LedgerStatus {
         self.0.standing()
     }
 

@@ -1,4 +1,4 @@
-//! Whose disk a directory is, and what lies where.
+//! Lays out a raft member's directory, and checks which member it belongs to.
 //!
 //! ```text
 //!   <data_dir>/raft/member.json       cluster, member and storage id; written last, so that it says: all else is there
@@ -46,7 +46,7 @@ pub struct Identity {
 
 /// Why a directory is not used. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PlaceRefused {
+pub enum RaftDirRefused {
     /// It belongs to somebody else.
     #[error(
         "{} belongs to member {} of cluster {}, not to member {member} of cluster {cluster}",
@@ -97,12 +97,12 @@ pub enum PlaceRefused {
 
 /// Files of one raft ledger.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RaftDir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) root: PathBuf,
 }
 
-impl Place {
+impl RaftDir {
     /// The raft ledger inside a data directory.
     pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Self {
@@ -116,12 +116,15 @@ impl Place {
     }
 
     /// Reads a small file that [`Self::write`] wrote; none when it is not there.
-    pub(crate) fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, PlaceRefused> {
+    pub(crate) fn read<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, RaftDirRefused> {
         let file = self.file(name);
         let Some(bytes) = durable::read(&*self.disk, &file)? else {
             return Ok(None);
         };
-        let unreadable = |why: String| PlaceRefused::Unreadable {
+        let unreadable = |why: String| RaftDirRefused::Unreadable {
             file: file.clone(),
             why,
         };
@@ -141,9 +144,9 @@ impl Place {
 
     /// Replaces a small file: JSON in one line, and its sum in the next, because another digit in a vote is as good JSON as
     /// the right one. Durable when it returns.
-    pub(crate) fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), PlaceRefused> {
+    pub(crate) fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), RaftDirRefused> {
         let file = self.file(name);
-        let mut bytes = serde_json::to_vec(value).map_err(|error| PlaceRefused::Unreadable {
+        let mut bytes = serde_json::to_vec(value).map_err(|error| RaftDirRefused::Unreadable {
             file: file.clone(),
             why: error.to_string(),
         })?;
@@ -154,7 +157,7 @@ impl Place {
     }
 
     /// Removes a file, if it is there.
-    pub(crate) fn remove(&self, name: &str) -> Result<(), PlaceRefused> {
+    pub(crate) fn remove(&self, name: &str) -> Result<(), RaftDirRefused> {
         Ok(durable::unlink(&*self.disk, &self.file(name))?)
     }
 
@@ -163,7 +166,7 @@ impl Place {
         &self,
         cluster: &ClusterId,
         member: u64,
-    ) -> Result<Option<Identity>, PlaceRefused> {
+    ) -> Result<Option<Identity>, RaftDirRefused> {
         let Some(format) = self.read::<Format>(MEMBER)? else {
             // That file is written only later, so this member has voted before.
             if self
@@ -171,7 +174,7 @@ impl Place {
                 .open_read_only(&self.file(super::records::APPLIED))
                 .is_ok()
             {
-                return Err(PlaceRefused::Unreadable {
+                return Err(RaftDirRefused::Unreadable {
                     file: self.file(MEMBER),
                     why: "it is missing; put it back, or replace this member with one that has an empty directory".into(),
                 });
@@ -180,7 +183,7 @@ impl Place {
         };
         let dir = self.root.clone();
         if format.format > FORMAT {
-            return Err(PlaceRefused::Newer {
+            return Err(RaftDirRefused::Newer {
                 dir,
                 found: format.format,
             });
@@ -189,7 +192,7 @@ impl Place {
             return Ok(None);
         };
         if found.cluster != *cluster || found.member != member {
-            return Err(PlaceRefused::Foreign {
+            return Err(RaftDirRefused::Foreign {
                 dir,
                 found: Box::new(found),
                 member,
@@ -205,7 +208,7 @@ impl Place {
         cluster: &ClusterId,
         member: u64,
         storage: StorageId,
-    ) -> Result<Identity, PlaceRefused> {
+    ) -> Result<Identity, RaftDirRefused> {
         let identity = Identity {
             format: FORMAT,
             cluster: cluster.clone(),
@@ -224,9 +227,9 @@ fn sum_of(json: &[u8]) -> String {
 /// Who a directory says it belongs to, if it says so.
 ///
 /// # Errors
-/// [`PlaceRefused`].
-pub fn member_of(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Option<Identity>, PlaceRefused> {
-    Place::new(disk, data_dir).read(MEMBER)
+/// [`RaftDirRefused`].
+pub fn member_of(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Option<Identity>, RaftDirRefused> {
+    RaftDir::new(disk, data_dir).read(MEMBER)
 }
 
 const MEMBER: &str = "member.json";
@@ -245,19 +248,19 @@ mod tests {
     #[test]
     fn a_file_in_which_any_bit_changed_is_refused_and_never_another_one() {
         let disk = SimDisk::new(1);
-        let at = |disk: &SimDisk| Place::new(Arc::new(disk.fork()), Path::new("/data"));
-        let place = Place::new(Arc::new(disk.clone()), Path::new("/data"));
-        durable::create_dirs(&disk, &place.root).unwrap();
+        let at = |disk: &SimDisk| RaftDir::new(Arc::new(disk.fork()), Path::new("/data"));
+        let raft_dir = RaftDir::new(Arc::new(disk.clone()), Path::new("/data"));
+        durable::create_dirs(&disk, &raft_dir.root).unwrap();
         let value = (7_u64, "voted for", 12_u64);
-        place.write("vote.json", &value).unwrap();
-        let file = place.file("vote.json");
+        raft_dir.write("vote.json", &value).unwrap();
+        let file = raft_dir.file("vote.json");
         let bits = disk.contents(&file).unwrap().len() as u64 * 8;
         for bit in 0..bits {
             let rotten = disk.fork();
             rotten.flip(&file, bit / 8, (bit % 8) as u8).unwrap();
             let read = at(&rotten).read::<(u64, String, u64)>("vote.json");
             assert!(
-                matches!(read, Err(PlaceRefused::Unreadable { .. })),
+                matches!(read, Err(RaftDirRefused::Unreadable { .. })),
                 "bit {bit}: {read:?}"
             );
         }
@@ -268,9 +271,9 @@ mod tests {
     #[test]
     fn a_file_of_a_build_that_wrote_no_sum_is_read() {
         let disk = SimDisk::new(1);
-        let place = Place::new(Arc::new(disk.fork()), Path::new("/data"));
-        durable::create_dirs(&*place.disk, &place.root).unwrap();
-        durable::replace(&*place.disk, &place.file("old.json"), b"[7]").unwrap();
-        assert_eq!(place.read("old.json"), Ok(Some(vec![7])));
+        let raft_dir = RaftDir::new(Arc::new(disk.fork()), Path::new("/data"));
+        durable::create_dirs(&*raft_dir.disk, &raft_dir.root).unwrap();
+        durable::replace(&*raft_dir.disk, &raft_dir.file("old.json"), b"[7]").unwrap();
+        assert_eq!(raft_dir.read("old.json"), Ok(Some(vec![7])));
     }
 }

@@ -1,4 +1,4 @@
-//! What a batch brings: what is new, and what exists and differs.
+//! Finds which streams and caches of a request are new, and which exist with other settings.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::catalogue::NamespaceEntry;
 use crate::record::{CACHE_MEMORY_BYTES_DEFAULT, CacheRecord, CacheSpec, StreamRecord, StreamSpec};
 
 /// Where and when new things come to be.
-pub(super) struct Place<'a> {
+pub(super) struct Creation<'a> {
     pub(super) tenant: &'a TenantId,
     pub(super) namespace: &'a Namespace,
     pub(super) incarnation: Incarnation,
 }
 
-impl Place<'_> {
+impl Creation<'_> {
     /// The streams that are new, and the names of those that exist and differ.
     pub(super) fn new_streams(
         &self,

@@ -1,4 +1,4 @@
-//! Which ledger a configuration means, and its opening.
+//! Opens the ledger that the configuration selects.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;

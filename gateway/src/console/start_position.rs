@@ -8,7 +8,7 @@ use super::refusal::Refusal;
 
 /// A place in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum StartPosition {
     Earliest,
     Latest,
     Offset(u64),
@@ -19,14 +19,14 @@ pub(super) enum Place {
 ///
 /// # Errors
 /// When it is none of these.
-pub(super) fn parse(text: &str, now: SystemTime) -> Result<Place, Refusal> {
+pub(super) fn parse(text: &str, now: SystemTime) -> Result<StartPosition, Refusal> {
     match text {
-        "earliest" => return Ok(Place::Earliest),
-        "latest" => return Ok(Place::Latest),
+        "earliest" => return Ok(StartPosition::Earliest),
+        "latest" => return Ok(StartPosition::Latest),
         _ => {}
     }
     if let Ok(offset) = text.parse() {
-        return Ok(Place::Offset(offset));
+        return Ok(StartPosition::Offset(offset));
     }
     let time = match text.strip_prefix('-') {
         // To `felixctl` a bare number is a count of records, so it is not read as seconds here.
@@ -34,7 +34,7 @@ pub(super) fn parse(text: &str, now: SystemTime) -> Result<Place, Refusal> {
         Some(ago) => duration(ago).ok().and_then(|ago| now.checked_sub(ago)),
         None => zoned_time(text).filter(|time| *time >= UNIX_EPOCH),
     };
-    time.map(Place::Time).ok_or_else(|| {
+    time.map(StartPosition::Time).ok_or_else(|| {
         let shown: String = text.chars().take(64).collect();
         Refusal::invalid(format!(
             "`{shown}` is not a position; use earliest, latest, an offset, -10m or 2026-11-30T09:15:00Z"
@@ -56,17 +56,20 @@ mod tests {
     fn every_way_of_writing_a_place_is_read() {
         let now = at(1_000_000);
         let read = |text: &str| parse(text, now).unwrap();
-        assert_eq!(read("earliest"), Place::Earliest);
-        assert_eq!(read("57"), Place::Offset(57));
-        assert_eq!(read("-10m"), Place::Time(at(999_400)));
-        assert_eq!(read("1970-01-02T00:00:00Z"), Place::Time(at(86_400)));
+        assert_eq!(read("earliest"), StartPosition::Earliest);
+        assert_eq!(read("57"), StartPosition::Offset(57));
+        assert_eq!(read("-10m"), StartPosition::Time(at(999_400)));
+        assert_eq!(
+            read("1970-01-02T00:00:00Z"),
+            StartPosition::Time(at(86_400))
+        );
         assert_eq!(
             read("2026-11-30T10:15:00+01:00"),
-            Place::Time(at(1_796_030_100))
+            StartPosition::Time(at(1_796_030_100))
         );
         assert_eq!(
             read("2024-02-29T00:00:00.5Z"),
-            Place::Time(at(1_709_164_800) + Duration::from_millis(500))
+            StartPosition::Time(at(1_709_164_800) + Duration::from_millis(500))
         );
     }
 

@@ -1,4 +1,4 @@
-//! Putting a new segment into the place of those that were read.
+//! Replaces the compacted segments with the new one.
 
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use super::refusal::Refusal;
 
 /// What there is of it.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct UserLimits {
     /// Requests that run.
     pub(super) calls: Arc<Slots<Arc<str>>>,
     /// Live views.
@@ -27,7 +27,7 @@ pub(super) struct Room {
     _bytes: OwnedSemaphorePermit,
 }
 
-impl Default for Places {
+impl Default for UserLimits {
     fn default() -> Self {
         Self {
             calls: Arc::default(),
@@ -38,7 +38,7 @@ impl Default for Places {
     }
 }
 
-impl Places {
+impl UserLimits {
     /// Room for a body of somebody.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn what_is_sent_is_bounded_for_one_person_and_for_all() {
-        let places = Places::default();
+        let places = UserLimits::default();
         let mut held = Vec::new();
         for person in 0.. {
             let name: Arc<str> = person.to_string().into();
