@@ -96,7 +96,6 @@ async fn neither_a_failover_nor_the_repair_of_a_damaged_leader_is_a_truncation()
 }
 
 #[tokio::test]
-#[expect(clippy::indexing_slicing, reason = "a test may panic")]
 async fn an_accepted_loss_that_keeps_unacknowledged_writes_resets_later_readers() -> Outcome {
     let mut cluster = Cluster::start(home()).await?;
     let deposed = cluster.in_sync("orders").await?;
