@@ -14,6 +14,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.append(str(HERE.parent / "conformance"))
+import faketime  # noqa: E402, F401
 import node as nodes  # noqa: E402
 
 SECONDS_PER_CHECK = 240

@@ -4,16 +4,14 @@ import contextlib
 import json
 import os
 import signal
-import subprocess
 import sys
 import threading
-import time
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import felix
 
-from harness import PATIENCE, Checks, eventually, nodes, start_dev
+from harness import PATIENCE, Checks, eventually, faketime, nodes, start_dev
 
 BERLIN = ZoneInfo("Europe/Berlin")
 
@@ -113,11 +111,9 @@ def test_the_rate_limit_holds_back_jobs_until_it_is_lifted(dev):
 
 def runs_around(*times):
     """Starts a node at each time, killing it in between. Returns when a daily 02:30 schedule ran, in Berlin."""
-    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
     with nodes.scratch() as home:
         for now in (datetime.fromisoformat(text).timestamp() for text in times):
-            clock = {"LD_PRELOAD": library, "FAKETIME": f"{now - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-            with start_dev(home=home, **clock) as dev:
+            with start_dev(home=home, **faketime.clock_at(now)) as dev:
                 known = {name: dev.ready[name] for name in ("tenant", "token", "ca_file")}
                 with felix.connect(dev.ready["brokers"], **known) as client:
                     schedule = client.schedule("orders")

@@ -18,8 +18,9 @@ from brokers import CACHE_CALL_AT_EXIT, Cluster, until
 from faults import acknowledged_records_are_stored_once_and_in_order, every_client_goes_on, every_reader_saw_the_log
 from load import CACHE, STREAM, Load
 
-sys.path.append(str(Path(__file__).parents[1] / "compat"))
+sys.path.extend(str(Path(__file__).parents[1] / name) for name in ("compat", "conformance"))
 
+import faketime
 import released_data
 from release import RELEASED
 
@@ -93,8 +94,7 @@ def test_a_single_copy_survives_moves_back_and_forth_and_the_death_of_a_destinat
 def test_a_dead_brokers_replicas_are_rebuilt_though_the_clock_steps_back_and_its_single_copy_waits(home, cleanup):
     clock = home / "clock"
     clock.write_text("+0")
-    environment = released_data.clock_at(0) | {"FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_NO_CACHE": "1"}
-    del environment["FAKETIME"]
+    environment = faketime.clock_in(clock)
     cluster = start(home, cleanup, nodes=4, environment=environment | {"FELIX_SHARD_RESTORE_AFTER_MS": "4000"})
     # Forward first, so that the tokens are still valid after the step back.
     clock.write_text("+600")
@@ -139,7 +139,7 @@ def test_the_released_data_grows_to_three_copies_and_loses_its_first_broker(home
     (home / "node").mkdir()
     subprocess.run(["tar", "-xzf", RELEASED / "data.tar.gz", "-C", home / "node"], check=True)
     written = max(log.stat().st_mtime for log in home.rglob("*.log"))
-    cluster = start(home, cleanup, environment=released_data.clock_at(written + 3600))
+    cluster = start(home, cleanup, environment=faketime.clock_at(written + 3600))
     for namespace in ("default", "shop"):
         for kind in ("stream", "cache"):
             for row in rows(cluster, kind, "ls", "--namespace", namespace):

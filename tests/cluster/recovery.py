@@ -19,6 +19,10 @@ from pathlib import Path
 
 from brokers import Cluster, until
 
+sys.path.append(str(Path(__file__).parents[1] / "conformance"))
+
+import faketime
+
 
 class Stream:
     """A stream with three copies, and what was acknowledged on it."""
@@ -139,12 +143,7 @@ def test_a_broker_whose_clock_is_an_hour_off_still_counts_for_a_majority(stream)
     (wrong, absent), clock, usual = stream.others(leader), cluster.home / "clock", cluster.environment
     clock.write_text("+0")
     with stream.stopped(wrong):
-        cluster.environment = usual | {
-            "LD_PRELOAD": subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"]).strip(),
-            "FAKETIME_TIMESTAMP_FILE": clock,
-            "FAKETIME_NO_CACHE": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        }
+        cluster.environment = usual | faketime.clock_in(clock)
     cluster.environment = usual
     with stream.stopped(absent):
         for offset in ("+3600", "-3600"):
@@ -158,20 +157,9 @@ def test_a_broker_whose_clock_is_an_hour_off_still_counts_for_a_majority(stream)
 def test_a_broker_with_an_expired_certificate_is_refused_by_clients_and_still_replicates(stream):
     leader, home = stream.leader(), stream.cluster.home
     expired, absent = stream.others(leader)
-    command = [
-        "faketime",
-        "2020-01-01",
-        "openssl",
-        "req",
-        "-x509",
-        "-newkey",
-        "ed25519",
-        "-nodes",
-        "-subj",
-        "/CN=localhost",
-    ]
+    command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=localhost"]
     command += ["-addext", "basicConstraints=CA:FALSE", "-keyout", home / "old.key", "-out", home / "old.pem"]
-    subprocess.run(command, check=True, capture_output=True)
+    subprocess.run(command, check=True, capture_output=True, env=os.environ | faketime.preloaded(FAKETIME="-365d"))
     file = Path(stream.cluster.nodes[expired]["command"][-1])
     plan = json.loads(original := file.read_text())
     with stream.stopped(expired):

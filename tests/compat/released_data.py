@@ -10,7 +10,6 @@ import json
 import struct
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +19,7 @@ from release import RELEASED, ROOT, report
 
 sys.path[:0] = [str(ROOT / "tests/conformance"), str(ROOT / "tests/kafka")]
 
+import faketime  # noqa: E402
 import node  # noqa: E402
 from robot import OFFSET_FETCH, Wire, array, text  # noqa: E402
 
@@ -87,16 +87,11 @@ def read_everything(client: Client) -> Iterator[str]:
     yield f"== native group {[row['offset'] for row in client.rows('group poll slow workers --max 2 --wait 30s')]}"
 
 
-def clock_at(seconds: float) -> dict[str, str]:
-    """The environment that sets a program's wall clock. By the real one, Kafka's group offsets expire after a week."""
-    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
-    return {"LD_PRELOAD": library, "FAKETIME": f"{seconds - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-
-
 def differences(directory: Path, now: float) -> list[str]:
     ready = directory / "ready.json"
     ready.unlink(missing_ok=True)
-    environment = {"HOME": str(directory), "XDG_CONFIG_HOME": str(directory / "config"), **clock_at(now)}
+    # By the real clock, Kafka's group offsets would expire after a week.
+    environment = {"HOME": str(directory), "XDG_CONFIG_HOME": str(directory / "config"), **faketime.clock_at(now)}
     command = ["felixctl", "dev", f"--data-dir={directory / 'node'}", f"--ready-file={ready}", "--port-base=0"]
     with node.running(directory, command, environment) as process:
         addresses = node.wait_for(process, lambda: json.loads(ready.read_text()))
