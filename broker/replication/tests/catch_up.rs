@@ -91,6 +91,15 @@ async fn compacted_while_broker_2_was_down() -> (Cluster, Writer) {
     writer.send(&[("deleted", None), ("large", Some(&"x".repeat(3 << 19)))]);
     writer.commit(200).await;
     seal_broker_1(&mut cluster).await;
+    compact(&writer).await;
+    assert_eq!(writer.records().len(), 22);
+    assert!(writer.leader.log.tombstone_floor() > Offset(2));
+    writer.commit(3).await;
+    (cluster, writer)
+}
+
+/// Compacts all of the leader's log. Followers do so a second later.
+pub(crate) async fn compact(writer: &Writer) {
     let log = &writer.leader.log;
     log.roll().unwrap();
     let options = CompactOptions {
@@ -111,8 +120,4 @@ async fn compacted_while_broker_2_was_down() -> (Cluster, Writer) {
             == writer.end
     })
     .await;
-    assert_eq!(writer.records().len(), 22);
-    assert!(log.tombstone_floor() > Offset(2));
-    writer.commit(3).await;
-    (cluster, writer)
 }

@@ -1,15 +1,14 @@
 //! Leaders notice replicas that differ from them, and nothing else.
 
-use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use felix_journal::compact::NewestByKey;
-use felix_journal::{CompactOptions, Log, RetentionPolicy, SyncMode, durable};
+use felix_journal::{Log, RetentionPolicy, SyncMode, durable};
 use felix_model::TimeMs;
 use felix_replication::Compared;
 use tokio::sync::mpsc;
 
+use crate::catch_up::compact;
 use crate::cluster::{Cluster, Writer, batch, id, log, patiently, records, until};
 
 const EVERY: Duration = Duration::from_millis(5);
@@ -135,21 +134,4 @@ async fn with_records() -> (Cluster, Writer) {
     let mut writer = cluster.elect(0).await;
     writer.commit(BATCHES).await;
     (cluster, writer)
-}
-
-/// Compacts the leader's log, which leaves batches with one of their two records. Followers do so a second later.
-async fn compact(writer: &Writer) {
-    let log = &writer.leader.log;
-    log.roll().unwrap();
-    let options = CompactOptions {
-        below: writer.end,
-        bytes_per_second: None,
-    };
-    // A pass leaves out segments that are still being sealed.
-    until(async || {
-        let go_on = &mut |_| ControlFlow::Continue(());
-        let mut keep = NewestByKey::gather(&log.reader(), options, go_on).unwrap();
-        log.compact(options, &mut keep, go_on).unwrap().cleaned_to == writer.end
-    })
-    .await;
 }
