@@ -32,7 +32,6 @@ use crate::shard::Shard;
 
 use decide::Building;
 use overlay::Overlay;
-use upkeep::Removed;
 
 pub use fold::Fold;
 pub use upkeep::Compaction;
@@ -342,8 +341,6 @@ pub struct CacheShard {
     flights: VecDeque<Flight>,
     building: Option<Building>,
     next_ticket: u64,
-    removed: Removed,
-    removed_counters: Removed,
     live_bytes: u64,
     log_effects: Vec<Effect>,
     stats: CacheStats,
@@ -408,8 +405,6 @@ impl CacheShard {
             flights: VecDeque::new(),
             building: None,
             next_ticket: 0,
-            removed: Removed::default(),
-            removed_counters: Removed::default(),
             log_effects: Vec::new(),
             stats: CacheStats::default(),
         }
@@ -424,7 +419,7 @@ impl CacheShard {
                 }
                 self.submit(now, effects);
             }
-            CacheInput::Log(input) => self.log(now, input, effects),
+            CacheInput::Log(input) => self.advance(now, input, effects),
             CacheInput::Expire => self.expire(now, effects),
         }
         self.evict(now, effects);
@@ -499,14 +494,6 @@ impl CacheShard {
 
     fn is_durable(&self) -> bool {
         matches!(self.shard.options().storage, Storage::Durable { .. })
-    }
-
-    fn log(&mut self, now: TimeMs, input: Input, effects: &mut Vec<CacheEffect>) {
-        if let Input::Flushed { end } = input {
-            self.removed.flushed(end);
-            self.removed_counters.flushed(end);
-        }
-        self.advance(now, input, effects);
     }
 
     /// One step of the shard, and what follows here.

@@ -1,6 +1,7 @@
 //! The crate's integration tests, linked as one program.
 
 mod backup;
+mod cache_compaction;
 mod caches;
 mod certificates;
 mod commits;

@@ -65,9 +65,6 @@ impl CacheShard {
                 if let Some((key, before)) = self.index.remove(&key) {
                     self.live_bytes -= live_bytes(&key, before.length);
                     self.values.remove(before.offset);
-                    if self.is_durable() {
-                        self.removed.push(offset, key);
-                    }
                 }
             }
             Staged::Add { key, sum } => {
@@ -80,9 +77,6 @@ impl CacheShard {
             Staged::DeleteCounter { key } => {
                 if self.sums.remove(&key) {
                     self.live_bytes -= live_bytes(&key, 0);
-                    if self.is_durable() {
-                        self.removed_counters.push(offset, key);
-                    }
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! What a shard does by itself: expiry, eviction, checkpoints; and what compaction may drop.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashSet;
 
 use felix_model::forms::Keyed;
 use felix_model::{Offset, TimeMs};
@@ -13,37 +13,6 @@ const CHECKPOINTS_PER_TURN: usize = 1024;
 
 /// Entries evicted in one batch.
 const EVICTED_PER_BATCH: usize = 1024;
-
-/// Keys whose deletion may not have reached the disk: until it has, what it deletes must stay in the log.
-#[derive(Debug, Default)]
-pub(super) struct Removed {
-    order: VecDeque<(Offset, Key)>,
-    by_key: HashMap<Key, Offset>,
-    /// Everything below is on disk. Exclusive.
-    flushed: Offset,
-}
-
-impl Removed {
-    pub(super) fn push(&mut self, offset: Offset, key: Key) {
-        if offset >= self.flushed {
-            self.by_key.insert(Key::clone(&key), offset);
-            self.order.push_back((offset, key));
-        }
-    }
-
-    pub(super) fn flushed(&mut self, end: Offset) {
-        self.flushed = self.flushed.max(end);
-        while let Some((offset, key)) = self.order.pop_front_if(|(offset, _)| *offset < end) {
-            if self.by_key.get(&key) == Some(&offset) {
-                self.by_key.remove(&key);
-            }
-        }
-    }
-
-    fn holds(&self, key: &[u8]) -> bool {
-        self.by_key.contains_key(key)
-    }
-}
 
 /// One pass of compaction over a cache's log, from its first record on.
 #[derive(Debug, Default)]
@@ -75,7 +44,8 @@ impl Compaction {
             return true;
         };
         let key: &[u8] = key;
-        !cache.is_deleted(key, offset)
+        offset >= cache.shard.committed()
+            || cache.has_counter(key)
             || self.pinned.contains(key)
             || now.since(time) < cache.options.tombstone_grace_ms
     }
@@ -147,42 +117,38 @@ impl CacheShard {
         last
     }
 
-    /// Whether compaction must keep a record. A record goes only when the one that replaces it is on
-    /// disk. Only a [`Compaction`] drops the last deletion of a counter.
+    /// Whether compaction must keep a record. Only a [`Compaction`] drops the last deletion of a counter.
+    ///
+    /// The record that replaces it need not be on disk yet, because the journal flushes before it drops anything.
     #[must_use]
     pub fn keeps(&self, record: &Keyed, offset: Offset, time: TimeMs, now: TimeMs) -> bool {
-        let on_disk = |at: Offset| at < self.removed.flushed;
+        // The index knows nothing of these yet.
+        if offset >= self.shard.committed() {
+            return true;
+        }
         match record {
-            Keyed::Put { key, .. } => match self.index.get(key) {
-                Some(entry) => entry.offset <= offset || !on_disk(entry.offset),
-                None => !on_disk(offset) || self.removed.holds(key),
-            },
+            Keyed::Put { key, .. } => self.index.get(key).is_some_and(|it| it.offset <= offset),
             Keyed::Delete { key } => match self.index.get(key) {
-                Some(entry) => entry.offset <= offset || !on_disk(entry.offset),
-                None => !on_disk(offset) || now.since(time) < self.options.tombstone_grace_ms,
+                Some(entry) => entry.offset <= offset,
+                None => now.since(time) < self.options.tombstone_grace_ms,
             },
             Keyed::Add { key, once, .. } => {
                 let needed = once
                     .as_ref()
                     .is_some_and(|once| self.once.needs(&once.id, offset));
-                needed || !(self.is_in_checkpoint(key, offset) || self.is_deleted(key, offset))
+                needed || (self.has_counter(key) && !self.is_in_checkpoint(key, offset))
             }
             Keyed::Checkpoint { key, .. } => {
-                !(self.is_in_checkpoint(key, offset) || self.is_deleted(key, offset))
+                self.has_counter(key) && !self.is_in_checkpoint(key, offset)
             }
             Keyed::DeleteCounter { key } => !self.is_in_checkpoint(key, offset),
         }
     }
 
-    /// Whether the counter of the record at `offset` no longer exists, and its deletion is on disk.
-    fn is_deleted(&self, key: &[u8], offset: Offset) -> bool {
-        offset < self.removed.flushed && !self.has_counter(key) && !self.removed_counters.holds(key)
-    }
-
-    /// Whether a later checkpoint that is on disk holds what the counter's record at `offset` says.
+    /// Whether a later checkpoint holds what the counter's record at `offset` says.
     fn is_in_checkpoint(&self, key: &[u8], offset: Offset) -> bool {
         let checkpoint = self.sums.get(key).and_then(|sum| sum.checkpoint);
-        checkpoint.is_some_and(|at| at > offset && at < self.removed.flushed)
+        checkpoint.is_some_and(|at| at > offset)
     }
 
     /// Whether a committed counter has this key.

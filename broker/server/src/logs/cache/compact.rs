@@ -64,9 +64,10 @@ impl Caches {
             }
         }
         log.roll().map_err(|error| error.to_string())?;
-        // What replaces a record must be on disk before that goes.
+        // Only segments that are on disk can be compacted.
         let end = log.flush().map_err(|error| error.to_string())?;
         actor.report(Input::Flushed { end });
+        let below = end.min(actor.marks().committed);
         // An index older than a deletion that is let go would bring the key back.
         if !self.write_index(handle, shard, actor, log) {
             return Err("its index could not be written down".into());
@@ -77,7 +78,7 @@ impl Caches {
             deletions_below: Offset::ZERO,
         };
         let options = CompactOptions {
-            below: end,
+            below,
             bytes_per_second: Some(BYTES_PER_SECOND),
         };
         let mut pause = |_| {
