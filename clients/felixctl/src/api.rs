@@ -167,6 +167,11 @@ impl Api {
     }
 
     async fn send(&self, request: &Request) -> Result<(StatusCode, Value), Failure> {
+        // A URL resolves dots, so the request would reach another route.
+        let path = request.target.split('?').next().unwrap_or_default();
+        if let Some(name) = path.split('/').find(|part| matches!(*part, "." | "..")) {
+            return Err(Failure::usage(format!("{name:?} is not a valid name")));
+        }
         let mut waits = BUSY_WAITS.into_iter();
         let mut token = self.token.clone();
         let mut renewal = self.renewal.as_ref();
