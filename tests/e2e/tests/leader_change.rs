@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const WAIT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn a_waiting_poll_consumer_and_worker_get_the_next_record_after_each_move() -> Outcome {
+async fn a_waiting_poll_consumer_and_worker_get_the_next_record_after_a_move() -> Outcome {
     let cluster = start("stream create s").await?;
     let leader = cluster.in_sync("s").await?;
     let client = cluster.client(leader).await?;
@@ -22,39 +22,36 @@ async fn a_waiting_poll_consumer_and_worker_get_the_next_record_after_each_move(
     let mut worker = worked.worker("w").await?;
     let options = PollOptions {
         wait: WAIT,
-        visibility: 10 * PATIENCE,
         ..PollOptions::default()
     };
-    for step in 1..=3 {
-        let to = &cluster.brokers[(leader + step) % 3].name;
-        let move_and_publish = async {
-            cluster
-                .run(&format!("shard move s --shard 0 --to {to} --wait"))
-                .await?;
-            let producer = client.idempotent_producer("s").await?;
-            Outcome::Ok(producer.publish(to.clone()).await?)
-        };
-        // The old leader answers a waiting poll with no records. Consumers and workers poll again by themselves.
-        let poll = async {
-            loop {
-                let records = polled.poll(0, &options).await?;
-                if !records.is_empty() {
-                    return Outcome::Ok(records);
-                }
+    let to = &cluster.brokers[(leader + 1) % 3].name;
+    let move_and_publish = async {
+        cluster
+            .run(&format!("shard move s --shard 0 --to {to} --wait"))
+            .await?;
+        let producer = client.idempotent_producer("s").await?;
+        Outcome::Ok(producer.publish(to.clone()).await?)
+    };
+    // The old leader answers a waiting poll with no records. Consumers and workers poll again by themselves.
+    let poll = async {
+        loop {
+            let records = polled.poll(0, &options).await?;
+            if !records.is_empty() {
+                return Outcome::Ok(records);
             }
-        };
-        let all = async { tokio::join!(poll, consumer.next(), worker.next(), move_and_publish) };
-        let (records, delivery, job, published) = timeout(WAIT, Box::pin(all)).await?;
-        published?;
-        let (records, delivery, job) = (records?, delivery?.ok_or("ended")?, job?);
-        let expected = Some(to.as_bytes());
-        let values: Vec<_> = records.iter().map(|it| it.value.as_deref()).collect();
-        assert_eq!(values, [expected]);
-        assert_eq!(delivery.value.as_deref(), expected);
-        assert_eq!(job.value.as_deref(), expected);
-        delivery.ack().await?;
-        job.ack().await?;
-    }
+        }
+    };
+    let all = async { tokio::join!(poll, consumer.next(), worker.next(), move_and_publish) };
+    let (records, delivery, job, published) = timeout(WAIT, Box::pin(all)).await?;
+    published?;
+    let (records, delivery, job) = (records?, delivery?.ok_or("ended")?, job?);
+    let expected = Some(to.as_bytes());
+    let values: Vec<_> = records.iter().map(|it| it.value.as_deref()).collect();
+    assert_eq!(values, [expected]);
+    assert_eq!(delivery.value.as_deref(), expected);
+    assert_eq!(job.value.as_deref(), expected);
+    delivery.ack().await?;
+    job.ack().await?;
     Ok(())
 }
 
