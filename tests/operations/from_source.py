@@ -4,6 +4,7 @@ As root: python3 tests/operations/from_source.py DIRECTORY_TO_INSTALL_IN
 """
 
 import sys
+import tempfile
 from pathlib import Path
 
 from hosts import ROOT, main, shell
@@ -14,7 +15,10 @@ def install():
     directory = Path(sys.argv[1]).resolve()
     directory.mkdir(parents=True, exist_ok=True)
     packages = "felixctl felix-host felix-backup"
-    shell(f"cargo install --quiet --force --locked --git file://{ROOT} --root {directory} {packages}", cwd=directory)
+    command = f"cargo install --quiet --force --locked --git file://{ROOT} --root {directory}"
+    # In a used build directory, Cargo would install what an older commit left there.
+    with tempfile.TemporaryDirectory() as target:
+        shell(f"{command} --target-dir {target} {packages}", cwd=directory)
 
 
 def test_the_installed_programs_publish_and_subscribe(network):
