@@ -21,7 +21,10 @@ async fn a_misspelt_stream_fails_at_once_with_the_close_name() {
 async fn a_name_of_dots_reaches_no_other_route() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     let node = home.start().await.unwrap();
-    let output = home.felixctl(&["keys", "retire", ".."]).await.unwrap();
+    let output = home
+        .felixctl(&["keys", "retire", "..", "-y"])
+        .await
+        .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.contains("\"..\" is not a valid name"), "{errors}");
     assert_eq!(output.status.code(), Some(2));
