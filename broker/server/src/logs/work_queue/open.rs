@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use felix_engine::CommitWhen;
 use felix_engine::groups::{GroupOptions, InDoubt, Input, Moment, Replay, ScheduleId, schedule_of};
-use felix_journal::{DiskError, LogReader, SyncMode, data_dir, durable};
-use felix_model::{BatchHeader, Offset, Records, ShardIndex};
+use felix_engine::replica::StartRecord;
+use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, durable};
+use felix_model::{BatchHeader, Generation, Offset, Records, ShardIndex};
 
 use super::shard::QueueActor;
 use super::timers::steady;
@@ -259,16 +260,27 @@ fn replay_groups(
 ) -> Result<Replay, RecoveryError> {
     let (mut replay, mut last) = (Replay::new(options), None);
     log::replay(group_log, range, |batch| {
-        last = BatchHeader::parse(batch)?.generation();
+        let header = BatchHeader::parse(batch)?;
+        last = header.generation().zip(Some(header.next_offset()));
         Ok(replay.batch(batch)?)
     })?;
-    if let Some((data, generation)) = replicated.zip(last) {
+    if let Some((data, (generation, next))) = replicated.zip(last) {
         let end = data.generation_end(generation, data.start()..data.end())?;
-        if let Some(kept) = kept_by_takeover(data, generation, end)? {
+        if ends_single_copy(group_log, next)? {
+            // The group log counted its own generations then, which the stream's log does not know.
+            replay.cut(end);
+        } else if let Some(kept) = kept_by_takeover(data, generation, end)? {
             replay.cut(kept);
         }
     }
     Ok(replay)
+}
+
+/// Whether a log was a single copy up to `offset`, and is replicated from there.
+fn ends_single_copy(log: &LogReader, offset: Offset) -> Result<bool, ReadRefused> {
+    let page = log.read(offset, 1, log.end())?;
+    let start = page.batches.first().and_then(StartRecord::parse);
+    Ok(start.is_some_and(|start| start.generations.first() == Some(&Generation::ZERO)))
 }
 
 fn group_log_dir(store: &Store, spec: &StreamSpec, shard: ShardIndex) -> PathBuf {
@@ -354,7 +366,8 @@ fn look_for(log: &Log, doubts: &[InDoubt], end: Offset) -> Result<Vec<ScheduleId
 #[cfg(test)]
 mod tests {
     use felix_engine::groups::{Effect, GroupName, GroupRequest, SeekTo, Ticket};
-    use felix_model::{Generation, TimeMs};
+    use felix_engine::replica::MemberId;
+    use felix_model::{TimeMs, patch};
 
     use super::*;
     use crate::logs::position::tests::{Written, log_of};
@@ -381,8 +394,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn growth_keeps_a_position_whose_generation_only_the_group_log_counted() {
+        let grown = [(0, None, 10), (1, Some(&[0][..]), 0), (3, Some(&[1]), 0)];
+        assert_eq!(position_after(Generation::ZERO, &grown), 10);
+        assert_eq!(position(&grown), 0, "a replicated generation was lost");
+    }
+
     /// Where a group that reached offset 10 in generation 2 stands when it is opened on this log.
     fn position(data: &[Written<'_>]) -> u64 {
+        position_after(Generation(2), data)
+    }
+
+    /// The same, if the group log's next start record names `continued`.
+    fn position_after(continued: Generation, data: &[Written<'_>]) -> u64 {
         let options = || {
             let mut options = GroupOptions::new(CommitWhen::Written);
             options.generation = Generation(2);
@@ -409,6 +434,11 @@ mod tests {
                 group_log.append(&[batch]).unwrap();
             }
         }
+        let generations = vec![continued];
+        let start = StartRecord { generations }.encode(MemberId(1), TimeMs::ZERO, 1);
+        let mut start = start.unwrap();
+        patch(&mut start, group_log.end(), Generation(3));
+        group_log.append(&[start.freeze()]).unwrap();
 
         let (data, end) = (log_of(data), group_log.end());
         let range = Offset::ZERO..end;
