@@ -96,7 +96,7 @@ impl Reader {
                 signals.push(end());
                 break;
             };
-            signals.push(signal);
+            push(&mut signals, signal);
             bytes += ITEM_BYTES;
             if bytes >= READ_BYTES {
                 break;
@@ -129,6 +129,21 @@ impl Reader {
                 Err(why) => failed(None, why),
             },
         })
+    }
+}
+
+/// Adds a signal. Events join those before them if they continue the same log, because a signal costs more than a row.
+fn push(signals: &mut Vec<Value>, mut signal: Value) {
+    use Value::{Int, List};
+    if let (Some(List(last)), List(new)) = (signals.last_mut(), &mut signal)
+        && let [source @ .., next, _, List(rows)] = last.as_mut_slice()
+        && let [new_source @ .., new_next, Int(0), List(new_rows)] = new.as_mut_slice()
+        && source == new_source
+    {
+        std::mem::swap(next, new_next);
+        rows.append(new_rows);
+    } else {
+        signals.push(signal);
     }
 }
 
@@ -226,5 +241,32 @@ fn describe_watch(signal: WatchSignal, bytes: &mut usize) -> Value {
             ]
         }
         _ => row!["notice", (), fields! { kind: "other" }],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_joined_unless_the_shard_or_log_changes_or_records_were_lost() {
+        let events = |shard: u32, log: &str, lost, offsets: &[u64]| {
+            let next = offsets.last().map(|last| last + 1);
+            let rows = Value::list(offsets.iter().copied());
+            row!["events", shard, log, next, Value::Int(lost), rows]
+        };
+        let apart = [
+            events(0, "7.1", 2, &[5]),
+            events(0, "7.2", 0, &[6]),
+            events(1, "7.2", 0, &[7]),
+            end(),
+        ];
+        let mut signals = vec![events(0, "7.1", 1, &[1])];
+        push(&mut signals, events(0, "7.1", 0, &[2]));
+        for signal in apart.clone() {
+            push(&mut signals, signal);
+        }
+        assert_eq!(signals[0], events(0, "7.1", 1, &[1, 2]));
+        assert_eq!(signals[1..], apart);
     }
 }
