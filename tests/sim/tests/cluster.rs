@@ -361,6 +361,45 @@ fn a_control_plane_restored_to_an_older_generation_is_led_above_the_promises() {
 }
 
 #[test]
+fn a_leader_that_is_fenced_by_a_forgotten_generation_asks_for_a_higher_one() {
+    let mut cluster = led_by_a(3);
+    cluster.isolate(B);
+    cluster.kill(A);
+    cluster.kill(C);
+    cluster.assign(|next| (next.generation, next.leader) = (Generation(5), B));
+    cluster.run_for(100);
+    cluster.assign(|old| (old.generation, old.leader) = (Generation(2), A));
+    cluster.restart(A);
+    cluster.run_for(100);
+    cluster.heal();
+    cluster.cut(A, B);
+    cluster.run_for(100);
+    cluster.answer_requests();
+    assert_eq!(cluster.assignment().generation, Generation(6));
+    assert_recovers(cluster);
+}
+
+#[test]
+fn two_replicas_that_take_each_other_for_the_leader_keep_their_records() {
+    let mut cluster = led_by_a(3);
+    cluster.kill(B);
+    write(&mut cluster, A);
+    cluster.kill(A);
+    cluster.kill(C);
+    // A restored control plane gives one generation out twice, and each broker hears of the other as its leader.
+    for (leader, follower) in [(B, A), (A, B)] {
+        cluster.kill(leader);
+        cluster.assign(|next| (next.generation, next.leader) = (Generation(2), leader));
+        cluster.restart(follower);
+        cluster.run_for(100);
+    }
+    cluster.restart(A);
+    cluster.run_for(2_000);
+    assert_eq!([A, B].map(|id| cluster.status(id).end.0), [2, 1]);
+    assert_recovers(cluster);
+}
+
+#[test]
 fn a_paused_leader_that_wakes_during_a_read_does_not_answer_it() {
     let mut cluster = led_by_a(3);
     cluster.pause(A, 1_000);

@@ -180,7 +180,7 @@ fn offer(run: u64) -> Input {
         1,
         Body::Down(Downstream::Offer(Offer {
             run,
-            history: history(),
+            history: History([history().0, vec![(GENERATION, END)]].concat()),
             end: END,
         })),
     )

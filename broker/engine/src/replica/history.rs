@@ -26,6 +26,11 @@ impl History {
         Tip { generation, end }
     }
 
+    /// Whether the leader of `generation` has appended its start record. Only that leader begins such a history.
+    pub(super) fn has_started(&self, generation: Generation) -> bool {
+        self.0.last().is_some_and(|(last, _)| *last == generation)
+    }
+
     /// The generations whose logs begin with a log that ends at `end`: that of its last record, and all later ones.
     pub(super) fn continued_by(&self, end: Offset) -> Vec<Generation> {
         let later = self.0.iter().filter(|(_, start)| *start >= end);

@@ -345,12 +345,24 @@ impl Replica {
             if body != Downstream::Fence || !self.can_promise() {
                 return;
             }
+            let was_leader = !matches!(self.role, Role::Follower);
             self.promise(generation, from);
+            if was_leader {
+                // A control plane that was restored from a backup still names this member, and must move on.
+                self.ask_for_generation(generation, Cause::Used);
+            }
         }
         let promised = self.local.promise.generation;
         match &mut self.receiver {
             Some(receiver) if generation == promised && receiver.from == from => {
                 match (&body, &self.role) {
+                    // A restored control plane gave this generation out twice, and the sender takes this replica
+                    // for a leader that fetches. Its log may lack committed records.
+                    (Downstream::Offer(offer), Role::Follower)
+                        if !offer.history.has_started(generation) =>
+                    {
+                        return;
+                    }
                     // The leader has all it needs from this replica.
                     (Downstream::Offer(_), Role::Follower) => self.senders.clear(),
                     // The source has lost records since it answered the fence.
@@ -381,6 +393,9 @@ impl Replica {
         }
         let is_follower = matches!(self.role, Role::Follower);
         let awaits = |receiver: &Receiver| receiver.from == from && !receiver.is_synced();
+        // A leader fetches only before it starts.
+        let may_fetch = !self.local.promise.history.has_started(generation)
+            && self.receiver.as_ref().is_some_and(awaits);
         match (body, self.senders.get_mut(&from)) {
             (Upstream::Refused(_), _) if is_follower => self.senders.clear(),
             (Upstream::Refused(promised), Some(_)) => {
@@ -388,7 +403,7 @@ impl Replica {
                 self.ask_for_generation(promised, Cause::Used);
             }
             (_, Some(sender)) => sender.handle(&mut self.local, body),
-            (Upstream::Hello(_), None) if self.receiver.as_ref().is_some_and(awaits) => {
+            (Upstream::Hello(_), None) if may_fetch => {
                 self.senders.insert(from, Sender::new(from));
             }
             (_, None) => {}
