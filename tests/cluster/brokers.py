@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import time
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -86,6 +87,11 @@ class Cluster:
 
     def run(self, *arguments: str) -> str:
         return subprocess.check_output([self.felixctl, *arguments, "--timeout", "60s"], env=self.environment, text=True)
+
+    def metric(self, broker: str, name: str) -> float:
+        with urllib.request.urlopen(f"{self.nodes[broker]['admin_url']}/metrics") as page:
+            (line,) = (line for line in page.read().decode().splitlines() if line.startswith(f"felix_broker_{name} "))
+        return float(line.split()[1])
 
     def group(self, name: str) -> int | None:
         return FIRST_GROUP + list(self.nodes).index(name) if self.private_network else None

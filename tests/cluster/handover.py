@@ -15,7 +15,6 @@ import tempfile
 import threading
 import time
 import traceback
-import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -168,12 +167,6 @@ def files(cluster: Cluster, broker: str, stream: str) -> list[Path]:
     return list(Path(cluster.nodes[broker]["data_dir"]).glob(f"streams/*/*/{stream}@*/0"))
 
 
-def metric(cluster: Cluster, broker: str, name: str) -> float:
-    with urllib.request.urlopen(f"{cluster.nodes[broker]['admin_url']}/metrics") as page:
-        (line,) = (line for line in page.read().decode().splitlines() if line.startswith(f"felix_broker_{name} "))
-    return float(line.split()[1])
-
-
 def moves_refuse_nothing(cluster: Cluster, name: str, copies: int) -> None:
     create(cluster, name, copies)
     clients, scheduled = Clients(cluster, name, list(cluster.nodes)), []
@@ -192,7 +185,7 @@ def moves_refuse_nothing(cluster: Cluster, name: str, copies: int) -> None:
 
 def test_a_change_of_leader_refuses_no_request_and_skips_no_record(cluster):
     moves_refuse_nothing(cluster, "led", 3)
-    assert sum(metric(cluster, broker, "handovers_total") for broker in cluster.nodes) >= OPTIONS.moves
+    assert sum(cluster.metric(broker, "handovers_total") for broker in cluster.nodes) >= OPTIONS.moves
 
 
 def test_a_single_copy_moves_away_and_back_under_load_and_leaves_no_files(cluster):
@@ -245,9 +238,9 @@ def test_a_broker_that_is_told_to_stop_hands_its_shards_over(cluster):
         assert cluster.brokers[broker].returncode == 0
         clients.go_on()
         successor = leader(cluster, "stopping")
-        until(lambda: not metric(cluster, successor, "shards_under_replicated"), "the missing replica to show")
-        assert (metric(cluster, successor, "peers"), metric(cluster, successor, "peers_connected")) == (2, 1)
-    until(lambda: metric(cluster, successor, "shards_under_replicated"), "the replica to catch up")
+        until(lambda: not cluster.metric(successor, "shards_under_replicated"), "the missing replica to show")
+        assert (cluster.metric(successor, "peers"), cluster.metric(successor, "peers_connected")) == (2, 1)
+    until(lambda: cluster.metric(successor, "shards_under_replicated"), "the replica to catch up")
     clients.check([])
 
 

@@ -1,5 +1,7 @@
 //! One HTTP call and what can become of it.
 
+use std::sync::Arc;
+
 use reqwest::{StatusCode, Url};
 use serde::de::DeserializeOwned;
 
@@ -145,6 +147,7 @@ pub(crate) struct Caller {
     base: Url,
     client: reqwest::Client,
     token: TokenSource,
+    trust: Arc<Trust>,
 }
 
 impl Caller {
@@ -182,7 +185,13 @@ impl Caller {
             base,
             client,
             token,
+            trust: Arc::new(trust.clone()),
         })
+    }
+
+    /// A caller that shares no connection with this one. A connection is driven by the runtime that opened it.
+    pub(crate) fn with_own_connections(&self) -> Result<Self, BadEndpoint> {
+        Self::new(self.url(), self.token.clone(), &self.trust)
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -196,9 +205,8 @@ impl Caller {
     /// The same connections, with another token.
     pub(crate) fn with_token(&self, token: TokenSource) -> Self {
         Self {
-            base: self.base.clone(),
-            client: self.client.clone(),
             token,
+            ..self.clone()
         }
     }
 

@@ -55,7 +55,7 @@ struct Shared {
 }
 
 #[derive(Debug)]
-pub(crate) struct Task(pub(crate) JoinHandle<()>);
+struct Task(JoinHandle<()>);
 
 impl Drop for Task {
     fn drop(&mut self) {

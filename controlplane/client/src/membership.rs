@@ -1,17 +1,25 @@
 //! Registers a broker, sends its heartbeats and carries its requests about shards.
+//!
+//! Heartbeats have their own thread and connection. Behind the broker's other tasks they would be late whenever it is busy,
+//! and the failover that followed would make every broker busier.
 
+use std::error::Error;
 use std::sync::Arc;
 
 use felix_meta::http::{DiskSpace, Heartbeat, Registered, ShardRequests};
 use felix_meta::limits::SHARD_REQUESTS_MAX;
 use felix_meta::{BrokerId, BrokerSpec, BrokerState, Registration, Revision, ShardRequest};
 use felix_model::NodeId;
-use tokio::time::sleep;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use crate::api::Api;
 use crate::call::{CallFailed, Retry};
-use crate::follower::{Follower, Task};
-use crate::limits::{HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY};
+use crate::follower::Follower;
+use crate::limits::{
+    HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY, STUCK_AFTER,
+};
 use crate::routes;
 
 /// Keeps a broker registered and live. Heartbeats stop when the last clone is dropped.
@@ -20,7 +28,7 @@ pub struct Membership {
     api: Api,
     node_id: NodeId,
     registered: Registered,
-    _heartbeats: Arc<Task>,
+    _heartbeats: Arc<oneshot::Sender<()>>,
 }
 
 impl Membership {
@@ -74,12 +82,17 @@ impl Membership {
         };
         let node_id = registration.spec.node_id.clone();
         registration.broker_id = Some(registered.broker_id);
-        let task = tokio::spawn(send_heartbeats(api.clone(), registration, follower, disk));
+        let heartbeats = spawn_heartbeats(&api, registration, follower, disk).map_err(|error| {
+            CallFailed::Unreachable {
+                url: api.url().to_owned(),
+                detail: format!("heartbeats cannot start: {error}"),
+            }
+        })?;
         Ok(Self {
             api,
             node_id,
             registered,
-            _heartbeats: Arc::new(Task(task)),
+            _heartbeats: Arc::new(heartbeats),
         })
     }
 
@@ -126,15 +139,44 @@ impl Api {
     }
 }
 
+/// The thread ends when the result is dropped.
+fn spawn_heartbeats(
+    api: &Api,
+    registration: Registration,
+    follower: Option<Follower>,
+    disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
+) -> Result<oneshot::Sender<()>, Box<dyn Error>> {
+    let caller = api.caller.with_own_connections()?;
+    let sending = send_heartbeats(
+        Api { caller },
+        registration,
+        follower,
+        disk,
+        Handle::current(),
+    );
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let (running, stopped) = oneshot::channel();
+    runtime.spawn(sending);
+    let thread = std::thread::Builder::new().name("heartbeats".to_owned());
+    thread.spawn(move || runtime.block_on(stopped))?;
+    Ok(running)
+}
+
 /// The control plane sets the pace: it holds each answer for one interval.
 async fn send_heartbeats(
     api: Api,
     registration: Registration,
     follower: Option<Follower>,
     disk: impl Fn() -> Option<DiskSpace>,
+    broker: Handle,
 ) {
     let mut failing = false;
+    let (mut probe, mut probed_at) = (broker.spawn(async {}), Instant::now());
     loop {
+        if probe.is_finished() || probed_at.elapsed() > STUCK_AFTER {
+            let _ = probe.await;
+            (probe, probed_at) = (broker.spawn(async {}), Instant::now());
+        }
         let space = disk();
         let outcome = heartbeat(&api, &registration, follower.as_ref(), space).await;
         if let Err(error) = &outcome {

@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
 use super::lock;
+use super::stalled::Stalled;
 
 /// How often a held request looks at the links to other brokers, which announce no change.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
@@ -110,6 +111,8 @@ pub(crate) struct Cluster {
     pub(super) handovers: AtomicU64,
     /// Each replica asks at most a few times per generation, which bounds this queue.
     requests: mpsc::UnboundedSender<ShardRequest>,
+    /// Bounded in the same way.
+    stalled: mpsc::UnboundedSender<Stalled>,
     pub(super) state: Mutex<State>,
     started_leading: Notify,
 }
@@ -157,6 +160,7 @@ impl Cluster {
         catalogue: Follower,
         hold: Duration,
         requests: mpsc::UnboundedSender<ShardRequest>,
+        stalled: mpsc::UnboundedSender<Stalled>,
     ) -> Self {
         Self {
             replicas,
@@ -168,6 +172,7 @@ impl Cluster {
             takeovers: AtomicU64::default(),
             handovers: AtomicU64::default(),
             requests,
+            stalled,
             state: Mutex::default(),
             started_leading: Notify::new(),
         }
@@ -450,8 +455,8 @@ impl Cluster {
                 // Ignored if another broker took over.
                 ask(ShardChange::NewGeneration { above });
             }
-            Event::Stalled { generation } if generation == current => ask(ShardChange::Resign),
-            Event::NeedsGeneration { .. } | Event::Stalled { .. } => {}
+            Event::Stalled { generation } => drop(self.stalled.send((key.clone(), generation))),
+            Event::NeedsGeneration { .. } => {}
         }
         None
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use felix_controlplane_client::{Api, Credential, Follower, Given, Held, Trust};
 use felix_meta::{Catalogue, ResourceId};
-use felix_model::{CacheId, StreamId};
+use felix_model::{CacheId, ShardIndex, StreamId};
 use tokio::time::{Instant, sleep_until};
 
 use super::StartRefused;
@@ -144,25 +144,29 @@ fn apply_assignments(shared: &Shared, before: &Catalogue, after: &Catalogue) {
     };
     cluster.set_peers(after);
     let (old, new) = (before.cluster(), after.cluster());
-    let mut changed = after.changed_since(before).unwrap_or_else(|| {
+    let changed = after.changed_since(before).unwrap_or_else(|| {
         let placements = new.changed_since(old).into_iter();
         placements.map(|(resource, _)| resource).collect()
     });
-    changed.retain(|resource| old.placement(resource) != new.placement(resource));
     for resource in changed {
+        let Some(placement) = new.placement(resource) else {
+            continue;
+        };
+        let shards = placement.changed_since(old.placement(resource).map(Arc::as_ref));
         match resource {
-            ResourceId::Stream(id) => reconcile(&shared.shards, stream_spec(after, id)),
-            ResourceId::Cache(id) => reconcile(&shared.caches, cache_spec(after, id)),
+            _ if shards.is_empty() => {}
+            ResourceId::Stream(id) => reconcile(&shared.shards, stream_spec(after, id), shards),
+            ResourceId::Cache(id) => reconcile(&shared.caches, cache_spec(after, id), shards),
         }
     }
 }
 
-fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>) {
+fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>, shards: Vec<ShardIndex>) {
     let Some(spec) = spec else { return };
     let handle = registry.handle(spec);
-    handle
-        .indexes()
-        .for_each(|shard| registry.reconcile(&handle, shard));
+    for shard in shards {
+        registry.reconcile(&handle, shard);
+    }
 }
 
 pub(super) fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {

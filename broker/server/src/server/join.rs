@@ -17,6 +17,7 @@ use super::StartRefused;
 use crate::config::ConfigRefused;
 use crate::logs::cluster::Cluster;
 use crate::logs::log::Store;
+use crate::logs::stalled::Stalled;
 use crate::operations::shared::Shared;
 
 /// Holds the broker's peer key and its promises, inside the data directory.
@@ -35,6 +36,7 @@ pub(super) struct Member {
     membership: Membership,
     events: mpsc::UnboundedReceiver<(LogId, Event)>,
     requests: mpsc::UnboundedReceiver<ShardRequest>,
+    stalled: mpsc::UnboundedReceiver<Stalled>,
 }
 
 /// Registers the broker if it has a peer address.
@@ -93,6 +95,7 @@ pub(super) async fn join(
     }
     follower.wait_for(membership.revision()).await;
     let (request_sender, requests) = mpsc::unbounded_channel();
+    let (stalled_sender, stalled) = mpsc::unbounded_channel();
     let hold = Duration::from_millis(config.failover_hold_ms);
     let cluster = Cluster::new(
         replicas,
@@ -100,6 +103,7 @@ pub(super) async fn join(
         follower.clone(),
         hold,
         request_sender,
+        stalled_sender,
     );
     let cluster = Arc::clone(store.cluster.get_or_init(|| Arc::new(cluster)));
     Ok(Some(Member {
@@ -107,6 +111,7 @@ pub(super) async fn join(
         membership,
         events,
         requests,
+        stalled,
     }))
 }
 
@@ -153,7 +158,14 @@ impl Member {
         };
         let requests = send_requests(&self.membership, self.requests);
         let comparison = self.cluster.compare_replicas(&shared.metrics.replication);
-        tokio::join!(events, requests, comparison, self.cluster.keep_lease());
+        let stalled = self.cluster.resign_stalled(self.stalled);
+        tokio::join!(
+            events,
+            requests,
+            stalled,
+            comparison,
+            self.cluster.keep_lease()
+        );
     }
 }
 

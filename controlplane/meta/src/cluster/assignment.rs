@@ -140,6 +140,18 @@ pub struct Placement {
     pub shards: Vec<Assignment>,
 }
 
+impl Placement {
+    /// The shards whose assignments differ from an earlier state's.
+    #[must_use]
+    pub fn changed_since(&self, before: Option<&Self>) -> Vec<ShardIndex> {
+        let before = before.filter(|before| before.incarnation == self.incarnation);
+        let before = before.map_or(&[][..], |before| &before.shards);
+        let shards = (0..).map(ShardIndex).zip(&self.shards);
+        let changed = shards.filter(|(index, shard)| before.get(index.0 as usize) != Some(shard));
+        changed.map(|(index, _)| index).collect()
+    }
+}
+
 /// The assignments of one stream or cache that an event changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assigned {

@@ -40,6 +40,30 @@ async fn followers_see_the_shards_of_a_dead_broker_move() {
 }
 
 #[tokio::test]
+async fn a_broker_whose_tasks_are_late_stays_live_until_they_are_stuck() {
+    let world = World::new().await;
+    let follower = Follower::start(world.api()).await.unwrap();
+    let api = world.api();
+    // Nothing drives this runtime after the registration.
+    let (runtime, late) = tokio::task::spawn_blocking(move || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().unwrap();
+        let late = runtime.block_on(Membership::join(api, spec(1))).unwrap();
+        (runtime, late)
+    })
+    .await
+    .unwrap();
+    let _live = Membership::join(world.api(), spec(2)).await.unwrap();
+    let silent = world.api().register_broker(&spec(3)).await.unwrap();
+    follower.wait_for(silent.revision).await;
+    until(&follower, |cluster| !cluster.is_live(silent.broker_id)).await;
+    let was_live = follower.current().cluster().is_live(late.id());
+    until(&follower, |cluster| !cluster.is_live(late.id())).await;
+    runtime.shutdown_background();
+    assert!(was_live);
+}
+
+#[tokio::test]
 async fn a_broker_that_was_marked_down_comes_back_and_gets_new_generations() {
     let world = World::new().await;
     let broker = Membership::join(world.api(), spec(1)).await.unwrap();
