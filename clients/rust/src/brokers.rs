@@ -114,6 +114,14 @@ impl Brokers {
             }))
     }
 
+    /// The connection that [`Self::entry`] would return at once.
+    pub(crate) fn open_entry(&self, slot: usize) -> Option<Arc<Link>> {
+        let state = self.lock();
+        let link = state.entry.get(&slot);
+        link.filter(|link| !state.closed && link.is_alive())
+            .cloned()
+    }
+
     /// The first connection: every candidate is tried once.
     pub(crate) async fn first(self: &Arc<Self>) -> Made {
         let link = self.pass(0).await?;

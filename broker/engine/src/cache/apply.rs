@@ -68,10 +68,11 @@ impl CacheShard {
                 }
             }
             Staged::Add { key, sum } => {
-                if self.sums.get(&key).is_none() {
-                    self.live_bytes += live_bytes(&key, 0);
-                }
+                let (bytes, before) = (live_bytes(&key, 0), self.sums.len());
                 self.sums.add(key, sum, offset);
+                if self.sums.len() > before {
+                    self.live_bytes += bytes;
+                }
             }
             Staged::Checkpoint { key, sum } => self.sums.checkpoint(key, sum, offset),
             Staged::DeleteCounter { key } => {

@@ -272,7 +272,7 @@ impl CacheShard {
             let refused = Err(CacheRefused::Overflow { sum: before, delta });
             return self.answer(ticket, refused, seen, effects);
         };
-        let key = self.sum_key(key);
+        let key = Key::from(key);
         let record = Staged::Add { key, sum };
         let once = identified.as_ref();
         self.stage(now, record, Some(Adding { delta, once }));
@@ -308,7 +308,7 @@ impl CacheShard {
         if sum.is_none() {
             return self.answer(ticket, Ok(answer), seen, effects);
         }
-        let key = self.sum_key(key);
+        let key = Key::from(key);
         self.stage(now, Staged::DeleteCounter { key }, None);
         self.answer_with_batch(ticket, answer);
     }
@@ -368,13 +368,6 @@ impl CacheShard {
         self.index
             .key(key)
             .or_else(|| self.overlay.entry_key(key))
-            .unwrap_or_else(|| Key::from(key))
-    }
-
-    pub(super) fn sum_key(&self, key: &[u8]) -> Key {
-        self.sums
-            .key(key)
-            .or_else(|| self.overlay.sum_key(key))
             .unwrap_or_else(|| Key::from(key))
     }
 

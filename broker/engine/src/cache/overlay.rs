@@ -56,10 +56,6 @@ impl Overlay {
         self.sums.get(key).copied()
     }
 
-    pub(super) fn sum_key(&self, key: &[u8]) -> Option<Key> {
-        self.sums.get_key_value(key).map(|(key, _)| Key::clone(key))
-    }
-
     /// Takes note of a record that goes out at `offset`.
     pub(super) fn stage(&mut self, offset: Offset, record: &Staged) {
         match record {

@@ -62,13 +62,6 @@ impl Sums {
         self.0.get(key).copied()
     }
 
-    /// A key as it is held here.
-    #[must_use]
-    pub fn key(&self, key: &[u8]) -> Option<Key> {
-        let (held, _) = self.0.get_key_value(key)?;
-        Some(Key::clone(held))
-    }
-
     /// Sets a counter to the sum after an add at `offset`.
     pub fn add(&mut self, key: Key, sum: i64, offset: Offset) {
         self.0

@@ -187,7 +187,7 @@ impl Line {
     pub(crate) async fn send(&self, call: &Call) -> Result<Sent, NotAsked> {
         match self {
             Self::Stream(shared) => Shared::send(shared, call).await,
-            Self::Near(line) => line.send(call).await,
+            Self::Near(line) => Box::pin(line.send(call)).await,
         }
     }
 }
@@ -242,7 +242,8 @@ fn encode(call: &Call) -> Result<(BytesMut, Bytes), PublishTooLong> {
         let head = append.head(&call.names, 0)?;
         return Ok((head, append.batch.clone()));
     }
-    let mut frame = BytesMut::new();
+    // Enough for most calls without a value.
+    let mut frame = BytesMut::with_capacity(128);
     call.encode_into(0, &mut frame)?;
     Ok((frame, Bytes::new()))
 }

@@ -1,5 +1,7 @@
 //! Calls: over the `requests` extension where the broker grants it, else over the messages of the published
 //! protocol. Repeated where that cannot do anything twice.
+//!
+//! Rare paths are boxed. Every call moves its future several times, and they would make it many times larger.
 
 mod line;
 mod published;
@@ -187,7 +189,7 @@ impl Inner {
             Err(failed) => return Attempt::Failed(failed),
         };
         if !via.carries(call.ask.kind().extension()) {
-            return match self.ask_published(call, how).await {
+            return match Box::pin(self.ask_published(call, how)).await {
                 Ok(reply) => Attempt::Answered(reply),
                 Err(failed) => Attempt::Failed(failed),
             };
@@ -214,6 +216,11 @@ impl Inner {
         if let (None, Some(near)) = (&at, &self.brokers.config.near) {
             return Ok(Via::Near(Arc::clone(near)));
         }
+        if at.is_none()
+            && let Some(link) = self.brokers.open_entry(how.slot)
+        {
+            return Ok(Via::Link(link));
+        }
         let reach = async {
             match at {
                 Some(address) => match self.brokers.to(address, how.slot).await {
@@ -223,7 +230,7 @@ impl Inner {
                 None => self.brokers.entry(how.slot).await,
             }
         };
-        match timeout_at(deadline, reach).await {
+        match Box::pin(timeout_at(deadline, reach)).await {
             Ok(reached) => Ok(Via::Link(reached?)),
             Err(_) => {
                 let why = "no broker answered in time".to_owned();
@@ -264,7 +271,7 @@ impl Inner {
         })
     }
 
-    /// The stream for calls of a connection, opened if there is none. A refused token is replaced once.
+    /// The stream for calls of a connection, opened if there is none.
     async fn line(&self, via: &Via) -> Result<Line, NotAsked> {
         let mut place = match via {
             Via::Near(_) => self.near.lock().await,
@@ -273,6 +280,11 @@ impl Inner {
         if let Some(line) = place.as_ref().filter(|line| !line.is_lost()) {
             return Ok(line.clone());
         }
+        Ok(place.insert(Box::pin(self.open_line(via)).await?).clone())
+    }
+
+    /// A refused token is replaced once.
+    async fn open_line(&self, via: &Via) -> Result<Line, NotAsked> {
         let config = &self.brokers.config;
         let unsent = |why: String| NotAsked::Lost { sent: false, why };
         let mut refused: Option<(Arc<str>, Failure)> = None;
@@ -294,10 +306,6 @@ impl Inner {
                 .await
                 .unwrap_or_else(|_| Err(unsent("timed out".to_owned())))
             {
-                Ok(line) => {
-                    *place = Some(line.clone());
-                    return Ok(line);
-                }
                 Err(NotAsked::Unwelcome(failure))
                     if refused.is_none()
                         && is_about_token(&failure)
@@ -307,7 +315,7 @@ impl Inner {
                 }
                 // Nothing was asked on a stream that did not open.
                 Err(NotAsked::Lost { why, .. }) => return Err(unsent(why)),
-                Err(failed) => return Err(failed),
+                opened => return opened,
             }
         }
     }
