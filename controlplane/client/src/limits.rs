@@ -57,7 +57,7 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failed heartbeat. A broker whose connection closed has half a second to send the next.
 pub const HEARTBEAT_RETRY: Duration = Duration::from_millis(100);
 
-/// Heartbeats stop once the broker's runtime has left a task waiting for this long. Its peers give up on it then too.
+/// Heartbeats pause once the broker's runtime has left a task waiting for this long, so that a hung broker is replaced.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// Pause between attempts to register.

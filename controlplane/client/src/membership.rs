@@ -82,11 +82,10 @@ impl Membership {
         };
         let node_id = registration.spec.node_id.clone();
         registration.broker_id = Some(registered.broker_id);
-        let heartbeats = spawn_heartbeats(&api, registration, follower, disk).map_err(|error| {
-            CallFailed::Unreachable {
-                url: api.url().to_owned(),
-                detail: format!("heartbeats cannot start: {error}"),
-            }
+        let heartbeats = spawn_heartbeats(&api, registration, follower, disk).await;
+        let heartbeats = heartbeats.map_err(|error| CallFailed::Unreachable {
+            url: api.url().to_owned(),
+            detail: format!("heartbeats cannot start: {error}"),
         })?;
         Ok(Self {
             api,
@@ -140,12 +139,12 @@ impl Api {
 }
 
 /// The thread ends when the result is dropped.
-fn spawn_heartbeats(
+async fn spawn_heartbeats(
     api: &Api,
     registration: Registration,
     follower: Option<Follower>,
     disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
-) -> Result<oneshot::Sender<()>, Box<dyn Error>> {
+) -> Result<oneshot::Sender<()>, Box<dyn Error + Send + Sync>> {
     let caller = api.caller.with_own_connections()?;
     let sending = send_heartbeats(
         Api { caller },
@@ -154,15 +153,23 @@ fn spawn_heartbeats(
         disk,
         Handle::current(),
     );
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let (running, stopped) = oneshot::channel();
-    runtime.spawn(sending);
+    let (started, outcome) = oneshot::channel();
     let thread = std::thread::Builder::new().name("heartbeats".to_owned());
-    thread.spawn(move || runtime.block_on(stopped))?;
-    Ok(running)
+    thread.spawn(
+        move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let (running, stopped) = oneshot::channel();
+                drop(started.send(Ok(running)));
+                runtime.spawn(sending);
+                let _ = runtime.block_on(stopped);
+            }
+            Err(error) => drop(started.send(Err(error))),
+        },
+    )?;
+    Ok(outcome.await??)
 }
 
-/// The control plane sets the pace: it holds each answer for one interval.
+/// The control plane sets the pace: it holds each answer for one interval. Ends with the `broker` runtime.
 async fn send_heartbeats(
     api: Api,
     registration: Registration,
@@ -174,7 +181,9 @@ async fn send_heartbeats(
     let (mut probe, mut probed_at) = (broker.spawn(async {}), Instant::now());
     loop {
         if probe.is_finished() || probed_at.elapsed() > STUCK_AFTER {
-            let _ = probe.await;
+            if probe.await.is_err() {
+                return;
+            }
             (probe, probed_at) = (broker.spawn(async {}), Instant::now());
         }
         let space = disk();

@@ -348,7 +348,7 @@ impl Replica {
             let was_leader = !matches!(self.role, Role::Follower);
             self.promise(generation, from);
             if was_leader {
-                // A control plane that was restored from a backup still names this member, and must move on.
+                // A control plane that was restored from a backup may still name this member. Others ignore the request.
                 self.ask_for_generation(generation, Cause::Used);
             }
         }
@@ -356,8 +356,8 @@ impl Replica {
         match &mut self.receiver {
             Some(receiver) if generation == promised && receiver.from == from => {
                 match (&body, &self.role) {
-                    // A restored control plane gave this generation out twice, and the sender takes this replica
-                    // for a leader that fetches. Its log may lack committed records.
+                    // A restored control plane gave this generation out twice, and each of the two replicas takes the
+                    // other for the leader. The offered log may lack committed records.
                     (Downstream::Offer(offer), Role::Follower)
                         if !offer.history.has_started(generation) =>
                     {

@@ -15,7 +15,6 @@ use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
 use super::lock;
-use super::stalled::Stalled;
 
 /// How often a held request looks at the links to other brokers, which announce no change.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
@@ -49,6 +48,9 @@ impl ShardKey {
             .filter(|_| placement.incarnation == self.incarnation)
     }
 }
+
+/// A shard, and the generation whose take-over makes no progress.
+pub(crate) type Stalled = (ShardKey, Generation);
 
 /// How this broker serves a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +113,7 @@ pub(crate) struct Cluster {
     pub(super) handovers: AtomicU64,
     /// Each replica asks at most a few times per generation, which bounds this queue.
     requests: mpsc::UnboundedSender<ShardRequest>,
-    /// Bounded in the same way.
+    /// Take-overs to give up. Each replica adds at most a few per generation.
     stalled: mpsc::UnboundedSender<Stalled>,
     pub(super) state: Mutex<State>,
     started_leading: Notify,

@@ -19,7 +19,7 @@ pub(crate) mod open_failed;
 pub(crate) mod position;
 pub(crate) mod registry;
 pub(crate) mod spec;
-pub(crate) mod stalled;
+mod stalled;
 pub(crate) mod standby;
 pub(crate) mod stream;
 pub(crate) mod work_queue;

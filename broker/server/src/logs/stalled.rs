@@ -1,47 +1,58 @@
 //! Gives up take-overs that make no progress, so that another broker can try.
 //!
-//! While this broker hears the other replicas, the likely cause is overload. Resigning thousands of shards would then add to
-//! the load and stall their next leaders too, so it resigns slowly, and most take-overs finish first.
+//! While other take-overs finish, the likely cause is overload. Resigning thousands of shards would then add to the load and
+//! stall their next leaders too, so the broker resigns slowly. If none finishes, it speeds up.
 
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use felix_meta::{BrokerId, ShardChange};
-use felix_model::Generation;
-use felix_replication::MemberId;
+use felix_meta::ShardChange;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, ShardKey};
+use super::cluster::{Cluster, Stalled};
 
-/// The pause between two resignations while the other replicas are heard.
-const PACE: Duration = Duration::from_millis(100);
-
-/// A peer counts as heard for this long. Under overload it is often silent for a second or two.
-const HEARD: Duration = Duration::from_secs(5);
-
-/// A shard, and the generation that has not started.
-pub(crate) type Stalled = (ShardKey, Generation);
+/// The pause after a resignation. It halves with each second in which no take-over finishes.
+const PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
     /// Runs until the queue is closed.
     pub(crate) async fn resign_stalled(&self, mut queue: mpsc::UnboundedReceiver<Stalled>) {
+        // Each log of a shard reports its own stall.
+        let mut resigned = HashSet::new();
+        let (mut finished, mut since) = (0, Instant::now());
         while let Some((key, generation)) = queue.recv().await {
-            if self.generation(&key) == Some(generation) && self.role(&key).is_err() {
+            let takeovers = self.takeovers.load(Ordering::Relaxed);
+            if resigned.is_empty() || takeovers != finished {
+                (finished, since) = (takeovers, Instant::now());
+            }
+            if self.generation(&key) == Some(generation)
+                && self.role(&key).is_err()
+                && resigned.insert((key.clone(), generation))
+            {
                 self.ask(&key, generation, ShardChange::Resign);
-                if self.hears_majority(&key) {
-                    tokio::time::sleep(PACE).await;
-                }
+                sleep(pause(since.elapsed())).await;
+            }
+            if queue.is_empty() {
+                resigned.clear();
             }
         }
     }
+}
 
-    fn hears_majority(&self, key: &ShardKey) -> bool {
-        let is_heard = |id: &&BrokerId| {
-            let announced = self.replicas.announced(MemberId(id.0));
-            **id == self.me || announced.is_some_and(|(_, at)| at.elapsed() < HEARD)
-        };
-        let catalogue = self.catalogue.current();
-        key.assignment(&catalogue).is_some_and(|shard| {
-            2 * shard.replicas.iter().filter(is_heard).count() > shard.replicas.len()
-        })
+fn pause(without_progress: Duration) -> Duration {
+    PAUSE / (1 << without_progress.as_secs().min(7))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_that_can_lead_nothing_resigns_thousands_of_shards_in_seconds() {
+        let resign = |time: Duration, _| time + pause(time);
+        assert_eq!((0..10).fold(Duration::ZERO, resign).as_secs(), 1);
+        assert_eq!((0..3_000).fold(Duration::ZERO, resign).as_secs(), 8);
     }
 }

@@ -15,9 +15,8 @@ use tokio::sync::mpsc;
 
 use super::StartRefused;
 use crate::config::ConfigRefused;
-use crate::logs::cluster::Cluster;
+use crate::logs::cluster::{Cluster, Stalled};
 use crate::logs::log::Store;
-use crate::logs::stalled::Stalled;
 use crate::operations::shared::Shared;
 
 /// Holds the broker's peer key and its promises, inside the data directory.
