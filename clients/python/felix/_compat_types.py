@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._calls import Handle
 from ._readers import AsyncReader, BlockingReader, Reader
-from ._records import Event, Notice, Source
+from ._records import Event, Notice, Source, events_of
 
 
 @dataclass(frozen=True)
@@ -117,7 +117,7 @@ class ShardEvents(Reader["ShardEvent"]):
     def _accept(self, signal: Any) -> None:
         kind, shard = signal[:2]
         if kind == "events":
-            self._items.extend([ShardRecord(shard, Event(self._source, shard, row)) for row in signal[5]])
+            self._items.extend([ShardRecord(shard, event) for event in events_of(self._source, shard, signal[5])])
         elif kind == "failed":
             self._items.append(ShardLost(shard, signal[2]["message"]))
         else:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ._calls import Handle, Receipt
 from ._errors import exception
-from ._records import CacheChange, Event, Notice, Source
+from ._records import CacheChange, Event, Notice, Source, events_of
 
 if TYPE_CHECKING:
     from typing import Self
@@ -202,9 +202,8 @@ class Events(Reader[Event]):
     def _accept(self, signal: Any) -> None:
         if signal[0] == "events":
             _, shard, log, at, lost, rows = signal
-            source = self._source
             self._positions[shard] = log, at
-            self._items.extend([Event(source, shard, row) for row in rows])
+            self._items.extend(events_of(self._source, shard, rows))
             if lost:
                 self._notify(Notice("lagged", shard, at=rows[0][0], missed=lost))
             return
@@ -219,6 +218,14 @@ class Events(Reader[Event]):
 
 class Subscription(Events, BlockingReader[Event]):
     """The events of a stream, for `with` and `for`."""
+
+    def __next__(self) -> Event:
+        # Saves a call for each event.
+        try:
+            return self._items.popleft()
+        except IndexError:
+            pass
+        return super().__next__()
 
 
 class AsyncSubscription(Events, AsyncReader[Event]):

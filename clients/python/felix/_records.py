@@ -61,10 +61,7 @@ class Event(_Record):
     offset: int | None
     shard: int
     is_tombstone: bool
-
-    def __init__(self, source: Source, shard: int, row: Any) -> None:
-        self._source, self.shard = source, shard
-        self.offset, self.payload, self.key, self._headers, self.time_ms, self.skipped_before, self.is_tombstone = row
+    _source: Source
 
     @property
     def stream(self) -> str:
@@ -82,6 +79,15 @@ class Event(_Record):
 
     def __repr__(self) -> str:
         return f"Event(stream={self.stream!r}, shard={self.shard}, offset={self.offset}, {len(self.payload)} bytes)"
+
+
+def events_of(source: Source, shard: int, rows: Any) -> list[Event]:
+    """Fills the events in one loop, because calling an `__init__` for each takes half as long again."""
+    events = [Event() for _ in rows]
+    for it, row in zip(events, rows):
+        it._source, it.shard = source, shard
+        it.offset, it.payload, it.key, it._headers, it.time_ms, it.skipped_before, it.is_tombstone = row
+    return events
 
 
 class GroupRecord(_Record):
