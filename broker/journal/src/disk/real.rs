@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use felix_model::TimeMs;
 use rustix::fs::FallocateFlags;
@@ -122,15 +122,9 @@ impl Disk for RealDisk {
     }
 
     fn boot(&self) -> Option<Boot> {
-        // Every sync asks. A failed read is not remembered, because it may only have lacked a file descriptor.
-        static BOOT: OnceLock<Boot> = OnceLock::new();
-        if let Some(boot) = BOOT.get() {
-            return Some(*boot);
-        }
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();
-        let boot = u128::from_str_radix(&digits, 16).ok()?.to_be_bytes();
-        Some(*BOOT.get_or_init(|| boot))
+        Some(u128::from_str_radix(&digits, 16).ok()?.to_be_bytes())
     }
 }
 
