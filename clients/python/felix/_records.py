@@ -83,10 +83,12 @@ class Event(_Record):
 
 def events_of(source: Source, shard: int, rows: Any) -> list[Event]:
     """Fills the events in one loop, because calling an `__init__` for each takes half as long again."""
-    events = [Event() for _ in rows]
-    for it, row in zip(events, rows):
+    events = []
+    for row in rows:
+        it = Event()
         it._source, it.shard = source, shard
         it.offset, it.payload, it.key, it._headers, it.time_ms, it.skipped_before, it.is_tombstone = row
+        events.append(it)
     return events
 
 
