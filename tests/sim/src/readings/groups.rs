@@ -54,8 +54,10 @@ struct Serving {
     feeds: BTreeMap<FeedId, Feed>,
     reads: Vec<(ReadId, Vec<Want>)>,
     inbox: VecDeque<Input>,
-    /// What to keep of the group log, once it is durable up to there.
+    /// What to keep of the group log, once it is committed up to there.
     keeping: Option<(Keeping, Offset)>,
+    /// How far the group log was reported flushed. If it is replicated, a majority holds that much.
+    flushed: Offset,
     has_failed: bool,
 }
 
@@ -138,6 +140,7 @@ impl Reading for Workers {
             reads: Vec::new(),
             inbox: VecDeque::new(),
             keeping: None,
+            flushed: Offset::ZERO,
             has_failed: false,
         });
         self.tell(machine, Input::Timeout);
@@ -175,6 +178,9 @@ impl Reading for Workers {
             return;
         };
         if group_log == 1 {
+            if let Report::Flushed(end) = report {
+                serving.flushed = end;
+            }
             self.tell(machine, group_log_input(report));
             if let Some(serving) = &mut self.serving {
                 serving.has_failed |= serving.groups.is_stopped();
@@ -377,7 +383,7 @@ impl Workers {
         let Some(serving) = &mut self.serving else {
             return;
         };
-        if serving.group_log.durable_end() < until {
+        if serving.flushed < until {
             serving.keeping = Some((keeping, until));
             return;
         }
