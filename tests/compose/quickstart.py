@@ -183,6 +183,7 @@ def drawn(stack):
 def test_everything_works_while_the_leader_is_dead(stack):
     before = everything(stack)
     (shard,) = json.loads(stack.installed("shard", "ls", "orders", "--json"))["items"]
+    assert json.loads(stack.installed("stream", "info", BOARD, "--json"))["replication_factor"] == 3
     stack.run("kill", shard["leader"])
     works(stack, "without a broker")
     assert stack.felixctl("read", "orders").splitlines() == [*before, "without a broker"]

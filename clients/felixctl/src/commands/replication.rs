@@ -8,6 +8,14 @@ use super::stream::{pascal, put};
 use crate::cli::Replication;
 use crate::exit::Failure;
 
+/// The copies that durable data gets unless its creator chooses.
+pub(super) async fn default_copies(all: &Collection) -> Result<u32, Failure> {
+    let info: Value = all.api.call(routes::system_info()).await?;
+    let copies = info.get("default_replication_factor");
+    let copies = copies.and_then(|copies| u32::try_from(copies.as_u64()?).ok());
+    Ok(copies.unwrap_or(1))
+}
+
 impl Replication {
     /// Adds both settings to the body that creates the stream or cache `name`.
     pub(super) async fn complete(
@@ -26,11 +34,7 @@ impl Replication {
         {
             Some(copies) => copies,
             None if body.get("durable") == Some(&Value::Bool(false)) => 1,
-            None => number(
-                &all.api.call(routes::system_info()).await?,
-                "default_replication_factor",
-            )
-            .unwrap_or(1),
+            None => default_copies(all).await?.into(),
         };
         let default = if copies > 1 { "quorum" } else { "leader" };
         let consistency = self

@@ -1,8 +1,9 @@
 //! `namespace template ls | show | set | open | rm`.
 
-use felix_meta::{CacheSpec, StreamSpec, TemplateSpec};
+use felix_meta::{CacheSpec, Consistency, StreamSpec, TemplateSpec};
 use serde_json::{Value, json};
 
+use super::replication::default_copies;
 use super::{App, Collection};
 use crate::api::Created;
 use crate::cli::{TemplateCommand, TemplateSet};
@@ -46,9 +47,10 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
             Ok(app.output.text(&format!("{text}\n"))?)
         }
         TemplateCommand::Set(set) => {
+            let copies = default_copies(&templates).await?;
             let body = match &set.file {
-                Some(file) => super::template_file::read(file)?,
-                None => spec(&set)?,
+                Some(file) => super::template_file::read(file, copies)?,
+                None => replicated(spec(&set)?, copies),
             };
             api.call(routes.set_template(&set.template, &body)).await?;
             Ok(app
@@ -106,6 +108,19 @@ fn parts(answer: &Value) -> Vec<Value> {
         }
     }
     rows
+}
+
+/// Gives the durable streams and caches of a template as many copies as `create` would.
+fn replicated(mut template: TemplateSpec, copies: u32) -> TemplateSpec {
+    if copies > 1 {
+        for stream in template.streams.iter_mut().filter(|it| it.durable) {
+            (stream.replication_factor, stream.consistency) = (copies, Consistency::Quorum);
+        }
+        for cache in (template.caches.iter_mut()).filter(|it| it.durable != Some(false)) {
+            (cache.replication_factor, cache.consistency) = (copies, Consistency::Quorum);
+        }
+    }
+    template
 }
 
 fn spec(set: &TemplateSet) -> Result<TemplateSpec, Failure> {

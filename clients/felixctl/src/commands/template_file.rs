@@ -24,21 +24,26 @@ const CHOICES: [(&str, &[&str]); 7] = [
     ("routing", &["modulo", "jump_hash", "murmur2"]),
 ];
 
-pub(super) fn read(file: &Path) -> Result<TemplateSpec, Failure> {
-    parse(file).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+pub(super) fn read(file: &Path, copies: u32) -> Result<TemplateSpec, Failure> {
+    parse(file, copies).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
-fn parse(file: &Path) -> Result<TemplateSpec, Box<dyn Error>> {
+fn parse(file: &Path, copies: u32) -> Result<TemplateSpec, Box<dyn Error>> {
     let mut template: Value = serde_json::from_str(&crate::text::read(file, FILE_BYTES_MAX)?)?;
     let stream = serde_json::to_value(StreamSpec::new("unnamed".parse()?))?;
     let mut stream: Map<String, Value> = serde_json::from_value(stream)?;
-    stream.remove("stream");
+    stream.retain(|name, _| !["stream", "replication_factor", "consistency"].contains(&&**name));
     for (list, defaults) in [("streams", stream), ("caches", Map::new())] {
         let parts = template.get_mut(list).and_then(Value::as_array_mut);
         for part in parts.into_iter().flatten().filter_map(Value::as_object_mut) {
             for (name, value) in std::mem::replace(part, defaults.clone()) {
                 set(part, &name.replace('-', "_"), value)
                     .map_err(|why| format!("{name}: {why}"))?;
+            }
+            let is_durable = part.get("durable") != Some(&Value::Bool(false));
+            let copies = Value::from(if is_durable { copies } else { 1 });
+            if part.entry("replication_factor").or_insert(copies).as_u64() > Some(1) {
+                part.entry("consistency").or_insert_with(|| "Quorum".into());
             }
         }
     }
