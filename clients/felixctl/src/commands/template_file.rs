@@ -42,9 +42,10 @@ fn parse(file: &Path, copies: u32) -> Result<TemplateSpec, Box<dyn Error>> {
             }
             let is_durable = part.get("durable") != Some(&Value::Bool(false));
             let copies = Value::from(if is_durable { copies } else { 1 });
-            if part.entry("replication_factor").or_insert(copies).as_u64() > Some(1) {
-                part.entry("consistency").or_insert_with(|| "Quorum".into());
-            }
+            let copies = part.entry("replication_factor").or_insert(copies).as_u64();
+            let consistency = if copies > Some(1) { "Quorum" } else { "Leader" };
+            part.entry("consistency")
+                .or_insert_with(|| consistency.into());
         }
     }
     Ok(serde_json::from_value(template)?)
