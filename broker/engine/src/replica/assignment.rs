@@ -55,7 +55,7 @@ pub enum Event {
         /// The generation that ended.
         generation: Generation,
     },
-    /// This broker is the assigned leader but cannot use the assigned generation.
+    /// This broker is the assigned leader but cannot use the assigned generation. Repeated if it is assigned again.
     NeedsGeneration {
         /// The next generation must be higher than this one.
         above: Generation,

@@ -233,6 +233,7 @@ impl Replica {
         let is_seated = (new.generation, new.leader) == (old.generation, old.leader)
             && new.replicas == old.joining
             && new.joining.is_empty();
+        let is_used_up = matches!(self.role, Role::Follower) && !self.is_assignment_new;
         if new.generation > old.generation {
             self.assignment = new;
             self.is_assignment_new = true;
@@ -240,8 +241,8 @@ impl Replica {
         } else if is_seated {
             self.senders.retain(|id, _| new.replicas.contains(id));
             self.assignment = new;
-        } else if new != *old && new.leader == self.local.me {
-            // The control plane may have been restored from a backup.
+        } else if new.leader == self.local.me && (new != *old || is_used_up) {
+            // A control plane that was restored from a backup can give out an old assignment, even the same one again.
             self.ask_for_generation(Generation::ZERO, Cause::Used);
         }
     }

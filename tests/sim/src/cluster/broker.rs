@@ -114,6 +114,10 @@ impl Broker {
             return None;
         }
         if let Some(replica) = &self.replica {
+            // A restore of the control plane can take back a planned change.
+            if assignment.generation <= self.closed {
+                self.closed = Generation::ZERO;
+            }
             if world.planned != assignment.generation || world.is(Twin::HandsOverAtOnce) {
                 return Some(Input::Assign(assignment));
             }

@@ -339,6 +339,8 @@ impl Cluster {
             for _ in 0..60 {
                 self.ids().into_iter().for_each(|id| self.write(id));
                 self.run_for(1);
+                // A restored control plane may give out a generation for the second time.
+                self.answer_requests();
             }
             if self.serving().map(|(_, leader)| leader) != Some(id) {
                 let detail = format!("{id:?} does not lead 60 ms after a handover");
