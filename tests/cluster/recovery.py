@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from brokers import Cluster, until
+from forgetful import ForgetfulProxy
 
 sys.path.append(str(Path(__file__).parents[1] / "conformance"))
 
@@ -199,6 +200,21 @@ def test_leaders_go_on_while_the_control_plane_is_away(stream):
     cluster.dev.send_signal(signal.SIGCONT)
     with stream.stopped(leader):
         stream.publish(*stream.via(stream.others(leader)[0]))
+
+
+def test_a_leader_asks_again_for_a_generation_that_the_control_plane_forgot(stream):
+    cluster, leader = stream.cluster, stream.leader()
+    proxy = ForgetfulProxy(cluster.ready["controlplane_url"], cluster.cleanup)
+    file = Path(cluster.nodes[leader]["command"][-1])
+    file.write_text(json.dumps({**json.loads(file.read_text()), "controlplane_url": proxy.url}))
+    first, second = stream.others(leader)
+    with stream.stopped(first), stream.stopped(second):
+        # Otherwise one of them might be elected.
+        until(lambda: cluster.run("broker", "ls", "--json").count('"down"') < 2, "the followers to be down")
+        with stream.stopped(leader):
+            pass
+        until(lambda: not proxy.lost, "the leader to ask")
+    proxy.forgets = False
 
 
 def fails(stream: Stream, *arguments: str) -> str:

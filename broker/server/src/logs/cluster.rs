@@ -472,7 +472,7 @@ pub(super) fn is_replicated(assignment: &Assignment) -> bool {
         || assignment.loss_generation.is_some()
 }
 
-pub(super) fn sets_of(assignment: &Assignment) -> Sets {
+pub(crate) fn sets_of(assignment: &Assignment) -> Sets {
     let members = |ids: &[BrokerId]| ids.iter().map(|id| MemberId(id.0)).collect();
     Sets {
         generation: assignment.generation,

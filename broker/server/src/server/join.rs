@@ -8,12 +8,13 @@ use std::time::Duration;
 use felix_controlplane_client::{Api, Membership};
 use felix_journal::{Disk, DiskError, data_dir, durable};
 use felix_meta::http::DiskSpace;
-use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardChange, ShardRequest};
+use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest};
 use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
 
 use super::StartRefused;
+use super::requests::send_requests;
 use crate::config::ConfigRefused;
 use crate::logs::cluster::{Cluster, Stalled};
 use crate::logs::log::Store;
@@ -24,10 +25,6 @@ const DIRECTORY: &str = "replication";
 
 /// Holds the key's fingerprint and the broker's id, for a control plane that is restored from an older backup.
 const ID_FILE: &str = "broker-id";
-
-/// The pause after a failed request to the control plane, and after giving up a shard. Without the second, brokers
-/// whose disks are all full would pass a shard around as fast as they can.
-const REQUEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// A registered broker. Its heartbeats stop when this is dropped.
 pub(super) struct Member {
@@ -155,7 +152,7 @@ impl Member {
                 }
             }
         };
-        let requests = send_requests(&self.membership, self.requests);
+        let requests = send_requests(&self.cluster, &self.membership, self.requests);
         let comparison = self.cluster.compare_replicas(&shared.metrics.replication);
         let stalled = self.cluster.resign_stalled(self.stalled);
         tokio::join!(
@@ -165,28 +162,6 @@ impl Member {
             comparison,
             self.cluster.keep_lease()
         );
-    }
-}
-
-async fn send_requests(
-    membership: &Membership,
-    mut requests: mpsc::UnboundedReceiver<ShardRequest>,
-) {
-    let mut batch = Vec::new();
-    while requests.recv_many(&mut batch, usize::MAX).await > 0 {
-        let mut warned = false;
-        while let Err(error) = membership.change_shards(&batch).await {
-            if !std::mem::replace(&mut warned, true) {
-                tracing::warn!(%error, shards = batch.len(), "shards are waiting for the control plane");
-            }
-            tokio::time::sleep(REQUEST_PAUSE).await;
-        }
-        if batch
-            .drain(..)
-            .any(|request| request.change == ShardChange::Resign)
-        {
-            tokio::time::sleep(REQUEST_PAUSE).await;
-        }
     }
 }
 

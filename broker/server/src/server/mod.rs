@@ -7,6 +7,7 @@ mod follow;
 mod isolation;
 mod join;
 mod linger;
+mod requests;
 pub(crate) mod shard_copy;
 
 use std::net::SocketAddr;

@@ -1,0 +1,78 @@
+//! Sends this broker's requests about its shards to the control plane.
+
+use std::time::Duration;
+
+use felix_controlplane_client::Membership;
+use felix_meta::{ShardChange, ShardRequest};
+use felix_replication::Sets;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::logs::cluster::{Cluster, ShardKey, sets_of};
+
+/// The pause after a failed request, and after giving up a shard. Without the second, brokers whose disks are all full
+/// would pass a shard around as fast as they can.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// How long a request may show no effect before it is repeated. A restore of the control plane can undo a request
+/// before this broker has seen it granted.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// Runs until the queue is closed.
+pub(super) async fn send_requests(
+    cluster: &Cluster,
+    membership: &Membership,
+    mut queue: mpsc::UnboundedReceiver<ShardRequest>,
+) {
+    let mut awaited: Vec<(Instant, ShardRequest, Sets)> = Vec::new();
+    loop {
+        let mut batch = Vec::new();
+        let due = awaited.first().map(|(due, ..)| *due);
+        tokio::select! {
+            count = queue.recv_many(&mut batch, usize::MAX) => if count == 0 { return },
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+        }
+        let now = Instant::now();
+        let overdue = awaited.partition_point(|(due, ..)| *due <= now);
+        for (_, request, sets) in awaited.drain(..overdue) {
+            if sets_to_change(cluster, &request) == Some(sets) {
+                batch.push(request);
+            }
+        }
+        let sent: Vec<_> = batch
+            .iter()
+            .filter_map(|request| Some((request.clone(), sets_to_change(cluster, request)?)))
+            .collect();
+        send(membership, &batch).await;
+        let due = Instant::now() + REPEAT_AFTER;
+        awaited.extend(sent.into_iter().map(|(request, sets)| (due, request, sets)));
+    }
+}
+
+/// The current sets of a request's shard, if the shard cannot go on until the request is granted.
+fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
+    let key = ShardKey {
+        resource: request.resource.clone(),
+        incarnation: request.incarnation,
+        shard: request.shard,
+    };
+    let catalogue = cluster.catalogue.current();
+    let shard = key.assignment(&catalogue)?;
+    let is_needed = matches!(request.change, ShardChange::NewGeneration { .. })
+        || (request.change == ShardChange::Seated && !shard.joining.is_empty());
+    let is_current = (shard.generation, shard.leader) == (request.generation, cluster.me);
+    (is_needed && is_current).then(|| sets_of(shard))
+}
+
+async fn send(membership: &Membership, batch: &[ShardRequest]) {
+    let mut warned = false;
+    while let Err(error) = membership.change_shards(batch).await {
+        if !std::mem::replace(&mut warned, true) {
+            tracing::warn!(%error, shards = batch.len(), "shards are waiting for the control plane");
+        }
+        sleep(PAUSE).await;
+    }
+    if batch.iter().any(|it| it.change == ShardChange::Resign) {
+        sleep(PAUSE).await;
+    }
+}
