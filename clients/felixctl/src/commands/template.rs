@@ -1,10 +1,9 @@
 //! `namespace template ls | show | set | open | rm`.
 
-use felix_meta::{CacheSpec, Consistency, StreamSpec, TemplateSpec};
 use serde_json::{Value, json};
 
 use super::replication::default_copies;
-use super::{App, Collection};
+use super::{App, Collection, template_file};
 use crate::api::Created;
 use crate::cli::{TemplateCommand, TemplateSet};
 use crate::confirm;
@@ -49,8 +48,9 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
         TemplateCommand::Set(set) => {
             let copies = default_copies(&templates).await?;
             let body = match &set.file {
-                Some(file) => super::template_file::read(file, copies)?,
-                None => replicated(spec(&set)?, copies),
+                Some(file) => template_file::read(file, copies)?,
+                None => template_file::complete(from_flags(&set), copies)
+                    .map_err(|error| Failure::usage(error.to_string()))?,
             };
             api.call(routes.set_template(&set.template, &body)).await?;
             Ok(app
@@ -110,40 +110,18 @@ fn parts(answer: &Value) -> Vec<Value> {
     rows
 }
 
-/// Gives the durable streams and caches of a template as many copies as `create` would.
-fn replicated(mut template: TemplateSpec, copies: u32) -> TemplateSpec {
-    if copies > 1 {
-        for stream in template.streams.iter_mut().filter(|it| it.durable) {
-            (stream.replication_factor, stream.consistency) = (copies, Consistency::Quorum);
-        }
-        for cache in (template.caches.iter_mut()).filter(|it| it.durable != Some(false)) {
-            (cache.replication_factor, cache.consistency) = (copies, Consistency::Quorum);
-        }
-    }
-    template
-}
-
-fn spec(set: &TemplateSet) -> Result<TemplateSpec, Failure> {
-    let bad = |error: felix_model::BadName| Failure::usage(error.to_string());
-    let stream = |name: &String, durable: bool| -> Result<StreamSpec, Failure> {
-        let spec = StreamSpec::new(name.parse().map_err(bad)?);
-        Ok(StreamSpec { durable, ..spec })
+/// The template that the flags describe, in the form of a template file.
+fn from_flags(set: &TemplateSet) -> Value {
+    let parts = |kind: &str, durable: &[String], in_memory: &[String]| -> Vec<Value> {
+        let durable = durable.iter().map(|name| (name, true));
+        let all = durable.chain(in_memory.iter().map(|name| (name, false)));
+        all.map(|(name, durable)| json!({ kind: name, "durable": durable }))
+            .collect()
     };
-    let cache = |name: &String, durable: bool| -> Result<CacheSpec, Failure> {
-        let spec = CacheSpec::new(name.parse().map_err(bad)?);
-        let durable = Some(durable);
-        Ok(CacheSpec { durable, ..spec })
-    };
-    let durable = set.streams.iter().map(|name| stream(name, true));
-    let memory = set.memory_streams.iter().map(|name| stream(name, false));
-    let streams = durable.chain(memory).collect::<Result<_, _>>()?;
-    let durable = set.caches.iter().map(|name| cache(name, true));
-    let memory = set.memory_caches.iter().map(|name| cache(name, false));
-    let caches = durable.chain(memory).collect::<Result<_, _>>()?;
-    Ok(TemplateSpec {
-        prefix: set.prefix.clone().unwrap_or_default(),
-        streams,
-        caches,
-        rooms_max: set.rooms_max,
+    json!({
+        "prefix": set.prefix.as_deref().unwrap_or_default(),
+        "streams": parts("stream", &set.streams, &set.memory_streams),
+        "caches": parts("cache", &set.caches, &set.memory_caches),
+        "rooms_max": set.rooms_max,
     })
 }

@@ -25,11 +25,15 @@ const CHOICES: [(&str, &[&str]); 7] = [
 ];
 
 pub(super) fn read(file: &Path, copies: u32) -> Result<TemplateSpec, Failure> {
-    parse(file, copies).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+    let parse = || {
+        let text = crate::text::read(file, FILE_BYTES_MAX)?;
+        complete(serde_json::from_str(&text)?, copies)
+    };
+    parse().map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
-fn parse(file: &Path, copies: u32) -> Result<TemplateSpec, Box<dyn Error>> {
-    let mut template: Value = serde_json::from_str(&crate::text::read(file, FILE_BYTES_MAX)?)?;
+/// Fills in what a template leaves out. Its durable streams and caches get `copies` replicas.
+pub(super) fn complete(mut template: Value, copies: u32) -> Result<TemplateSpec, Box<dyn Error>> {
     let stream = serde_json::to_value(StreamSpec::new("unnamed".parse()?))?;
     let mut stream: Map<String, Value> = serde_json::from_value(stream)?;
     stream.retain(|name, _| !["stream", "replication_factor", "consistency"].contains(&&**name));
