@@ -343,12 +343,14 @@ impl Api {
 
     /// The whole catalogue, with everything that was acknowledged to anybody before this call.
     pub async fn catalogue(&self) -> Result<CatalogueSnapshot, CallFailed> {
-        self.caller.read(snapshot_route().linearizable()).await
+        self.caller
+            .read_snapshot(snapshot_route().linearizable())
+            .await
     }
 
     /// The whole catalogue as the process that answers knows it, which may be a moment behind.
     pub async fn catalogue_as_known(&self) -> Result<CatalogueSnapshot, CallFailed> {
-        self.caller.read(snapshot_route()).await
+        self.caller.read_snapshot(snapshot_route()).await
     }
 
     /// What happened after a revision and was acknowledged to anybody before this call.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use felix_meta::http::CatalogueSnapshot;
 use reqwest::{StatusCode, Url};
 use serde::de::DeserializeOwned;
 
@@ -223,6 +224,19 @@ impl Caller {
 
     pub(crate) async fn read<T: DeserializeOwned>(&self, route: Route<T>) -> Result<T, CallFailed> {
         Ok(self.call(route.request).await?.1)
+    }
+
+    pub(crate) async fn read_snapshot(
+        &self,
+        route: Route<CatalogueSnapshot>,
+    ) -> Result<CatalogueSnapshot, CallFailed> {
+        self.parse_snapshot(&self.send(route.request).await?.1)
+    }
+
+    /// The parser is large. Called from an `async fn`, it would be compiled in every crate that awaits it.
+    #[inline(never)]
+    fn parse_snapshot(&self, bytes: &[u8]) -> Result<CatalogueSnapshot, CallFailed> {
+        serde_json::from_slice(bytes).map_err(|error| self.malformed(error.to_string()))
     }
 
     /// Sends a request whose good answer has no body worth reading.

@@ -9,6 +9,7 @@ use felix_meta::SyncMode;
 use felix_model::ClusterId;
 use felix_process::units::{millis, seconds};
 use felix_process::{LoadRefused, LogFormat, text, tls};
+use figment::Figment;
 use figment::providers::{Env, Serialized};
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize, Serializer};
@@ -320,6 +321,11 @@ impl Config {
     /// # Errors
     /// [`ConfigRefused`], naming the line of the file or the variable.
     pub fn load(file: Option<&Path>, flags: &impl Serialize) -> Result<Self, ConfigRefused> {
+        Self::load_with(file, Figment::from(Serialized::globals(flags)))
+    }
+
+    /// Not generic, so that it is compiled only once.
+    fn load_with(file: Option<&Path>, flags: Figment) -> Result<Self, ConfigRefused> {
         let figment = felix_process::defaults_and_file::<Self>(file).map_err(|refused| {
             let file = file.map(PathBuf::from).unwrap_or_default();
             match refused {
@@ -338,7 +344,7 @@ impl Config {
         let mut config: Self = figment
             .merge(known)
             .merge(ours)
-            .merge(Serialized::globals(flags))
+            .merge(flags)
             .extract()
             .map_err(|error| ConfigRefused::Value(error.to_string()))?;
         config.read_files()?;

@@ -1,6 +1,7 @@
 //! Serves clients in the same process, with the same token checks and no network.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
 use std::sync::Arc;
 
 use felix_wire::error::Failure;
@@ -20,6 +21,9 @@ use crate::protocol::stream::StreamState;
 
 /// A call, and where its answer goes. A sender that is dropped says that the outcome is unknown.
 pub type InProcessCall = (Call, oneshot::Sender<Outcome>);
+
+type Opening<'a> =
+    Pin<Box<dyn Future<Output = Result<mpsc::Sender<InProcessCall>, Failure>> + Send + 'a>>;
 
 /// Calls carried out before it is looked at what they rest on.
 const CALLS_PER_TURN: usize = 64;
@@ -45,15 +49,24 @@ impl InProcess {
         tenant: &str,
         token: &str,
     ) -> Result<mpsc::Sender<InProcessCall>, Failure> {
-        let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let conn = Conn::new(0, remote, None, None, Arc::clone(&self.service));
-        let offer = offer();
-        let (login, used) = authenticate::authenticate(&conn, &offer.auth(tenant, token)).await?;
-        let peer = conn.service.served.grant(&offer).peer;
-        let state = StreamState::new(&conn, login, used, peer);
-        let (sender, calls) = mpsc::channel(CALLS_UNANSWERED_MAX);
-        tokio::spawn(run(state, calls));
-        Ok(sender)
+        self.open_boxed(tenant, token).await
+    }
+
+    /// Boxed so that it is compiled once, here, and not in every crate that awaits it.
+    #[inline(never)]
+    fn open_boxed<'a>(&'a self, tenant: &'a str, token: &'a str) -> Opening<'a> {
+        Box::pin(async move {
+            let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+            let conn = Conn::new(0, remote, None, None, Arc::clone(&self.service));
+            let offer = offer();
+            let (login, used) =
+                authenticate::authenticate(&conn, &offer.auth(tenant, token)).await?;
+            let peer = conn.service.served.grant(&offer).peer;
+            let state = StreamState::new(&conn, login, used, peer);
+            let (sender, calls) = mpsc::channel(CALLS_UNANSWERED_MAX);
+            tokio::spawn(run(state, calls));
+            Ok(sender)
+        })
     }
 }
 

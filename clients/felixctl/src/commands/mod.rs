@@ -44,6 +44,7 @@ pub(crate) use connect::{builder as client_builder, failure as client_failure};
 pub(crate) use reading::seen;
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::time::Duration;
 
 use crate::cli::{Command, Global, GroupCommand};
@@ -76,17 +77,16 @@ impl App {
     /// The failure to show, with the exit status.
     pub async fn run(&self, command: Command) -> Result<(), Failure> {
         let listens = matches!(&command, Command::Group(GroupCommand::Consume(_)));
-        if listens
+        let handles_signal = listens
             || matches!(
                 command,
                 Command::Dev(_) | Command::DevBroker { .. } | Command::Bench(_) | Command::Pub(_)
-            )
-        {
-            return self.dispatch(command).await;
-        }
+            );
+        // Behind `dyn`, it is compiled only once.
+        let done: Pin<Box<dyn Future<Output = _>>> = Box::pin(self.dispatch(command));
         tokio::select! {
-            done = self.dispatch(command) => done,
-            _ = tokio::signal::ctrl_c() => Err(Failure::interrupted()),
+            done = done => done,
+            _ = tokio::signal::ctrl_c(), if !handles_signal => Err(Failure::interrupted()),
         }
     }
 

@@ -189,7 +189,7 @@ impl Inner {
             Err(failed) => return Attempt::Failed(failed),
         };
         if !via.carries(call.ask.kind().extension()) {
-            return match Box::pin(self.ask_published(call, how)).await {
+            return match self.ask_published(call, how).await {
                 Ok(reply) => Attempt::Answered(reply),
                 Err(failed) => Attempt::Failed(failed),
             };

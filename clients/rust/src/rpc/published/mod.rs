@@ -4,6 +4,7 @@
 
 mod groups;
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use felix_wire::extension::Extension;
@@ -36,7 +37,17 @@ struct Asking<'a> {
 type Asked = Result<Reply, CallFailed>;
 
 impl Inner {
-    pub(super) async fn ask_published(self: &Arc<Self>, call: &Call, how: How) -> Asked {
+    /// Boxed so that it is compiled once, here, and not in every crate that awaits it.
+    #[inline(never)]
+    pub(super) fn ask_published<'a>(
+        self: &'a Arc<Self>,
+        call: &'a Call,
+        how: How,
+    ) -> Pin<Box<dyn Future<Output = Asked> + Send + 'a>> {
+        Box::pin(self.translate(call, how))
+    }
+
+    async fn translate(self: &Arc<Self>, call: &Call, how: How) -> Asked {
         let Call { names, ask } = call;
         if ask.kind().extension() == Extension::Raw {
             return Err(CallFailed::Unsupported { feature: "raw" });
