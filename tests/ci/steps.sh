@@ -35,7 +35,6 @@ step model              full  cpu      15 'cc spin' tests/model/run
 step compat-data        quick clients   5 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
 step manual             quick clients   5 programs python3 tests/docs/commands.py "$bin"
-step python-client      quick clients  15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
 step kafka-topics       quick clients  10 'programs python' "$python" tests/kafka/topics.py "$bin"
@@ -60,6 +59,7 @@ step cluster-growth     full  clients  15 'programs cluster faketime' "$cache/cl
 step backup             full  clients  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
 
+step python-client      quick web      15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
 step typescript         quick web      10 typescript npm --prefix clients/typescript test
 step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
