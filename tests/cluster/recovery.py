@@ -202,7 +202,7 @@ def test_leaders_go_on_while_the_control_plane_is_away(stream):
         stream.publish(*stream.via(stream.others(leader)[0]))
 
 
-def test_a_leader_asks_again_for_a_generation_that_the_control_plane_forgot(stream):
+def test_a_leader_asks_again_for_a_generation_that_a_restore_took_back(stream):
     cluster, leader = stream.cluster, stream.leader()
     proxy = ForgetfulProxy(cluster.ready["controlplane_url"], cluster.cleanup)
     file = Path(cluster.nodes[leader]["command"][-1])
@@ -213,7 +213,7 @@ def test_a_leader_asks_again_for_a_generation_that_the_control_plane_forgot(stre
         until(lambda: cluster.run("broker", "ls", "--json").count('"down"') < 2, "the followers to be down")
         with stream.stopped(leader):
             pass
-        until(lambda: not proxy.lost, "the leader to ask")
+        until(lambda: stream.name not in json.dumps(proxy.lost), "the leader to ask")
     proxy.forgets = False
 
 

@@ -125,7 +125,7 @@ impl Replicas {
         self.context.peers.accept_tunnel().await
     }
 
-    /// Starts or updates this broker's replica of a log. Idempotent; never blocks. Older generations are ignored.
+    /// Starts or updates this broker's replica of a log. It can be repeated and never blocks. Older generations are ignored.
     ///
     /// Call it on every member of both sets. `me` must be new whenever the fingerprint is.
     /// If the log is still open as a single copy, the replica waits for it to close.

@@ -111,7 +111,7 @@ pub(crate) struct Cluster {
     pub(crate) forwarded: TaskTracker,
     pub(super) takeovers: AtomicU64,
     pub(super) handovers: AtomicU64,
-    /// Each replica asks at most a few times per generation, which bounds this queue.
+    /// Each replica asks at most a few times per assignment, which bounds this queue.
     requests: mpsc::UnboundedSender<ShardRequest>,
     /// Take-overs to give up. Each replica adds at most a few per generation.
     stalled: mpsc::UnboundedSender<Stalled>,

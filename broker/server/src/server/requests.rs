@@ -1,5 +1,6 @@
 //! Sends this broker's requests about its shards to the control plane.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use felix_controlplane_client::Membership;
@@ -39,6 +40,7 @@ pub(super) async fn send_requests(
                 batch.push(request);
             }
         }
+        drop_duplicates(&mut batch);
         let sent: Vec<_> = batch
             .iter()
             .filter_map(|request| Some((request.clone(), sets_to_change(cluster, request)?)))
@@ -49,15 +51,31 @@ pub(super) async fn send_requests(
     }
 }
 
-/// The current sets of a request's shard, if the shard cannot go on until the request is granted.
-fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
-    let key = ShardKey {
+/// Each log of a shard asks for a generation, and does so again whenever the shard is reconciled.
+fn drop_duplicates(batch: &mut Vec<ShardRequest>) {
+    let mut seen = HashSet::new();
+    batch.retain(|request| {
+        let ShardChange::NewGeneration { above } = request.change else {
+            return true;
+        };
+        seen.insert((key_of(request), request.generation, above))
+    });
+}
+
+fn key_of(request: &ShardRequest) -> ShardKey {
+    ShardKey {
         resource: request.resource.clone(),
         incarnation: request.incarnation,
         shard: request.shard,
-    };
+    }
+}
+
+/// The current sets of a request's shard, if the request is for a generation or a seating that is still needed.
+///
+/// Resignations are not repeated, because that would undo their pacing.
+fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
     let catalogue = cluster.catalogue.current();
-    let shard = key.assignment(&catalogue)?;
+    let shard = key_of(request).assignment(&catalogue)?;
     let is_needed = matches!(request.change, ShardChange::NewGeneration { .. })
         || (request.change == ShardChange::Seated && !shard.joining.is_empty());
     let is_current = (shard.generation, shard.leader) == (request.generation, cluster.me);
