@@ -36,7 +36,7 @@ fn three_and_five_brokers_keep_every_rule_under_a_sample_of_seeds() {
 
 #[test]
 fn a_shard_recovers_when_a_restore_undoes_a_request_or_a_handover() {
-    for plan in [20_818, 21_534].map(Plan::of) {
+    for plan in [20_818, 21_534, 45_786].map(Plan::of) {
         assert_eq!(run(plan).violations, [], "{plan:?}");
     }
     for plan in [14_551, 20_470].map(Plan::of) {
