@@ -10,6 +10,8 @@ import random
 import shutil
 import subprocess
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 from hosts import GATEWAY, main, until
 
@@ -102,6 +104,18 @@ def await_copies(host):
     until("the copies", lambda: [found["detail"] for found in host.findings()] == ["1 shard with one copy, of ticks"])
 
 
+def check_that_a_lost_part_fails_the_backup(host, place):
+    with ThreadPoolExecutor() as pool:
+        backup = pool.submit(host.attempt, f"felixctl cluster backup {place}")
+        while not (parts := list(place.glob("shard-*.tar"))):
+            assert not backup.done(), backup.result()
+            time.sleep(0.001)
+        parts[0].unlink()
+    done = backup.result()
+    assert done.returncode == 1 and "check_failed" in done.stderr, done
+    assert not (place / "cluster-backup.json").exists()
+
+
 def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
     one, two, three = network.cluster("one", "two", "three")
     fill(one)
@@ -114,6 +128,7 @@ def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
         one.run(f"felixctl cluster backup {place}")
     one.refused(f"felixctl cluster backup {place}", 7, "not empty")
     assert not any(file.stat().st_mode & 0o077 for file in [place, *place.iterdir()])
+    check_that_a_lost_part_fails_the_backup(one, network.scratch / "lossy")
     one.refused(f"felixctl cluster restore {place}", 7, "only on a new host")
     one.lose()
     two.lose()

@@ -3,6 +3,8 @@
 //! A copy is a log directory like any other: segments up to a batch boundary, a durable mark, no indexes. It opens,
 //! inspects and restores as one.
 
+pub mod tree;
+
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,9 +15,9 @@ use crate::disk::{Disk, DiskError, DiskFile, Doing};
 use crate::durable;
 use crate::limits::RESTORE_SKIPS_GENERATIONS;
 use crate::log::{
-    APPEND_TIMES, Damage, End, Entry, Kind, LogOptions, Manifest, OpenFiles, OpenRefused,
-    SearchFailed, Segment, Shared, Sparse, Stop, SyncFailed, mark_file, open_existing, read_mark,
-    segment_path,
+    APPEND_TIMES, Damage, DamageKind, End, Entry, Kind, LogOptions, Manifest, OpenFiles,
+    OpenRefused, SearchFailed, Segment, Shared, Sparse, Stop, SyncFailed, mark_file, open_existing,
+    read_mark, segment_path,
 };
 use crate::reader::LogReader;
 
@@ -43,7 +45,7 @@ pub enum CopyRefused {
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// Retention removed segments as fast as they were copied.
-    #[error("the log forgets faster than it can be copied")]
+    #[error("retention or compaction removed records before they were copied; try again")]
     TooFast,
     /// The log could not be made durable first.
     #[error(transparent)]
@@ -55,6 +57,9 @@ pub enum CopyRefused {
 
 /// How often a copy starts anew because retention was quicker.
 const ATTEMPTS: usize = 3;
+
+/// How many of the oldest segments a copy opens at its start. Retention and compaction cannot take an open file away.
+const SEGMENTS_HELD: usize = 32;
 
 /// How much is copied at a time.
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -70,11 +75,34 @@ pub fn copy(
     dir: &Path,
     until: Offset,
 ) -> Result<Copied, CopyRefused> {
+    copy_current(reader, disk, dir, || Ok(until))
+}
+
+/// Like [`copy`], up to the end that `flush` returns for each attempt. Compaction drops a record because a later one
+/// replaces it, so a copy up to an end that was fixed earlier could hold neither. Blocking.
+///
+/// # Errors
+/// See [`CopyRefused`].
+pub fn copy_current(
+    reader: &LogReader,
+    disk: &dyn Disk,
+    dir: &Path,
+    mut flush: impl FnMut() -> Result<Offset, SyncFailed>,
+) -> Result<Copied, CopyRefused> {
     claim(disk, dir)?;
     let shared = reader.shared();
-    let until = until.min(reader.durable_end());
     for _ in 0..ATTEMPTS {
-        match copy_segments(shared, disk, dir, until.0) {
+        let cleaned_to = shared.cleaned_to();
+        let before: Vec<_> = shared.segments().iter().map(|segment| segment.id).collect();
+        let until = flush()?.min(reader.durable_end()).0;
+        let mut segments = shared.segments().clone();
+        let ids = segments.iter().map(|segment| segment.id);
+        if !ids.take(before.len()).eq(before) {
+            // Records were removed during the flush, perhaps in favour of records beyond `until`.
+            continue;
+        }
+        segments.retain(|segment| segment.base <= until);
+        match copy_segments(shared, &segments, disk, dir, until, cleaned_to) {
             Err(Failed::Gone) => durable::remove_contents(disk, dir)?,
             Err(Failed::Because(refused)) => return Err(refused),
             Ok(copied) => return Ok(copied),
@@ -93,22 +121,7 @@ pub fn restore(
     to: &Path,
     until: Offset,
 ) -> Result<Copied, CopyRefused> {
-    let files = OpenFiles::new(Arc::clone(disk), 1);
-    let options = LogOptions {
-        verify_bytes: u64::MAX,
-        ..LogOptions::default()
-    };
-    let reader = match open_existing(&files, from, options) {
-        Ok(Some(reader)) => reader,
-        Ok(None) => return Err(CopyRefused::NoLog(from.to_path_buf())),
-        Err(OpenRefused::Damaged(damage)) => return Err(damage.into()),
-        Err(OpenRefused::Io(error)) => return Err(error.into()),
-        Err(OpenRefused::InUse { dir }) => {
-            let busy = io::ErrorKind::ResourceBusy.into();
-            return Err(DiskError::new("open", &dir, &busy).into());
-        }
-    };
-    let copied = copy(&reader, disk.as_ref(), to, until)?;
+    let copied = copy(&open_copy(disk, from)?, disk.as_ref(), to, until)?;
     if let Some(mut mark) = read_mark(disk.as_ref(), to)? {
         mark.last_generation = mark
             .last_generation
@@ -116,6 +129,40 @@ pub fn restore(
         durable::replace(disk.as_ref(), &mark_file(to), &mark.encode())?;
     }
     Ok(copied)
+}
+
+/// Opens a copy for reading, and checks every batch.
+fn open_copy(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReader, CopyRefused> {
+    let files = OpenFiles::new(Arc::clone(disk), 1);
+    let options = LogOptions {
+        verify_bytes: u64::MAX,
+        ..LogOptions::default()
+    };
+    let reader = match open_existing(&files, dir, options) {
+        Ok(Some(reader)) => reader,
+        Ok(None) => return Err(CopyRefused::NoLog(dir.to_path_buf())),
+        Err(OpenRefused::Damaged(damage)) => return Err(damage.into()),
+        Err(OpenRefused::Io(error)) => return Err(error.into()),
+        Err(OpenRefused::InUse { dir }) => {
+            let busy = io::ErrorKind::ResourceBusy.into();
+            return Err(DiskError::new("open", &dir, &busy).into());
+        }
+    };
+    // Opening takes a damaged last batch for a torn write and leaves it out. The mark shows that it was durable.
+    let end = reader.durable_end();
+    match read_mark(disk.as_ref(), dir)? {
+        Some(mark) if mark.next > end.0 => Err(CopyRefused::Damaged(Damage {
+            file: segment_path(dir, mark.segment, Kind::Log),
+            position: reader
+                .shared()
+                .segments()
+                .last()
+                .map_or(0, |last| last.reach().bytes),
+            offset: end,
+            kind: DamageKind::Batch(format!("the records up to offset {} are lost", mark.next)),
+        })),
+        Some(_) | None => Ok(reader),
+    }
 }
 
 /// Makes sure that a directory is there and empty.
@@ -140,18 +187,26 @@ impl From<DiskError> for Failed {
     }
 }
 
+impl From<SearchFailed> for Failed {
+    fn from(failed: SearchFailed) -> Self {
+        match failed {
+            SearchFailed::Gone => Self::Gone,
+            SearchFailed::Io(error) => error.into(),
+        }
+    }
+}
+
 fn copy_segments(
     shared: &Shared,
+    segments: &[Arc<Segment>],
     disk: &dyn Disk,
     dir: &Path,
     until: u64,
+    cleaned_to: u64,
 ) -> Result<Copied, Failed> {
-    let segments: Vec<Arc<Segment>> = shared
-        .segments()
-        .iter()
-        .filter(|segment| segment.base <= until)
-        .cloned()
-        .collect();
+    let oldest = segments.iter().take(SEGMENTS_HELD);
+    let held: Result<Vec<_>, _> = oldest.map(|segment| segment.file(shared)).collect();
+    let mut held = held?.into_iter();
     let start = segments.first().map_or(until, |segment| segment.base);
     let mut copied = Copied {
         start: Offset(start),
@@ -160,12 +215,8 @@ fn copy_segments(
     };
     let mut place = None;
     let mut manifest = Manifest::default();
-    for segment in &segments {
-        let file = match segment.file(shared) {
-            Ok(file) => file,
-            Err(SearchFailed::Gone) => return Err(Failed::Gone),
-            Err(SearchFailed::Io(error)) => return Err(error.into()),
-        };
+    for segment in segments {
+        let file = held.next().map_or_else(|| segment.file(shared), Ok)?;
         let end = boundary(shared, segment, file.as_ref(), until)?;
         copy_bytes(
             file.as_ref(),
@@ -180,7 +231,7 @@ fn copy_segments(
         copied.bytes += end.bytes;
         place = Some(end);
     }
-    manifest.cleaned_to = shared.cleaned_to().min(copied.end.0);
+    manifest.cleaned_to = cleaned_to.min(copied.end.0);
     manifest.tombstone_floor = shared.tombstone_floor().min(copied.end.0);
     if !manifest.is_blank() {
         manifest.write(disk, dir)?;

@@ -1,10 +1,11 @@
 //! Copies each shard from its leader, and then the ledger.
 //!
 //! The order keeps the copy consistent. Kafka's group positions come first, so none is past the end of its copied
-//! topic. The ledger comes last, so it knows every stream that was copied.
+//! topic. The ledger comes last, so it knows every stream that was copied. Then everything is read back and checked.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use felix_controlplane_client::{Api, CallFailed, TokenSource};
@@ -18,9 +19,9 @@ use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Mutex;
 
-use crate::Failure;
 use crate::manifest::{Manifest, Part, hex};
 use crate::store::Store;
+use crate::{Failure, restore};
 
 const HOST_PORT: u16 = 8445;
 const SHARDS_AT_ONCE: usize = 4;
@@ -36,6 +37,7 @@ pub(crate) struct Cluster {
     api: Api,
     http: reqwest::Client,
     token: Mutex<Option<(Instant, String)>>,
+    next_part: AtomicUsize,
 }
 
 type Shard = (ResourceId, ShardIndex);
@@ -44,7 +46,7 @@ pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure
     let began = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    let catalogue = &cluster.catalogue().await?;
+    let catalogue = cluster.catalogue().await?;
     if !catalogue.cluster().is_formed() {
         return Err(Failure::Invalid(
             "this is not a cluster; `felixctl backup` copies a single node".into(),
@@ -52,26 +54,30 @@ pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure
     }
     let store = &Store::create(to).await?;
     let groups = ResourceId::Stream(StreamId::kafka_groups());
-    let (first, rest): (Vec<_>, Vec<_>) = durable_shards(catalogue)
-        .enumerate()
-        .partition(|(_, shard)| shard.0 == groups);
-    let mut parts = Vec::new();
-    for shards in [first, rest] {
-        let copies = futures_util::stream::iter(shards).map(|(number, shard)| async move {
-            cluster
-                .copy_shard(catalogue, &shard, store, &format!("shard-{number:06}.tar"))
-                .await
-        });
-        let copied: Vec<Option<Part>> = copies
-            .buffer_unordered(SHARDS_AT_ONCE)
-            .try_collect()
-            .await?;
-        parts.extend(copied.into_iter().flatten());
-    }
+    let mut parts = cluster
+        .copy_shards(&catalogue, |it| *it == groups, store)
+        .await?;
+    // Read again, because the positions may name streams that were created meanwhile.
+    let catalogue = cluster.catalogue().await?;
+    parts.extend(
+        cluster
+            .copy_shards(&catalogue, |it| *it != groups, store)
+            .await?,
+    );
     parts.push(cluster.copy_ledger(store).await?);
     let manifest = Manifest::new(began.as_millis().try_into().unwrap_or(u64::MAX), parts);
-    manifest.write(store).await?;
-    Ok(manifest)
+    // The disk of a backup is likelier to have room than the temporary directory.
+    let room = if to.contains("://") {
+        std::env::temp_dir()
+    } else {
+        PathBuf::from(to)
+    };
+    match restore::verify(store, &manifest, &room).await {
+        Ok(()) => manifest.write(store).await?,
+        Err(Failure::Damaged(why)) => return Err(Failure::CheckFailed(why)),
+        Err(failure) => return Err(Failure::CheckFailed(failure.to_string())),
+    }
+    Manifest::read(store).await
 }
 
 impl Cluster {
@@ -100,7 +106,28 @@ impl Cluster {
             api,
             http,
             token: Mutex::default(),
+            next_part: AtomicUsize::new(0),
         })
+    }
+
+    /// Copies the durable shards of the `wanted` streams and caches.
+    async fn copy_shards(
+        &self,
+        catalogue: &Catalogue,
+        wanted: impl Fn(&ResourceId) -> bool,
+        store: &Store,
+    ) -> Result<Vec<Part>, Failure> {
+        let shards = durable_shards(catalogue).filter(|(resource, _)| wanted(resource));
+        let copies = futures_util::stream::iter(shards).map(|shard| async move {
+            let number = self.next_part.fetch_add(1, Ordering::Relaxed);
+            self.copy_shard(catalogue, &shard, store, &format!("shard-{number:06}.tar"))
+                .await
+        });
+        let copied: Vec<Option<Part>> = copies
+            .buffer_unordered(SHARDS_AT_ONCE)
+            .try_collect()
+            .await?;
+        Ok(copied.into_iter().flatten().collect())
     }
 
     /// `None` if the stream or cache was deleted meanwhile.
@@ -116,12 +143,14 @@ impl Cluster {
         let (mut newer, mut deadline) = (None, None);
         loop {
             let cluster = newer.as_ref().unwrap_or(first).cluster();
-            let Some(leader) = cluster
-                .assignment(resource, *index)
-                .and_then(|shard| cluster.broker(shard.leader))
-            else {
+            let Some(assignment) = cluster.assignment(resource, *index) else {
                 return Ok(None);
             };
+            let leader = cluster.broker(assignment.leader).ok_or_else(|| {
+                Failure::Unavailable(format!(
+                    "the backup is incomplete: no broker leads {holds}; run `felixctl doctor`"
+                ))
+            })?;
             let why = match self.download(leader, "shard", &body, store, object).await {
                 Ok(part) => return Ok(Some(Part { holds, ..part })),
                 Err(Failure::Unavailable(why)) => why,

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use manifest::Manifest;
 use store::Store;
 
 /// Backs up a running Felix cluster, and restores it.
@@ -67,6 +68,8 @@ enum Failure {
     NotEmpty(String),
     #[error("{0}; nothing was restored (damaged_backup)")]
     Damaged(String),
+    #[error("the backup failed its check and is incomplete: {0}; take it again (check_failed)")]
+    CheckFailed(String),
     #[error("{0} (store_failed)")]
     Store(#[from] object_store::Error),
     #[error("{0} (io_failed)")]
@@ -77,7 +80,7 @@ impl Failure {
     /// The exit statuses are those of `felixctl`.
     fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
-            Self::Damaged(_) | Self::Store(_) | Self::Io(_) => 1,
+            Self::Damaged(_) | Self::CheckFailed(_) | Self::Store(_) | Self::Io(_) => 1,
             Self::Invalid(_) => 2,
             Self::Refused(_) => 4,
             Self::Unavailable(_) => 5,
@@ -109,10 +112,12 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             let cluster = create::Cluster::new(controlplane_url, controlplane_ca_file)?;
             (create::run(&cluster, to).await?, "The backup is complete")
         }
-        Command::Verify { from } => (
-            restore::verify(&Store::open(from)?).await?,
-            "The backup is sound",
-        ),
+        Command::Verify { from } => {
+            let store = Store::open(from)?;
+            let manifest = Manifest::read(&store).await?;
+            restore::verify(&store, &manifest, &std::env::temp_dir()).await?;
+            (manifest, "The backup is sound")
+        }
         Command::Restore { from, dir } => (
             restore::run(&Store::open(from)?, dir).await?,
             "The backup is ready for `felixctl cluster init`",

@@ -6,11 +6,8 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
 use std::path::Path;
-use std::sync::Arc;
 
-use felix_journal::backup::CopyRefused;
-use felix_journal::{Disk, RealDisk, durable};
-use felix_model::Offset;
+use felix_journal::backup::{CopyRefused, tree};
 use futures_util::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
 
@@ -23,14 +20,12 @@ const RESTORED: &str = "restored";
 /// A directory with any of these belongs to a host or to an earlier restore.
 const IN_USE: [&str; 4] = ["host.json", "broker", "controlplane", RESTORED];
 
-/// Needs temporary room for one part at a time.
-pub(crate) async fn verify(store: &Store) -> Result<Manifest, Failure> {
-    let manifest = Manifest::read(store).await?;
+/// Reads every part as a restore does. `room` needs space for twice the largest part.
+pub(crate) async fn verify(store: &Store, manifest: &Manifest, room: &Path) -> Result<(), Failure> {
     for part in &manifest.parts {
-        let scratch = tempfile::tempdir()?;
-        restore_part(store, part, scratch.path(), &scratch.path().join(RESTORED)).await?;
+        read_part(store, part, room, None).await?;
     }
-    Ok(manifest)
+    Ok(())
 }
 
 pub(crate) async fn run(store: &Store, host: &Path) -> Result<Manifest, Failure> {
@@ -68,18 +63,19 @@ async fn restore_all(
 ) -> Result<(), Failure> {
     let to = scratch.join(RESTORED);
     for part in &manifest.parts {
-        restore_part(store, part, scratch, &to).await?;
+        read_part(store, part, scratch, Some(&to)).await?;
     }
     give_to(&to, &host.metadata()?)?;
     fs::rename(&to, host.join(RESTORED))?;
     Ok(File::open(host)?.sync_all()?)
 }
 
-async fn restore_part(
+/// Checks a part. With `restore_to`, it also copies the part there.
+async fn read_part(
     store: &Store,
     part: &Part,
     scratch: &Path,
-    to: &Path,
+    restore_to: Option<&Path>,
 ) -> Result<(), Failure> {
     let damaged = |why: &dyn std::fmt::Display| {
         Failure::Damaged(format!(
@@ -107,45 +103,11 @@ async fn restore_part(
             return Err(damaged(&"it holds a link, or a path outside the backup"));
         }
     }
-    copy_checked(&(Arc::new(RealDisk) as Arc<dyn Disk>), unpacked.path(), to).map_err(|refused| {
-        match refused {
-            CopyFailed::Log(CopyRefused::Damaged(damage)) => damaged(&damage),
-            CopyFailed::Log(_) | CopyFailed::Disk(_) | CopyFailed::Io(_) => {
-                io::Error::other(refused.to_string()).into()
-            }
-        }
-    })
-}
-
-#[derive(Debug, thiserror::Error)]
-enum CopyFailed {
-    #[error(transparent)]
-    Log(#[from] CopyRefused),
-    #[error(transparent)]
-    Disk(#[from] felix_journal::DiskError),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
-/// Copies a tree durably. The journal copies each log, checks its batches and raises its generation.
-fn copy_checked(disk: &Arc<dyn Disk>, from: &Path, to: &Path) -> Result<(), CopyFailed> {
-    let entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
-    let is_segment = |entry: &fs::DirEntry| {
-        entry.path().extension().is_some_and(|it| it == "log") && entry.path().is_file()
-    };
-    if entries.iter().any(is_segment) {
-        return Ok(felix_journal::backup::restore(disk, from, to, Offset(u64::MAX)).map(drop)?);
+    match tree::read(unpacked.path(), &[""], restore_to, &|_| ()) {
+        Ok(_) => Ok(()),
+        Err(CopyRefused::Damaged(damage)) => Err(damaged(&damage)),
+        Err(refused) => Err(io::Error::other(refused).into()),
     }
-    durable::create_dirs(&**disk, to)?;
-    for entry in entries {
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_checked(disk, &entry.path(), &target)?;
-        } else {
-            durable::replace(&**disk, &target, &fs::read(entry.path())?)?;
-        }
-    }
-    Ok(())
 }
 
 /// Root restores for the service's user, who owns the host's directory.

@@ -101,7 +101,7 @@ pub struct Transferred {
     pub bytes: u64,
 }
 
-/// Writes the configured ledger into a new file that only this user can read. Blocking.
+/// Writes the configured ledger into a new file that only this user can read, and checks the file. Blocking.
 ///
 /// # Errors
 /// [`TransferFailed`]; there is no file of that name then, unless there was one before.
@@ -193,7 +193,7 @@ pub(crate) async fn copy_live(
     })
     .await?;
     let target = std::sync::Arc::new(target);
-    let (mut at, mut bytes) = (Revision(0), 0);
+    let (mut at, mut bytes, mut check) = (Revision(0), 0, record_checker());
     while at < revision {
         let mut page = authority.records_after(at, REPLAY_BYTES).await?;
         trim(&mut page, at, revision);
@@ -203,7 +203,13 @@ pub(crate) async fn copy_live(
         bytes += size(&page);
         let (ledger, expected) = (std::sync::Arc::clone(&target), at);
         at = Revision(at.0 + page.len() as u64);
-        blocking(move || Ok(ledger.append(expected, &page)?)).await?;
+        // A start from the copy replays every record, also those that this process knows only from its snapshot.
+        check = blocking(move || {
+            page.iter().try_for_each(&mut check)?;
+            ledger.append(expected, &page)?;
+            Ok(check)
+        })
+        .await?;
     }
     blocking(move || {
         if let Some(target) = std::sync::Arc::into_inner(target) {

@@ -211,6 +211,24 @@ async fn metadata_goes_to_a_database_and_back_byte_for_byte() {
     );
 }
 
+#[tokio::test]
+async fn a_backup_that_could_not_be_restored_fails_and_leaves_no_file() {
+    let Some(server) = TestServer::start() else {
+        return;
+    };
+    let url = server.database("felix");
+    let settings = [("FELIX_CONTROLPLANE_POSTGRES_URL", &*url)];
+    bootstrap(&http(), &Process::start(&settings)).await;
+    server.sql(
+        "felix",
+        "SET session_replication_role = replica; UPDATE felix_ledger_record SET record = 'damaged' WHERE revision = 1",
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    run(&settings, &["backup", file.to_str().unwrap()]).unwrap_err();
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+}
+
 /// Creates streams one after the other until it is told to stop or the process is gone; the names of those that were
 /// answered.
 async fn write(

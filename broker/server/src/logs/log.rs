@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use bytes::Bytes;
 use felix_engine::{Batch, CommitWhen, Input, Page, ShardOptions};
-use felix_journal::backup::{Copied, CopyRefused};
 use felix_journal::{
     CompactFailed, CompactOptions, Compacted, Completions, Disk, DiskError, Journal, Keep,
     LogHandle, LogOptions, LogReader, OpenRefused, ReadRefused, RetentionPolicy, RollFailed,
@@ -339,10 +338,6 @@ impl Log {
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Compacted, CompactFailed> {
         self.handle.compact(options, keep, pause)
-    }
-
-    pub(crate) fn copy_to(&self, directory: &Path, until: Offset) -> Result<Copied, CopyRefused> {
-        self.handle.copy_to(directory, until)
     }
 
     /// See [`replay`].

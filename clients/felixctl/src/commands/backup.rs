@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use felix_controlplane_client::routes::{self, Route};
+use felix_journal::backup::tree::Contents;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::App;
+use super::{App, restore};
 use crate::api::Api;
 use crate::cli::Backup;
 use crate::contexts::write_private;
@@ -40,6 +41,9 @@ pub(super) struct Manifest {
     pub broker: Shards,
     /// What the control plane said about its copy.
     pub controlplane: Catalogue,
+    /// The logs and files that the check after the backup found. Older backups have no such list.
+    #[serde(default)]
+    pub contents: Contents,
 }
 
 /// A broker's copy. Fields that this program does not need are not kept.
@@ -51,10 +55,18 @@ pub(super) struct Shards {
     pub shards: Vec<Shard>,
 }
 
+impl Shards {
+    /// The records of streams and caches.
+    pub(super) fn records(&self) -> u64 {
+        let lengths = self.shards.iter().map(|it| it.end.saturating_sub(it.start));
+        lengths.sum()
+    }
+}
+
 /// One log of a copy.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Shard {
-    /// The stream, `tenant/namespace/stream`.
+    /// `tenant/namespace/stream`, or `cache tenant/namespace/cache`.
     pub stream: String,
     /// Which stream of that name.
     pub incarnation: u64,
@@ -100,12 +112,18 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
     let route = routes::backup(&to.join(CONTROLPLANE).display());
     let catalogue = copy(&controlplane, route).await?;
     bar.finish_and_clear();
-    let manifest = Manifest {
+    let mut manifest = Manifest {
         format: FORMAT,
         taken_at_ms: now_ms(),
         broker: shards,
         controlplane: catalogue,
+        contents: Contents::default(),
     };
+    manifest.contents = restore::read(&to, &manifest, None).map_err(|failure| {
+        failure.with_hint(
+            "the backup failed its check; remove it, and try again with a directory that the node and this user both see",
+        )
+    })?;
     let text =
         serde_json::to_vec_pretty(&manifest).map_err(|error| Failure::failed(error.to_string()))?;
     write_private(&to.join(MANIFEST), &text)
@@ -161,7 +179,7 @@ fn show(app: &App, to: &Path, manifest: &Manifest) -> Result<(), Failure> {
     let report = json!({
         "directory": to,
         "shards": shards.len(),
-        "records": shards.iter().map(|it| it.end.saturating_sub(it.start)).sum::<u64>(),
+        "records": manifest.broker.records(),
         "bytes": shards.iter().map(|it| it.bytes).sum::<u64>(),
         "catalogue_revision": manifest.controlplane.revision,
     });

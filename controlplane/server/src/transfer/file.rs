@@ -99,15 +99,17 @@ impl Writing {
         self.put(record)
     }
 
+    /// Reads the file back as a restore does, and only then gives it its name.
     pub(super) fn finish(mut self) -> Result<(), TransferFailed> {
         let digest = self.digest.clone().finalize();
-        let done = self
-            .out
+        self.out
             .write_all(&digest)
             .and_then(|()| self.out.flush())
             .and_then(|()| self.out.get_ref().sync_all())
-            // A link, not a renaming: what has the name already is not replaced.
-            .and_then(|()| fs::hard_link(&self.partial, &self.file))
+            .map_err(|error| failed(&self.file, &error))?;
+        Reading::check(&self.partial)?;
+        // A link, not a renaming: what has the name already is not replaced.
+        let done = fs::hard_link(&self.partial, &self.file)
             .and_then(|()| fs::remove_file(&self.partial))
             .and_then(|()| sync_dir(&self.file));
         done.map_err(|error| failed(&self.file, &error))?;

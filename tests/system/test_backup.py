@@ -1,0 +1,228 @@
+"""Backups of a single node: they restore, they are checked, and their positions lie within their records."""
+
+import contextlib
+import http.server
+import json
+import shutil
+import subprocess
+import threading
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+from brokers import PATIENCE_SECONDS, until
+from protocol import Member, Partition, batch
+from robot import Wire
+
+READERS = Member("readers")
+
+
+class Node:
+    """`felixctl dev` on the data directory `home/data`."""
+
+    def __init__(self, programs, home, cleanup):
+        self.felixctl, self.home, self.cleanup = programs / "felixctl", home, cleanup
+        self.data, self.backup = home / "data", home / "backup"
+        self.start()
+
+    def start(self):
+        ready = self.home / "ready.json"
+        ready.unlink(missing_ok=True)
+        command = [self.felixctl, "dev", "--data-dir", self.data, "--port-base", "0", "--ready-file", ready]
+        with open(self.home / "node.log", "a") as log:
+            self.process = subprocess.Popen(command, env={"HOME": self.home}, stdout=log, stderr=log)
+        self.cleanup.callback(self.process.wait)
+        self.cleanup.callback(self.process.kill)
+        until(lambda: self.process.poll() is None and not ready.exists(), "the node to start")
+        self.ready = SimpleNamespace(**json.loads(ready.read_text()))
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait(PATIENCE_SECONDS)
+
+    def attempt(self, line, stdin=""):
+        command = [self.felixctl, *line.split(), "--timeout", "60s"]
+        return subprocess.run(command, env={"HOME": self.home}, input=stdin, capture_output=True, text=True, check=False)
+
+    def run(self, line, stdin=""):
+        done = self.attempt(line, stdin)
+        assert done.returncode == 0, f"{line}: {done.stderr}"
+        return done.stdout
+
+    def topic(self, name):
+        wire = self.cleanup.enter_context(Wire(self.ready))
+        wire.socket.settimeout(PATIENCE_SECONDS)
+        return Partition(wire, name)
+
+    def restart_from_backup(self):
+        self.stop()
+        shutil.rmtree(self.data)
+        self.run(f"restore {self.backup} --data-dir {self.data}")
+        self.start()
+
+
+@pytest.fixture
+def node(programs, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        yield Node(programs, tmp_path, cleanup)
+
+
+def flip(file, position):
+    content = bytearray(file.read_bytes())
+    content[position] ^= 1
+    file.write_bytes(content)
+
+
+def only(directory, pattern):
+    (found,) = directory.glob(pattern)
+    return found
+
+
+def test_every_kind_of_data_is_restored(node):
+    long_name = "n" * 245 + ".log"
+    for line in (
+        "stream create sharded --shards 3",
+        "stream create latest --cleanup compact",
+        "stream create purged",
+        "stream create unused",
+        "stream create jobs",
+        "stream create ticks --durable false",
+        f"stream create {long_name}",
+        "cache create settings --shards 2",
+        "cache create presence --durable no",
+        "pub sharded one --key k -H a=b",
+        "pub latest one --key k",
+        "pub purged old --count 5",
+        "stream purge purged --yes",
+        f"pub {long_name} one",
+        "pub ticks one",
+        "pub orders later --in 24h",
+        "schedule add orders yearly report --cron @yearly",
+        "commit orders order-7 paid --put status=paid --once payment",
+        "cache put settings theme dark --ttl 24h",
+        "cache put settings gone soon",
+        "cache rm settings gone",
+        "cache put presence ann here",
+        "counter add settings visits 41 --once first",
+        "group create jobs workers --at earliest",
+        "group policy jobs workers --attempts 1",
+        "service-account create billing",
+    ):
+        node.run(line)
+    node.run("pub jobs", "a\nb\nc\n")
+    node.run("group poll jobs workers --max 1 --wait 60s --ack")
+    node.run("group poll jobs workers --max 1 --wait 60s --consumer w")
+    node.run("group nack jobs workers 1 --consumer w")
+    until(lambda: not json.loads(node.run("group dead-letters ls jobs workers --json"))["items"], "the dead letter")
+    from_kafka = batch([(1, b"d")], (7, 0, 0))
+    assert node.topic("jobs").produce(from_kafka)["offset"] == 3
+    assert node.topic("jobs").commit(READERS, 2)["error"] == 0
+    questions = [
+        *(f"read {stream} --json" for stream in ("sharded", "latest", "purged", "unused", "jobs", "orders", long_name)),
+        "cache ls-keys settings --values --json",
+        "counter ls settings --json",
+        "state ls orders order-7 --json",
+        "schedule ls orders --json",
+        "group policy jobs workers --json",
+        "group dead-letters ls jobs workers --json",
+        "service-account ls --json",
+    ]
+    before = {question: node.run(question) for question in questions}
+
+    node.run(f"backup {node.backup}")
+    node.restart_from_backup()
+
+    assert {question: node.run(question) for question in questions} == before
+    assert node.topic("jobs").committed(READERS.group)["offset"] == 2
+    assert node.topic("jobs").produce(from_kafka)["offset"] == 3, "the producer is remembered"
+    assert node.run("counter add settings visits 41 --once first").strip() == "41"
+    assert node.run("pub purged new").endswith("offset 5\n")
+    polled = node.run("group poll jobs workers --max 9 --wait 60s --json").splitlines()
+    assert [json.loads(line)["value"] for line in polled] == ["c", "d"]
+
+
+def test_a_backup_that_lost_part_of_itself_is_not_restored(node):
+    node.run("commit orders order-7 paid --put status=paid")
+    node.run("group poll orders workers --wait 60s --ack")
+    node.run(f"backup {node.backup}")
+    for damage in (
+        lambda shard: flip(only(shard, "group/*.log"), -1),
+        lambda shard: only(shard, "group/*.log").unlink(),
+        lambda shard: shutil.rmtree(shard / "group"),
+        lambda shard: (shard / "commits").unlink(),
+    ):
+        damaged, restored = node.home / "damaged", node.home / "restored"
+        shutil.copytree(node.backup, damaged)
+        damage(only(damaged, "broker/streams/*/*/orders@*/0"))
+        refused = node.attempt(f"restore {damaged} --data-dir {restored}")
+        assert refused.returncode == 1 and "orders@" in refused.stderr, refused
+        assert not restored.exists()
+        shutil.rmtree(damaged)
+
+
+@pytest.mark.parametrize("log", ["data", "group"])
+def test_a_backup_fails_rather_than_leave_out_a_damaged_log(node, log):
+    for _ in range(3):
+        node.run("pub orders record")
+        node.run("group poll orders workers --wait 60s --ack")
+    node.stop()
+    flip(only(node.data, f"broker/streams/*/*/orders@*/0/{log}/0*.log"), 30)
+    node.start()
+    refused = node.attempt(f"backup {node.backup}")
+    assert refused.returncode != 0 and "orders" in refused.stderr, refused
+    assert not (node.backup / "backup.json").exists()
+
+
+def test_a_backup_that_was_written_wrongly_is_not_reported_as_good(node):
+    class BadDisk(http.server.BaseHTTPRequestHandler):
+        """Passes the request to the broker, and damages the copy before it answers."""
+
+        def do_POST(self):
+            with urllib.request.urlopen(node.ready.broker_admin_url + self.path, data=b"") as response:
+                report = response.read()
+            flip(only(node.backup, "broker/streams/*/*/orders@*/0/data/*.log"), -1)
+            self.send_response(200)
+            self.send_header("content-type", "application/json")
+            self.end_headers()
+            self.wfile.write(report)
+
+    node.run("pub orders record")
+    with http.server.HTTPServer(("127.0.0.1", 0), BadDisk) as proxy:
+        threading.Thread(target=proxy.handle_request, daemon=True).start()
+        refused = node.attempt(f"backup {node.backup} --broker-admin-url http://127.0.0.1:{proxy.server_port}")
+    assert refused.returncode == 1 and "orders@" in refused.stderr, refused
+    assert not (node.backup / "backup.json").exists()
+
+
+def test_no_position_in_a_backup_under_load_lies_beyond_the_records(node):
+    names = [f"topic-{number}" for number in range(6)]
+    stop, rounds = threading.Event(), dict.fromkeys(names, 0)
+
+    def load(topic):
+        """Appends a record, commits the position after it, and deletes the records that it replaces."""
+        while not stop.is_set():
+            offset = topic.produce(batch([(1, b"snapshot")]))["offset"]
+            assert topic.commit(Member(topic.topic), offset + 1)["error"] == 0
+            assert topic.delete_records(offset)["error"] == 0
+            rounds[topic.topic] = offset + 1
+
+    for name in names:
+        node.run(f"stream create {name}")
+    with ThreadPoolExecutor(len(names)) as pool:
+        loads = [pool.submit(load, node.topic(name)) for name in names]
+        try:
+            until(lambda: min(rounds.values()) < 3 and not any(one.done() for one in loads), "some load")
+            acknowledged = dict(rounds)
+            node.run(f"backup {node.backup}")
+        finally:
+            stop.set()
+        for one in loads:
+            one.result()
+    node.restart_from_backup()
+
+    for name in names:
+        topic = node.topic(name)
+        start, end = (topic.list_offsets(which)["offset"] for which in (-2, -1))
+        assert acknowledged[name] <= topic.committed(name)["offset"] <= end, name
+        assert start < end, f"{name} has lost its newest record"
