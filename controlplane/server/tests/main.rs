@@ -6,6 +6,8 @@ mod kill;
 mod member_certificates;
 mod members;
 #[cfg(test)]
+mod postgres_archive;
+#[cfg(test)]
 mod round_trip;
 #[cfg(test)]
 mod support;

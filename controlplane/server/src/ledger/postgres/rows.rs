@@ -153,6 +153,9 @@ pub(super) async fn newest(connection: &mut PgConnection, known: Revision) -> Re
 }
 
 /// Adds records where they belong, all or none, and tells who listens.
+///
+/// The primary key refuses a revision only while its row is in the table. So the statement locks the row that it
+/// builds on, or the first row, and a trim cannot archive the rows from there on until the statement ends.
 pub(super) async fn insert(
     connection: &mut PgConnection,
     batch: &Batch,
@@ -162,8 +165,9 @@ pub(super) async fn insert(
              INSERT INTO felix_ledger_record (revision, record, chain, append_id) \
              SELECT new.revision, new.record, new.chain, $4 \
              FROM unnest($1::bigint[], $2::bytea[], $3::bytea[]) AS new (revision, record, chain) \
-             WHERE ($5 = 0 AND coalesce((SELECT min(revision) FROM felix_ledger_record), 1) = 1) OR EXISTS \
-                 (SELECT 1 FROM felix_ledger_record AS base WHERE base.revision = $5 AND base.chain = $6) \
+             WHERE ($5 = 0 AND NOT EXISTS (SELECT 1 FROM felix_ledger_record)) OR EXISTS \
+                 (SELECT 1 FROM felix_ledger_record AS base \
+                  WHERE base.revision = greatest($5, 1) AND ($5 = 0 OR base.chain = $6) FOR KEY SHARE) \
              RETURNING revision) \
          SELECT count(*) FROM added, pg_notify('felix_ledger', '')",
     )
