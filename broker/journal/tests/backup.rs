@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::common::{batch, dir, expected, open, segments, small, values};
+use crate::common::{batch, dir, expected, keyed, open, segments, small, values};
 use felix_journal::backup::{self, Copied, CopyRefused};
 use felix_journal::inspect::{Verdict, inspect};
 use felix_journal::{Disk, Log, RetentionPolicy, SimDisk};
@@ -100,4 +100,28 @@ fn a_damaged_log_is_not_copied_and_a_used_place_is_not_overwritten() {
     let missing =
         backup::restore(&shared, Path::new("/nowhere"), Path::new("/x"), Offset(1)).unwrap_err();
     assert!(matches!(missing, CopyRefused::NoLog(_)), "{missing}");
+}
+
+#[test]
+fn a_copy_that_compaction_overtakes_still_has_every_key() {
+    let disk = SimDisk::new(1);
+    let (mut log, mut written) = keyed::filled(&disk, 9);
+    let (reader, first_end, to) = (log.reader(), log.end(), Path::new("/backup"));
+    let flush = || {
+        let end = log.end();
+        if end == first_end {
+            // Every key gets a newer record, and loses those below `end`.
+            log.append(&[written.batch(end.0, 40, 9)]).unwrap();
+            log.close_segment().unwrap();
+            log.sync().unwrap();
+            keyed::compact(&mut log);
+        }
+        Ok(end)
+    };
+    backup::copy_current(&reader, &disk, to, flush).unwrap();
+    let (copy, _) = Log::open(Arc::new(disk), to, small()).unwrap();
+    assert_eq!(
+        keyed::read(&copy.reader(), "the copy"),
+        keyed::read(&reader, "the log")
+    );
 }
