@@ -24,7 +24,8 @@ step dashboards         quick cpu       5 'python promtool' "$python" tests/comp
 step linters            full  cpu      15 'linters go' tests/lint/run
 step licences           full  cpu      10 deny cargo deny --locked --log-level error check licenses bans sources
 step compat-rust        full  cpu      40 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
-step compat-typescript  full  cpu       5 'python typescript' "$python" tests/compat/typescript_api.py
+step compat-typescript  full  cpu       5 'python typescript bindings' "$python" tests/compat/typescript_api.py
+step compat-python      full  cpu       5 python "$python" tests/compat/python_api.py
 step instructions       full  cpu      40 'cc valgrind' with_pinned_rust tests/bench/counts
 step sim-crashes        full  cpu      30 programs "$bin/felix-sim" campaign --crashes 300
 step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --seeds 50
@@ -32,7 +33,7 @@ step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --see
 step sim-cluster        full  cpu      30 programs "$bin/felix-sim" cluster --seeds 200
 step model              full  cpu      15 'cc spin' tests/model/run
 
-step compat-data        quick clients   5 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
+step compat-data        quick clients  10 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
 step manual             quick clients   5 programs python3 tests/docs/commands.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"

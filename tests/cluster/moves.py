@@ -22,7 +22,6 @@ sys.path.extend(str(Path(__file__).parents[1] / name) for name in ("compat", "co
 
 import faketime
 import released_data
-from release import RELEASED
 
 
 def test_a_drain_a_rebalance_a_removal_and_a_rolling_restart_refuse_no_publish_and_lose_nothing(home, cleanup):
@@ -136,9 +135,8 @@ def test_a_restored_control_plane_learns_the_assignments_from_the_brokers_and_de
 
 
 def test_the_released_data_grows_to_three_copies_and_loses_its_first_broker(home, cleanup):
-    (home / "node").mkdir()
-    subprocess.run(["tar", "-xzf", RELEASED / "data.tar.gz", "-C", home / "node"], check=True)
-    written = max(log.stat().st_mtime for log in home.rglob("*.log"))
+    release = released_data.SINGLE_NODE
+    written = released_data.unpack(release.folder / "data.tar.gz", home / "node")
     cluster = start(home, cleanup, environment=faketime.clock_at(written + 3600))
     for namespace in ("default", "shop"):
         for kind in ("stream", "cache"):
@@ -149,7 +147,8 @@ def test_the_released_data_grows_to_three_copies_and_loses_its_first_broker(home
     with cluster.fault("kill", "dev"):
         until(lambda: broker(cluster, "dev")["state"] != "down", "the first broker to be marked down")
         client = released_data.Client(cluster.environment, cluster.nodes["dev-2"]["kafka_address"])
-        assert list(released_data.read_everything(client)) == (RELEASED / "data.txt").read_text().splitlines()
+        differences = released_data.differences(client, release)
+        assert not differences, differences
 
 
 def start(home: Path, cleanup: contextlib.ExitStack, nodes: int = 3, environment: dict | None = None) -> Cluster:

@@ -1,11 +1,15 @@
-"""Compares the HTTP API, commands and flags, configuration keys and metrics with the released ones.
+"""Compares the HTTP API, commands and flags, configuration keys, metrics and pipeline keys with each release.
 
     python tests/compat/interfaces.py DIRECTORY_OF_OUR_PROGRAMS [--record]
 
 Each interface becomes a list of lines. Every released line must still be there, and no released command or request may
-require anything new. `--record` writes the lists for a new release.
+require anything new. `--record` writes the lists of the newest release.
+
+A release's pipeline files must still be accepted and pass their tests. They hold what the JSON Schema does not describe:
+functions, ranges and the keys that go together.
 """
 
+import json
 import re
 import subprocess
 import sys
@@ -13,14 +17,21 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from release import RELEASED, ROOT, missing, report
+from release import RELEASES, REQUIRES, ROOT, breaks, report
 
 sys.path.insert(0, str(ROOT / "tests/conformance"))
 
 import node  # noqa: E402
 
-PROGRAMS = ("felixctl", "felix-broker", "felix-controlplane", "felix-gateway", "felix-kafka")
-REQUIRES = " requires "
+PROGRAMS = (
+    "felixctl",
+    "felix-broker",
+    "felix-controlplane",
+    "felix-gateway",
+    "felix-kafka",
+    "felix-pipeline",
+    "felix-host",
+)
 Json = dict[str, Any]
 
 
@@ -49,6 +60,18 @@ def http_api() -> Iterator[str]:
                     yield from fields(at, content.get("schema", {}), schemas)
 
 
+def pipeline_keys() -> Iterator[str]:
+    schema = json.loads(subprocess.check_output([Path(sys.argv[1], "felix-pipeline"), "schema"]))
+    return fields("pipeline", schema, schema["$defs"])
+
+
+def pipeline_problems(file: Path) -> list[str]:
+    """Checks a pipeline file, and runs its tests if it has any. Neither connects to anything."""
+    verb = "test" if "\ntests:" in file.read_text() else "check"
+    done = subprocess.run([Path(sys.argv[1], "felix-pipeline"), verb, file], capture_output=True, text=True)
+    return [] if done.returncode == 0 else [f"status {done.returncode}", *(done.stdout + done.stderr).splitlines()]
+
+
 def fields(at: str, schema: Json, schemas: Json, parents: tuple[str, ...] = ()) -> Iterator[str]:
     """Describes a JSON schema. References are followed, since a schema's name is not part of the API."""
     if name := schema.get("$ref", "").rpartition("/")[2]:
@@ -60,8 +83,10 @@ def fields(at: str, schema: Json, schemas: Json, parents: tuple[str, ...] = ()) 
         yield f"{at} is {kind}"
     for value in schema.get("enum", []):
         yield f"{at} may be {value}"
+    if "const" in schema:
+        yield f"{at} may be {schema['const']}"
     if required := schema.get("required"):
-        verb = REQUIRES if " request" in at else " always has "
+        verb = REQUIRES if " request" in at or at.startswith("pipeline") else " always has "
         yield from (at + verb + name for name in required)
     for name, field in schema.get("properties", {}).items():
         yield from list(fields(f"{at}.{name}", field, schemas, parents)) or [f"{at}.{name}"]
@@ -115,28 +140,26 @@ def table(kind: str) -> Iterator[str]:
                 yield f"{program} {name}"
 
 
-def breaks(released: set[str], current: set[str]) -> list[str]:
-    found = missing({line for line in released if REQUIRES not in line}, current)
-    for line in sorted(current - released):
-        subject, requires, _ = line.partition(REQUIRES)
-        if requires and released & {subject, f"{subject} is object"}:
-            found.append(f"newly required: {line}")
-    return found
-
-
 def main() -> int:
     interfaces = {
         "http-api": set(http_api()),
         "commands": {line for program in PROGRAMS for line in command([program])},
         "configuration": set(table("config")),
         "metrics": set(table("metrics")),
+        "pipeline-keys": set(pipeline_keys()),
     }
+    if "--record" in sys.argv:
+        for name, current in interfaces.items():
+            (RELEASES[-1].folder / f"{name}.txt").write_text("".join(f"{line}\n" for line in sorted(current)))
     problems = {}
-    for name, current in interfaces.items():
-        file = RELEASED / f"{name}.txt"
-        if "--record" in sys.argv:
-            file.write_text("".join(f"{line}\n" for line in sorted(current)))
-        problems[name] = breaks(set(file.read_text().splitlines()), current)
+    for release in RELEASES:
+        for name, current in interfaces.items():
+            if name != "pipeline-keys" or release.has("clients/pipeline"):
+                released = set((release.folder / f"{name}.txt").read_text().splitlines())
+                problems[f"{release.name}: {name}"] = breaks(released, current)
+        for file in sorted(release.folder.glob("pipelines/*")):
+            if file.suffix in (".yaml", ".json"):
+                problems[f"{release.name}: pipelines/{file.name}"] = pipeline_problems(file)
     return report(problems)
 
 

@@ -1,25 +1,61 @@
-"""Finds the released version and reports differences from it."""
+"""Finds the releases and reports differences from them."""
 
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASED = ROOT / "tests/compat/released"
-COMMIT = (RELEASED / "commit").read_text().strip()
+# In the description of an interface, this separates a thing from what its user must supply.
+REQUIRES = " requires "
 
 
-def check_out(into: Path, directory: str = "") -> None:
-    """Writes a directory of the released commit into `into`."""
-    archive = subprocess.run(["git", "archive", f"{COMMIT}:{directory}"], cwd=ROOT, stdout=subprocess.PIPE)
-    if archive.returncode != 0:
-        raise SystemExit(f"Commit {COMMIT} is missing. In a shallow clone, run 'git fetch --unshallow'.")
-    into.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["tar", "-x", "-C", into], input=archive.stdout, check=True)
+@dataclass(frozen=True)
+class Release:
+    """A released commit. Its folder holds its recorded interfaces and the data that it wrote."""
+
+    name: str
+
+    @property
+    def folder(self) -> Path:
+        return ROOT / "tests/compat/released" / self.name
+
+    @property
+    def commit(self) -> str:
+        return (self.folder / "commit").read_text().strip()
+
+    def has(self, path: str) -> bool:
+        return bool(self.git("ls-tree", self.commit, path))
+
+    def check_out(self, into: Path, directory: str = "") -> None:
+        """Writes a directory of the commit into `into`."""
+        archive = self.git("archive", f"{self.commit}:{directory}")
+        into.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["tar", "-x", "-C", into], input=archive, check=True)
+
+    def git(self, *arguments: str) -> bytes:
+        done = subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE)
+        if done.returncode != 0:
+            raise SystemExit(f"Commit {self.commit} is missing. In a shallow clone, run 'git fetch --unshallow'.")
+        return done.stdout
+
+
+# Oldest first.
+RELEASES = (Release("c56c73d"), Release("74363e14"))
 
 
 def missing(released: set[str], current: set[str]) -> list[str]:
     assert released, "nothing was found to compare"
     return [f"removed or changed: {line}" for line in sorted(released - current)]
+
+
+def breaks(released: set[str], current: set[str]) -> list[str]:
+    """Every released line must still be there, and nothing that was released may require anything new."""
+    found = missing({line for line in released if REQUIRES not in line}, current)
+    for line in sorted(current - released):
+        subject, requires, _ = line.partition(REQUIRES)
+        if requires and released & {subject, f"{subject} is object"}:
+            found.append(f"newly required: {line}")
+    return found
 
 
 def report(problems: dict[str, list[str]]) -> int:
@@ -28,4 +64,4 @@ def report(problems: dict[str, list[str]]) -> int:
         print(f"{'FAILED' if found else 'ok':8}{check}", *found, sep="\n        ")
     failed = sum(map(bool, problems.values()))
     print(f"{len(problems) - failed} passed, {failed} failed")
-    return 1 if failed else 0
+    return 1 if failed or not problems else 0

@@ -1,10 +1,11 @@
-"""Opens a data directory that the released version wrote and checks that clients read the same from it.
+"""Opens the data directories and the backup that releases wrote, and checks that clients read the same from them.
 
     python tests/compat/released_data.py DIRECTORY_OF_OUR_PROGRAMS
 
-The second start reads whatever the first one migrated. The keys in the archive are those of a throwaway node.
+The second start reads whatever the first one migrated. The keys in the archives are those of throwaway nodes.
 """
 
+import contextlib
 import difflib
 import json
 import struct
@@ -15,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from release import RELEASED, ROOT, report
+from release import RELEASES, ROOT, Release, report
 
 sys.path[:0] = [str(ROOT / "tests/conformance"), str(ROOT / "tests/kafka")]
 
@@ -25,6 +26,16 @@ from robot import OFFSET_FETCH, Wire, array, text  # noqa: E402
 
 RECORD_FIELDS = ("headers", "key", "offset", "shard", "timestamp", "timestamp_ms", "value")
 NOT_FOUND = 3
+HOUR = 3600
+SINGLE_NODE, CLUSTER = RELEASES[:2]
+# The programs of the second release made this backup of the first one's data.
+BACKUP = CLUSTER.folder / "backup.tar.gz"
+# The row that each command prints about the stream `jobs`.
+WORK_QUEUE = {
+    "group dead-letters ls jobs mailer": {"offset": 2, "value": "bad", "reason": "exit status 3: no such address"},
+    "group policy jobs mailer": {"attempts": 1, "backoff_ms": 7000, "default": False},
+    "schedule ls jobs": {"id": "leap-day", "cron": "30 2 29 2 *", "time_zone": "Europe/Berlin", "value": "report"},
+}
 
 
 @dataclass
@@ -50,8 +61,9 @@ class Client:
 
 
 def read_everything(client: Client) -> Iterator[str]:
-    """Yields the lines of released/data.txt."""
-    yield "== streams " + " ".join(row["stream"] for row in client.rows("stream ls"))
+    """Yields the lines of a release's data.txt."""
+    streams = [row["stream"] for row in client.rows("stream ls")]
+    yield "== streams " + " ".join(streams)
     for stream in ("default orders", "default events", "default latest", "default slow", "shop orders"):
         yield f"== {stream}"
         for record in sorted(client.rows(f"read --namespace {stream}"), key=lambda record: record["shard"]):
@@ -85,28 +97,69 @@ def read_everything(client: Client) -> Iterator[str]:
     yield f"== quotas {[(row['name'], row['subscriptions']) for row in client.rows('quota ls')] == [('shop', 77)]}"
     yield f"== kafka group {client.kafka_offset('billing', 'orders')}"
     yield f"== native group {[row['offset'] for row in client.rows('group poll slow workers --max 2 --wait 30s')]}"
+    if "jobs" in streams:
+        found = [has_one_row(client.rows(command), fields) for command, fields in WORK_QUEUE.items()]
+        yield "== dead letter, policy, schedule " + " ".join(map(str, found))
 
 
-def differences(directory: Path, now: float) -> list[str]:
-    ready = directory / "ready.json"
-    ready.unlink(missing_ok=True)
-    # By the real clock, Kafka's group offsets would expire after a week.
-    environment = {"HOME": str(directory), "XDG_CONFIG_HOME": str(directory / "config"), **faketime.clock_at(now)}
-    command = ["felixctl", "dev", f"--data-dir={directory / 'node'}", f"--ready-file={ready}", "--port-base=0"]
-    with node.running(directory, command, environment) as process:
-        addresses = node.wait_for(process, lambda: json.loads(ready.read_text()))
-        found = list(read_everything(Client(environment, addresses["kafka_bootstrap"])))
-    expected = (RELEASED / "data.txt").read_text().splitlines()
-    return list(difflib.unified_diff(expected, found, "released", "now", n=0, lineterm=""))
+def has_one_row(rows: list[dict[str, Any]], fields: dict[str, Any]) -> bool:
+    return [{name: row.get(name) for name in fields} for row in rows] == [fields]
+
+
+def differences(client: Client, release: Release) -> list[str]:
+    expected = (release.folder / "data.txt").read_text().splitlines()
+    return list(difflib.unified_diff(expected, list(read_everything(client)), "released", "now", n=0, lineterm=""))
+
+
+def unpack(archive: Path, into: Path) -> float:
+    """Returns the time at which the logs in the archive were last written."""
+    into.mkdir()
+    subprocess.run(["tar", "-xzf", archive, "-C", into], check=True)
+    return max(log.stat().st_mtime for log in into.rglob("*.log"))
+
+
+@contextlib.contextmanager
+def serving(data: Path, now: float, nodes: int = 1) -> Iterator[Client]:
+    with node.scratch() as home:
+        ready = home / "ready.json"
+        # By the real clock, Kafka's group offsets would expire after a week.
+        environment = {"HOME": str(home), "XDG_CONFIG_HOME": str(home / "config"), **faketime.clock_at(now)}
+        options = [f"--data-dir={data}", f"--ready-file={ready}", "--port-base=0", f"--nodes={nodes}"]
+        with node.running(home, ["felixctl", "dev", *options], environment) as process:
+            addresses = node.wait_for(process, lambda: json.loads(ready.read_text()))
+            yield Client(environment, addresses["kafka_bootstrap"].split(",")[0])
+
+
+def differences_after_restore(backup: Path, now: float) -> list[str]:
+    with node.scratch() as directory:
+        data = directory / "node"
+        command = [Path(sys.argv[1], "felixctl"), "restore", backup, f"--data-dir={data}"]
+        done = subprocess.run(command, env={"HOME": str(directory)}, capture_output=True, text=True)
+        if done.returncode != 0:
+            return [f"the restore failed: {done.stderr}"]
+        with serving(data, now) as client:
+            return differences(client, SINGLE_NODE)
+
+
+def checks(directory: Path) -> Iterator[tuple[str, list[str]]]:
+    for release, nodes in ((SINGLE_NODE, 1), (CLUSTER, 3)):
+        data = directory / release.name
+        written = unpack(release.folder / "data.tar.gz", data)
+        for start in (1, 2):
+            with serving(data, written + start * HOUR, nodes) as client:
+                yield f"{release.name}: start {start}", differences(client, release)
+                if nodes == 1 and start == 2:
+                    client.rows(f"backup {directory / 'backup'}")
+        if nodes == 1:
+            found = differences_after_restore(directory / "backup", written + 3 * HOUR)
+            yield f"{release.name}: backed up and restored", found
+    written = unpack(BACKUP, directory / "old-backup")
+    yield f"{CLUSTER.name}: its backup restored", differences_after_restore(directory / "old-backup", written + HOUR)
 
 
 def main() -> int:
     with node.scratch() as directory:
-        data = directory / "node"
-        data.mkdir()
-        subprocess.run(["tar", "-xzf", RELEASED / "data.tar.gz", "-C", data], check=True)
-        written = max(log.stat().st_mtime for log in data.rglob("*.log"))
-        return report({f"start {hours}": differences(directory, written + hours * 3600) for hours in (1, 2)})
+        return report(dict(checks(directory)))
 
 
 if __name__ == "__main__":

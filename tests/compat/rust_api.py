@@ -1,4 +1,4 @@
-"""Compares the public Rust API with the released one, whatever the version numbers say.
+"""Compares the public Rust API with each release, whatever the version numbers say.
 
 felix-client and everything it re-exports allow no breaking change. The crates under it may also gain variants and
 fields. cargo-semver-checks does most of the work. It neither compares types nor follows re-exports into other crates,
@@ -14,8 +14,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from release import COMMIT, ROOT, check_out, missing, report
-from rust_signatures import Api
+from release import RELEASES, ROOT, Release, missing, report
+from rust_signatures import Api, Json
 
 CLIENT = "felix_client"
 CRATES = (CLIENT, "felix_wire", "felix_model", "felix_auth", "felix_controlplane_client")
@@ -41,15 +41,16 @@ def document(source: Path, into: Path) -> None:
     (TARGET / "doc").rename(into)
 
 
-def document_release(into: Path) -> None:
+def document_release(release: Release, into: Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         source = Path(directory)
-        check_out(source)
+        release.check_out(source)
         # The same dependencies, so that they are compiled once. Another version, so that cargo keeps our crates apart.
         shutil.copy(ROOT / "Cargo.lock", source)
         current, released = ((tree / "Cargo.toml").read_text().partition("[profile.") for tree in (ROOT, source))
         manifest = released[0] + current[1] + current[2]
-        (source / "Cargo.toml").write_text(re.sub(r'^version = ".*"', 'version = "0.0.0"', manifest, flags=re.M))
+        version = f'version = "0.0.{RELEASES.index(release)}"'
+        (source / "Cargo.toml").write_text(re.sub(r'^version = ".*"', version, manifest, flags=re.M))
         document(source, into)
 
 
@@ -63,20 +64,24 @@ def semver_breaks(crate: str, released: Path, current: Path) -> list[str]:
     return [text for text, lint in failures if crate == CLIENT or lint not in ADDITIONS]
 
 
+def signatures(folder: Path) -> dict[str, set[str]]:
+    documents: dict[str, Json] = {crate: json.loads((folder / f"{crate}.json").read_text()) for crate in CRATES}
+    return {crate: set(Api(documents, crate, may_grow=crate != CLIENT).lines()) for crate in CRATES}
+
+
 def main() -> int:
     compiler = subprocess.check_output(["rustc", "--version"], text=True).split()[1]
-    released, current = TARGET / f"{COMMIT}-{compiler}", TARGET / "current"
-    if not released.exists():
-        document_release(released)
+    current = TARGET / "current"
     document(ROOT, current)
-    old, new = (
-        {crate: json.loads((side / f"{crate}.json").read_text()) for crate in CRATES} for side in (released, current)
-    )
+    after = signatures(current)
     problems = {}
-    for crate in CRATES:
-        before, after = (set(Api(side, crate, may_grow=crate != CLIENT).lines()) for side in (old, new))
-        problems[f"{crate}: signatures"] = missing(before, after)
-        problems[f"{crate}: cargo semver-checks"] = semver_breaks(crate, released, current)
+    for release in RELEASES:
+        released = TARGET / f"{release.commit}-{compiler}"
+        if not released.exists():
+            document_release(release, released)
+        for crate, before in signatures(released).items():
+            problems[f"{release.name}: {crate}: signatures"] = missing(before, after[crate])
+            problems[f"{release.name}: {crate}: cargo semver-checks"] = semver_breaks(crate, released, current)
     return report(problems)
 
 
