@@ -82,6 +82,7 @@ step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-overload      long  first    30 'programs cluster' python3 tests/cluster/overload.py "$bin"
 step long-moves         long  first    60 'programs cluster identity chromium faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin"
+step long-upgrade       long  first    90 'cc programs hosts' python3 tests/compat/upgrade.py "$bin"
 step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
 step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
 step long-from-source   long  first   120 'cc hosts' python3 tests/operations/from_source.py "$cache/installed"

@@ -1,0 +1,141 @@
+"""Upgrades a cluster of the newest release under load, one host at a time, as docs/guides/install.md says.
+
+As root, with kcat: python3 tests/compat/upgrade.py DIRECTORY_OF_OUR_PROGRAMS
+
+The release is built from the git history once. FELIX_RELEASED_PROGRAMS names a directory of its programs to use instead.
+"""
+
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from release import RELEASES, ROOT
+
+sys.path.insert(0, str(ROOT / "tests/operations"))
+
+from backup import kcat  # noqa: E402
+from hosts import SYSTEM_PATH, Host, Network, main, until  # noqa: E402
+from upgrade_load import CACHE, STREAMS, Load  # noqa: E402
+
+RELEASE = RELEASES[-1]
+PROGRAMS = ("felixctl", "felix-host")
+BUILT = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "released", RELEASE.commit)
+OLD = Path(os.environ.get("FELIX_RELEASED_PROGRAMS", BUILT)).resolve()
+
+
+def build_release() -> None:
+    if "FELIX_RELEASED_PROGRAMS" in os.environ or BUILT.exists():
+        return
+    print(f"building {RELEASE.name}; later runs reuse it", flush=True)
+    BUILT.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as directory:
+        source, unfinished = Path(directory), BUILT.with_suffix(".unfinished")
+        RELEASE.check_out(source)
+        build = ["cargo", "build", "--quiet", "--locked", "--target-dir=target", *(f"--bin={it}" for it in PROGRAMS)]
+        subprocess.run([*build, "--workspace"], cwd=source, check=True)
+        unfinished.mkdir(exist_ok=True)
+        for program in PROGRAMS:
+            shutil.copy(source / "target/debug" / program, unfinished)
+        unfinished.rename(BUILT)
+
+
+def await_health(host: Host) -> None:
+    def trouble() -> list[object]:
+        problems = [finding for finding in host.findings() if finding["status"] == "problem"]
+        return problems or [row for row in host.items("felixctl shard ls") if row["state"] != "ok"]
+
+    until("the control plane", lambda: host.attempt("felixctl broker ls").returncode == 0)
+    try:
+        until("a healthy cluster", lambda: not trouble())
+    except AssertionError as error:
+        raise AssertionError(trouble()) from error
+
+
+def restart_with(host: Host, programs: Path, load: Load) -> None:
+    host.stop()
+    load.await_progress()
+    host.environment["PATH"] = f"{programs}:{SYSTEM_PATH}"
+    await_health(host.start())
+
+
+def lead_everything(host: Host) -> None:
+    for shard in (*STREAMS, f"{CACHE} --cache"):
+        if json.loads(host.run(f"felixctl shard info {shard} --json"))["leader"] != host.name:
+            host.run(f"felixctl shard move {shard} --to {host.name} --wait --timeout 180s")
+
+
+def a_new_stream_can_be_used_purged_and_removed(host: Host) -> None:
+    host.run("felixctl stream create scratch --retention-size 8MiB")
+    host.run("felixctl pub scratch purged --idempotent --timeout 180s")
+    host.run("felixctl stream purge scratch --yes")
+    until("the purge", lambda: not host.run("felixctl read scratch --timeout 180s"))
+    host.run("felixctl pub scratch kept --idempotent --timeout 180s")
+    assert host.run("felixctl read scratch --timeout 180s").split() == ["kept"]
+    host.run("felixctl stream rm scratch --yes")
+
+
+def finalize(host: Host) -> dict[str, list]:
+    return json.loads(host.run("felixctl cluster finalize --json"))
+
+
+def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_nothing(network: Network) -> None:
+    for name in ("one", "two", "three"):
+        network.add(name, OLD)
+    one, two, three = hosts = network.cluster("one", "two", "three")
+    await_health(three)
+    features = finalize(one)["enabled"]
+    one.run("felixctl stream create receipts")
+    numbers = itertools.count()
+
+    def check(state: str) -> None:
+        """Each host leads in turn, so every copy is read and takes writes."""
+        print(f"        checking {state}", flush=True)
+        for host in hosts:
+            lead_everything(host)
+            load.await_progress()
+            load.check(host)
+            a_new_stream_can_be_used_purged_and_removed(host)
+        # When kcat exits, it commits whatever it has fetched, so there is only one new record.
+        receipt = f"receipt-{next(numbers)}"
+        one.run(f"felixctl pub receipts {receipt} --idempotent --timeout 180s")
+        found = kcat(one, "-G readers -X auto.offset.reset=earliest -c 1 receipts")
+        assert found == [receipt], f"the Kafka group went on with {found} instead of {receipt}"
+
+    # The applications keep the released client throughout.
+    with Load(network.add("four", OLD), hosts) as load:
+        check("the release")
+        restart_with(one, network.programs, load)
+        check("one upgraded host")
+        restart_with(two, network.programs, load)
+        assert finalize(two)["enabled"] == features, "a feature was turned on that an old host lacks"
+        check("two upgraded hosts")
+        for host in (two, three):
+            lead_everything(host)
+            host.kill()
+            load.await_progress()
+            await_health(host.start())
+        check("a mixed cluster after the death of a new leader and an old one")
+        restart_with(three, network.programs, load)
+        check("three upgraded hosts")
+        restart_with(one, OLD, load)
+        check("one host taken back")
+        restart_with(one, network.programs, load)
+        until("every broker to have every feature", lambda: not finalize(one)["lacking"])
+        check(f"the features {finalize(one)['enabled']}")
+        for host in hosts:
+            host.stop()
+        for host in hosts:
+            host.start()
+        for host in hosts:
+            await_health(host)
+        check("a restart of all hosts")
+        load.finish()
+
+
+if __name__ == "__main__":
+    main(globals(), prepare=build_release)
