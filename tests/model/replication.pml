@@ -3,15 +3,21 @@
  * A request and its answer are one step, but the leader acts on answers in later steps, when they may be out of date.
  * A lost message is a step that is never taken. A record is the number of the generation that wrote it.
  *
- * Bounds: BROKERS (3, or 4 to replace broker 2 by broker 3), GENERATIONS, RECORDS, POWER_CUTS (0 or 1).
+ * Bounds: BROKERS, GENERATIONS, RECORDS, POWER_CUTS (0 or 1, which includes restored disks).
+ * With 4 brokers, broker 3 replaces broker 2. With 2 brokers, the set shrinks to broker 0.
  * Each TWIN_ flag breaks one rule, and must make an assertion fail.
  */
 
+#if BROKERS == 2
+#define FIRST_SET 3
+#define NEXT_SET 1
+#else
 #define FIRST_SET 7
 #define NEXT_SET 11
+#endif
 #define IN(set, b) (((set) >> (b)) & 1)
 #define COUNT(set) (IN(set, 0) + IN(set, 1) + IN(set, 2) + IN(set, 3))
-#define MAJORITY(voters, set) (COUNT((voters) & (set)) >= 2)
+#define MAJORITY(voters, set) (2 * COUNT((voters) & (set)) > COUNT(set))
 
 #define FOLLOWER 0
 #define FENCING 1
@@ -22,6 +28,8 @@ typedef Disk {
     byte promised;
     byte end;
     byte log[RECORDS];
+    byte flushed;
+    bool dirty;
     bool forgot
 }
 
@@ -106,10 +114,43 @@ hidden byte k;
 #define IS_HELD(by) (MAJORITY(by, my.replicas) && (!my.joint || MAJORITY(by, my.joining)))
 #endif
 
-#ifdef TWIN_SEATS_EARLY
+#if defined(TWIN_SEATS_EARLY)
 #define IS_SEATED true
-#else
+#elif defined(TWIN_SEATS_WITHOUT_NEWCOMER)
 #define IS_SEATED MAJORITY(my.holders[my.mark - 1], my.joining)
+#else
+#define IS_SEATED (MAJORITY(my.holders[my.mark - 1], my.joining) && (my.holders[my.start_end - 1] & my.joining) == my.joining)
+#endif
+
+/* The other twins must be caught by a lost record, not by this check. */
+#if defined(TWIN_NONE) || defined(TWIN_SEATS_WITHOUT_NEWCOMER)
+#define IS_REPLACED (disk[3].forgot || disk[3].log[0] == committed[0])
+#else
+#define IS_REPLACED true
+#endif
+
+#ifdef TWIN_FORGETFUL_GOES_ON_ALONE
+#define MAY_GO_ON_ALONE true
+#else
+#define MAY_GO_ON_ALONE (!disk[me].forgot)
+#endif
+
+#ifdef TWIN_WRITES_WHILE_CLEAN
+#define DIRTY false
+#else
+#define DIRTY (POWER_CUTS > 0)
+#endif
+
+#ifdef TWIN_CLEAN_BEFORE_FLUSH
+#define MAY_BE_CLEAN true
+#else
+#define MAY_BE_CLEAN (disk[me].flushed == disk[me].end)
+#endif
+
+#ifdef TWIN_MISSES_RESTORE
+#define RECOGNISES_RESTORE false
+#else
+#define RECOGNISES_RESTORE true
 #endif
 
 #ifdef TWIN_SEATS_LATE
@@ -128,7 +169,8 @@ inline reset(b) {
 
 inline drop_last(b) {
     disk[b].end--;
-    disk[b].log[disk[b].end] = 0
+    disk[b].log[disk[b].end] = 0;
+    disk[b].flushed = (disk[b].flushed > disk[b].end -> disk[b].end : disk[b].flushed)
 }
 
 #define HAS_FORK(b, from) (disk[b].end > 0 && disk[b].log[disk[b].end - 1] != disk[from].log[disk[b].end - 1])
@@ -142,6 +184,7 @@ inline transfer(from, b) {
         :: else -> break
         od
     :: !HAS_FORK(b, from) && disk[b].end < disk[from].end ->
+        disk[b].dirty = DIRTY && power_cuts < POWER_CUTS;
         disk[b].log[disk[b].end] = disk[from].log[disk[b].end];
         disk[b].end++
     :: else
@@ -159,6 +202,7 @@ inline note_answer(b) {
 }
 
 inline append() {
+    disk[me].dirty = DIRTY && power_cuts < POWER_CUTS;
     disk[me].log[disk[me].end] = MINE;
     for (k : 0 .. disk[me].end) { my.holders[k] = my.holders[k] | (1 << me) }
     disk[me].end++
@@ -195,17 +239,28 @@ active [BROKERS] proctype broker() {
     do
     /* The control plane names this broker, and may open, keep or give up a change. */
     :: d_step { generation < GENERATIONS && IN(replicas, me) -> assign(0) }
-#if BROKERS == 4
+#if BROKERS != 3
     :: d_step { generation < GENERATIONS && replicas == FIRST_SET && IN(replicas & NEXT_SET, me) -> assign(NEXT_SET) }
     :: d_step { leader == me && joining != 0 && MAY_SEAT -> replicas = joining; joining = 0; seat_request = 0 }
+#endif
+#if BROKERS == 2
+    :: d_step { my.role == FENCING && my.joining != 0 && MAY_GO_ON_ALONE -> seat_request = MINE }
+#endif
+#if BROKERS == 4
     :: d_step { my.mark > 0 && my.joining != 0 -> my.joint = true }
-    :: d_step { my.joint && IS_SEATED -> seat_request = MINE }
+    :: d_step { /* The copy of broker 2 is deleted after this, so its replacement must hold the log. */
+        my.joint && IS_SEATED ->
+        assert(IS_REPLACED);
+        seat_request = MINE
+    }
     :: d_step { my.joint && MINE == generation && joining == 0 -> my.replicas = replicas; my.joining = 0; my.joint = false }
     :: talk_to(3)
 #endif
     :: talk_to(0)
     :: talk_to(1)
+#if BROKERS > 2
     :: talk_to(2)
+#endif
     :: d_step {
         generation > 0 && leader == me && IS_UNUSED ->
         reset(me);
@@ -237,14 +292,21 @@ active [BROKERS] proctype broker() {
         skip
     }
     :: d_step { reset(me) }
-    :: atomic {
-        power_cuts < POWER_CUTS ->
-        d_step { power_cuts++; reset(me); disk[me].forgot = true }
+    :: d_step { power_cuts < POWER_CUTS && disk[me].flushed < disk[me].end -> disk[me].flushed = disk[me].end }
+    :: d_step { power_cuts < POWER_CUTS && disk[me].dirty && MAY_BE_CLEAN -> disk[me].dirty = false }
+    :: atomic { /* A single copy cannot survive a loss, so none happens once it was chosen. */
+        power_cuts < POWER_CUTS && (BROKERS > 2 || (seat_request == 0 && replicas == FIRST_SET)) ->
+        d_step { power_cuts++; reset(me) }
+        if
+        :: disk[me].forgot = disk[me].dirty /* The power is cut. */
+        :: disk[me].forgot = RECOGNISES_RESTORE; disk[me].flushed = 0 /* The disk is restored from an older copy. */
+        fi;
         do
-        :: disk[me].end > 0 -> drop_last(me)
+        :: disk[me].end > disk[me].flushed -> drop_last(me)
         :: break
         od;
-        skip
+        /* These matter only before the cut. */
+        d_step { for (k : 0 .. BROKERS - 1) { disk[k].flushed = 0; disk[k].dirty = false }; skip }
     }
     od
 }
