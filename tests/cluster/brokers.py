@@ -1,4 +1,4 @@
-"""Runs `felixctl dev --nodes 3` and injects faults into its brokers."""
+"""Runs `felixctl dev --nodes N` and injects faults into its brokers."""
 
 import contextlib
 import ctypes
@@ -32,9 +32,9 @@ def until(missing: Callable[[], object], what: str) -> None:
 
 
 class Cluster:
-    """Three brokers. As root, this process and its children move into a private network, where cuts are possible."""
+    """Several brokers. As root, this process and its children move into a private network, where cuts are possible."""
 
-    def __init__(self, programs: Path, home: Path, cleanup: contextlib.ExitStack) -> None:
+    def __init__(self, programs: Path, home: Path, cleanup: contextlib.ExitStack, brokers: int = 3) -> None:
         self.private_network = ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
         if self.private_network:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
@@ -43,7 +43,7 @@ class Cluster:
         ready = home / "ready.json"
         # Fixed ports lie below those of outgoing connections, which could take the port of a stopped broker.
         ports = "20000" if self.private_network else "0"
-        dev = self.dev = self.spawn("control-plane", ["dev", "--nodes", "3", "--port-base", ports, "--ready-file", str(ready)])
+        dev = self.dev = self.spawn("control-plane", ["dev", "--nodes", str(brokers), "--port-base", ports, "--ready-file", str(ready)])
         until(lambda: dev.poll() is None and not ready.exists(), "the cluster to start")
         self.ready = json.loads(ready.read_text())
         self.nodes = {node["name"]: node for node in self.ready["nodes"]}

@@ -14,9 +14,11 @@ use crate::disk::{Disk, DiskError};
 use crate::durable;
 use crate::log::{Log, LogOptions, OpenRefused, TruncateRefused};
 
+mod aside;
 mod prefix;
 mod survivors;
 
+pub use aside::set_aside;
 pub use prefix::{Prefix, stage};
 pub use survivors::Survivors;
 

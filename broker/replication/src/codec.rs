@@ -2,8 +2,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_engine::replica::{
-    Answer, Body, Chunk, Downstream, Forgotten, History, MemberId, Message, Offer, Promise, Tip,
-    Upstream,
+    Answer, Body, Chunk, Downstream, Forgotten, History, MemberId, Message, Offer, Progress,
+    Promise, Tip, Upstream,
 };
 use felix_model::{BatchHeader, Generation, Offset};
 
@@ -16,6 +16,23 @@ pub(crate) const PING_FRAME: [u8; 4] = [0; 4];
 
 /// The length field of a frame that holds a revision. Every message is longer.
 const REVISION_HEAD: [u8; 4] = 8_u32.to_be_bytes();
+
+/// How a frame with a [`DiskState`] begins: its length, and an empty log id.
+const DISK_HEAD: [u8; 8] = [0, 0, 0, 29, 0, 0, 0, 0];
+const DISK_FRAME_BYTES: usize = 33;
+
+/// What one broker tells another about their disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskState {
+    /// The sender's [`Progress`].
+    pub progress: u64,
+    /// The receiver's progress, as the sender remembers it.
+    pub remembered: u64,
+    /// The receiver's last `remembered`, which the sender has compared with its own progress.
+    pub checked: u64,
+    /// Whether the sender's disk takes no new records.
+    pub is_full: bool,
+}
 
 /// The bytes are not a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +72,22 @@ pub fn decode_revision(input: &mut BytesMut) -> Option<u64> {
             return revision;
         }
     }
+}
+
+/// Appends a frame with the state of the disks.
+pub fn encode_disk_state(state: DiskState, out: &mut Vec<u8>) {
+    out.put_slice(&DISK_HEAD);
+    state.put(out);
+}
+
+/// Takes a whole frame with the state of the disks off the front of `input`. Call it after [`decode_revision`].
+pub fn decode_disk_state(input: &mut BytesMut) -> Option<DiskState> {
+    if !input.starts_with(&DISK_HEAD) || input.len() < DISK_FRAME_BYTES {
+        return None;
+    }
+    let mut frame = input.split_to(DISK_FRAME_BYTES).freeze();
+    frame.advance(DISK_HEAD.len());
+    get(&mut frame)
 }
 
 /// Takes the next message off the front of `input`, if all of it is there. Pings are skipped.
@@ -162,12 +195,22 @@ structs! {
     Message { generation, body }
     Promise { generation, leader, forgotten, is_dirty, history }
     Sets { generation, leader, replicas, joining }
+    Progress { value, jumps }
+    DiskState { progress, remembered, checked, is_full }
 }
 
 variants! { Body: 0 => Down(body), 1 => Up(body), }
 variants! { Forgotten: 0 => Nothing, 1 => Suffix, 2 => Anything, }
 variants! { Option<MemberId>: 0 => None, 1 => Some(member), }
-variants! { Change: 0 => DropPromise, 1 => Promised(promise), 2 => Learned(sets), 3 => DropAll, }
+variants! { Change:
+    0 => DropPromise,
+    1 => Promised(promise),
+    2 => Learned(sets),
+    3 => DropAll,
+    4 => Committed(end),
+    5 => Progressed(progress),
+    6 => PeerProgressed(peer, value),
+}
 variants! { Downstream:
     0 => Fence,
     1 => Offer(offer),
@@ -231,16 +274,11 @@ impl Field for LogId {
 
 impl Field for History {
     fn put(&self, out: &mut Vec<u8>) {
-        out.put_u32(self.0.len() as u32);
-        self.0.iter().for_each(|entry| entry.put(out));
+        self.0.put(out);
     }
 
     fn get(input: &mut Bytes) -> Option<Self> {
-        let history = Self(
-            (0..get::<u32>(input)?)
-                .map(|_| get(input))
-                .collect::<Option<_>>()?,
-        );
+        let history = Self(get(input)?);
         history
             .0
             .is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1)
@@ -248,16 +286,23 @@ impl Field for History {
     }
 }
 
-impl Field for Vec<MemberId> {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.put_u32(self.len() as u32);
-        self.iter().for_each(|member| member.put(out));
-    }
+/// A list is a count, then its items.
+macro_rules! lists {
+    ($($item:ty),*) => {$(
+        impl Field for Vec<$item> {
+            fn put(&self, out: &mut Vec<u8>) {
+                out.put_u32(self.len() as u32);
+                self.iter().for_each(|item| item.put(out));
+            }
 
-    fn get(input: &mut Bytes) -> Option<Self> {
-        (0..get::<u32>(input)?).map(|_| get(input)).collect()
-    }
+            fn get(input: &mut Bytes) -> Option<Self> {
+                (0..get::<u32>(input)?).map(|_| get(input)).collect()
+            }
+        }
+    )*};
 }
+
+lists!(MemberId, (u64, u64), (Generation, Offset));
 
 /// Record batches carry their own lengths, and fill the rest of the frame.
 impl Field for Vec<Bytes> {

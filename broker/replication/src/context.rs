@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use felix_engine::replica::{Assignment, Event, Extent, Input, Lag, Status};
+use felix_engine::replica::{Assignment, Event, Extent, Health, Input, Status};
 use felix_journal::{Completions, LogReader};
 use felix_model::{Offset, TimeMs};
 use tokio::runtime::Handle;
@@ -15,6 +15,7 @@ use crate::leader::Leader;
 use crate::limits::{DISK_JOBS, IDLE_SWEEPS, SWEEP};
 use crate::options::{LogId, Options, Storage};
 use crate::peers::Peers;
+use crate::progress;
 use crate::promises::Promises;
 
 /// A request to the task of one log. Dropping a reply channel refuses the request.
@@ -68,7 +69,7 @@ impl Mailbox {
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) options: Options,
-    pub(crate) promises: Promises,
+    pub(crate) promises: Arc<Promises>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) events: mpsc::UnboundedSender<(LogId, Event)>,
     pub(crate) runtime: Handle,
@@ -83,7 +84,7 @@ pub(crate) struct Context {
 pub(crate) struct Running {
     pub(crate) mailbox: Mailbox,
     /// Kept outside the task, so that metrics neither wake it nor wait for its disk.
-    pub(crate) lag: Arc<Mutex<Lag>>,
+    pub(crate) health: Arc<Mutex<Health>>,
 }
 
 /// An open log, and how the last sweep found it.
@@ -100,7 +101,7 @@ pub(crate) struct Watched {
 impl Context {
     pub(crate) fn start(
         options: Options,
-        promises: Promises,
+        promises: Arc<Promises>,
         peers: Arc<Peers>,
         events: mpsc::UnboundedSender<(LogId, Event)>,
     ) -> Arc<Self> {
@@ -115,6 +116,9 @@ impl Context {
             open_logs: Mutex::default(),
         });
         tokio::spawn(sweep(Arc::downgrade(&context)));
+        let saving =
+            progress::keep_saving(Arc::clone(&context.promises), Arc::clone(&context.peers));
+        context.peers.spawn_until_stopped(saving);
         context
     }
 }

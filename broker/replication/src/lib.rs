@@ -17,6 +17,7 @@ mod limits;
 mod link;
 mod options;
 mod peers;
+mod progress;
 mod promises;
 mod reads;
 mod replicas;
@@ -25,7 +26,9 @@ mod task;
 mod tls;
 
 pub use compare::Compared;
-pub use felix_engine::replica::{Assignment, Cause, Event, Lag, Loss, MemberId, Phase, Status};
+pub use felix_engine::replica::{
+    Assignment, Cause, Event, Follower, FollowerState, Health, Loss, MemberId, Phase, Status,
+};
 pub use leader::{Leader, NotLeading};
 pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY, PROTOCOL};
 pub use options::{LogId, Options, Peer, Sets, Snapshots, Storage};

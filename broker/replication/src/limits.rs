@@ -5,9 +5,11 @@ use std::time::Duration;
 const MIB: usize = 1024 * 1024;
 
 /// The newest version of the protocol between brokers. Two brokers use the newest version that both know.
-pub const PROTOCOL: u8 = 2;
+pub const PROTOCOL: u8 = 3;
 /// From this version on, brokers tell each other their revision of the catalogue.
 pub(crate) const PROTOCOL_WITH_REVISIONS: u8 = 2;
+/// From this version on, brokers tell each other the state of their disks.
+pub(crate) const PROTOCOL_WITH_DISKS: u8 = 3;
 
 /// The usual [`crate::Options::commit_deadline`]: longer than a busy disk takes to flush, shorter than clients wait.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);
@@ -41,6 +43,8 @@ pub(crate) const SUSPECT: Duration = Duration::from_millis(1_500);
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 /// The wait before dialling again, or retrying the disk.
 pub(crate) const RETRY: Duration = Duration::from_millis(250);
+/// The shortest time between two saves of a broker's progress.
+pub(crate) const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 /// How often open logs are checked for retention and compaction.
 pub(crate) const SWEEP: Duration = Duration::from_secs(1);
 /// A log that stayed the same for this many sweeps is checked only once in as many, which keeps idle logs cheap.

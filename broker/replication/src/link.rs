@@ -7,6 +7,7 @@ use felix_engine::replica::MemberId;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::codec::DiskState;
 use crate::context::lock;
 use crate::limits::READS_PER_PEER;
 use crate::options::Peer;
@@ -21,6 +22,8 @@ pub(crate) struct Link {
     pub(crate) heard: Mutex<Instant>,
     /// The revision that it last announced, and when.
     pub(crate) announced: Mutex<Option<(u64, Instant)>>,
+    /// What it last said about the disks.
+    pub(crate) disk: Mutex<DiskState>,
     pub(crate) filled: Notify,
     pub(crate) drained: Notify,
     /// The peer has dialled, so it is worth dialling back at once.
@@ -39,6 +42,7 @@ impl Link {
             queue: Mutex::default(),
             heard: Mutex::new(Instant::now()),
             announced: Mutex::default(),
+            disk: Mutex::default(),
             filled: Notify::new(),
             drained: Notify::new(),
             seen: Notify::new(),

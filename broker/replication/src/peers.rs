@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use std::{fmt, io};
@@ -18,14 +18,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::checksums;
-use crate::codec::{self, PING_FRAME};
+use crate::codec::{self, DiskState, PING_FRAME};
 use crate::context::{Mailbox, lock};
 use crate::limits::{
-    HANDSHAKES_MAX, PING, PROTOCOL_WITH_REVISIONS, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY,
-    SILENCE, SUSPECT,
+    HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS, QUEUE_BYTES_BUSY,
+    QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
 };
 use crate::link::Link;
 use crate::options::{LogId, Peer};
+use crate::promises::Promises;
 use crate::tls::{self, Identity};
 
 /// An authenticated connection between two brokers, for the broker's own use.
@@ -36,6 +37,8 @@ pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn received(&self, from: MemberId, log: &str, message: Message);
     fn mailbox(&self, log: &str) -> Option<Mailbox>;
     fn connected(&self, peer: MemberId);
+    /// This broker's disk turned out to be an older copy.
+    fn restored(&self);
 }
 
 /// Bytes that a broker has exchanged with its peers, without TLS and forwarded requests.
@@ -54,6 +57,8 @@ pub(crate) struct Peers {
     /// The newest version that it offers.
     protocol: u8,
     revision: AtomicU64,
+    is_full: AtomicBool,
+    promises: Arc<Promises>,
     sent: AtomicU64,
     received: AtomicU64,
     inbox: Arc<dyn Inbox>,
@@ -70,6 +75,7 @@ impl Peers {
         listener: TcpListener,
         identity: Identity,
         protocol: u8,
+        promises: Arc<Promises>,
         inbox: Arc<dyn Inbox>,
     ) -> Arc<Self> {
         let (tunnels, accepted) = mpsc::channel(HANDSHAKES_MAX);
@@ -79,6 +85,8 @@ impl Peers {
             identity,
             protocol,
             revision: AtomicU64::default(),
+            is_full: AtomicBool::default(),
+            promises,
             sent: AtomicU64::default(),
             received: AtomicU64::default(),
             inbox,
@@ -87,7 +95,7 @@ impl Peers {
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         });
-        peers.spawn(&peers.stop, Arc::clone(&peers).listen(listener));
+        peers.spawn_until_stopped(Arc::clone(&peers).listen(listener));
         peers
     }
 
@@ -139,10 +147,53 @@ impl Peers {
 
     pub(crate) fn announce(&self, revision: u64) {
         if self.revision.swap(revision, Ordering::SeqCst) != revision {
-            lock(&self.links)
-                .values()
-                .for_each(|link| link.filled.notify_one());
+            self.send_announcements();
         }
+    }
+
+    pub(crate) fn announce_full(&self, is_full: bool) {
+        if self.is_full.swap(is_full, Ordering::SeqCst) != is_full {
+            self.send_announcements();
+        }
+    }
+
+    /// Tells all peers at once of a change to the revision or the disk.
+    pub(crate) fn send_announcements(&self) {
+        lock(&self.links)
+            .values()
+            .for_each(|link| link.filled.notify_one());
+    }
+
+    pub(crate) fn is_full(&self, id: MemberId) -> bool {
+        self.link(id).is_some_and(|link| lock(&link.disk).is_full)
+    }
+
+    /// Compares this broker's progress with a value that another one remembers.
+    pub(crate) fn check_progress(&self, remembered: u64) {
+        if self.promises.check_progress(remembered) {
+            self.inbox.restored();
+        }
+    }
+
+    /// `None` until the cluster allows this frame.
+    fn disk_state(&self, link: &Link) -> Option<DiskState> {
+        let (progress, remembered) = self.promises.progress_with(link.id);
+        (progress > 0).then(|| DiskState {
+            progress,
+            remembered,
+            checked: lock(&link.disk).remembered,
+            is_full: self.is_full.load(Ordering::SeqCst),
+        })
+    }
+
+    fn on_disk_state(&self, link: &Link, state: DiskState) {
+        self.check_progress(state.remembered);
+        *lock(&link.disk) = state;
+        // Until the peer has checked the remembered value, that value is the evidence of a restore.
+        if state.checked == self.promises.progress_with(link.id).1 {
+            self.promises.note_peer(link.id, state.progress);
+        }
+        link.filled.notify_one();
     }
 
     pub(crate) fn announced(&self, id: MemberId) -> Option<(u64, Instant)> {
@@ -183,6 +234,10 @@ impl Peers {
     /// Waits until all sockets are closed.
     pub(crate) async fn stopped(&self) {
         self.tasks.wait().await;
+    }
+
+    pub(crate) fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(&self.stop, task);
     }
 
     fn link(&self, id: MemberId) -> Option<Arc<Link>> {
@@ -242,7 +297,15 @@ impl Peers {
         mut output: impl AsyncWrite + Unpin,
     ) -> io::Result<Infallible> {
         let mut frames = PING_FRAME.to_vec();
+        let mut sent_state = None;
         loop {
+            // The first write has no messages, so a restored peer learns of its loss before it answers a fence.
+            if version >= PROTOCOL_WITH_DISKS
+                && let Some(state) = self.disk_state(link)
+                && sent_state.replace(state) != Some(state)
+            {
+                codec::encode_disk_state(state, &mut frames);
+            }
             if version >= PROTOCOL_WITH_REVISIONS {
                 codec::encode_revision(self.revision.load(Ordering::SeqCst), &mut frames);
             }
@@ -337,6 +400,10 @@ impl Peers {
             loop {
                 if let Some(revision) = codec::decode_revision(&mut buffer) {
                     *lock(&link.announced) = Some((revision, Instant::now()));
+                }
+                if let Some(state) = codec::decode_disk_state(&mut buffer) {
+                    self.on_disk_state(link, state);
+                    continue;
                 }
                 let Some((log, message)) = codec::decode(&mut buffer).map_err(io::Error::other)?
                 else {

@@ -1,248 +1,231 @@
-//! Keeps the promises of all logs in one file. Promises that are saved at the same time share one flush.
-//!
-//! ```text
-//! block:        "FXP1" | crc32c of body u32 | length u32 | body
-//! first body:   boot id u128 | key stamp u128 | entries           later bodies: entries
-//! entry:        log id | 0 (no promise), 1 and the promise, 2 and the replica sets, or 3 (neither)
-//! ```
+//! Keeps the promises of all logs in one file, with the broker's progress and what it remembers of its peers.
 
-use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
+mod format;
+mod stamp;
+mod table;
+mod writer;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use felix_engine::replica::{Forgotten, Promise};
-use felix_journal::{Disk, DiskError, DiskFile, durable};
-use felix_model::batch::checksum;
-use tokio::sync::{mpsc, oneshot};
+use felix_engine::replica::{MemberId, Promise};
+use felix_journal::{Disk, DiskError, durable};
+use felix_model::Offset;
+use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::codec::{Field, get, put_bytes};
-use crate::context::{blocking, lock};
-use crate::limits::PROMISES_SLACK_BYTES;
+pub(crate) use self::table::Change;
+use self::table::{Entry, Table};
+use self::writer::{Request, State, Writer};
+use crate::codec::get;
+use crate::context::lock;
 use crate::options::{LogId, Sets};
 
-/// The file's name.
-pub(crate) const FILE: &str = "promises";
-const MAGIC: u32 = u32::from_be_bytes(*b"FXP1");
+const FILE: &str = "promises";
 /// Where the system has no boot id, every crash counts as a power cut.
 const UNKNOWN_BOOT: u128 = u128::MAX;
 
-type Entry = (LogId, Change);
-type Request = (Entry, oneshot::Sender<Result<(), DiskError>>);
-
-/// What an entry says about its log.
-#[derive(Debug)]
-pub(crate) enum Change {
-    DropPromise,
-    Promised(Promise),
-    Learned(Sets),
-    DropAll,
+/// The contents of the file at start.
+pub(crate) struct Stored {
+    head: Option<format::Head>,
+    table: Table,
 }
 
-#[derive(Debug, Default)]
-struct Table {
-    promises: BTreeMap<LogId, Promise>,
-    sets: BTreeMap<LogId, Sets>,
+impl Stored {
+    /// `None` if the file is missing, or damaged beyond repair. Blocking.
+    pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, DiskError> {
+        let path = dir.join(FILE);
+        let Some(bytes) = durable::read(disk, &path)? else {
+            return Ok(None);
+        };
+        let Some(contents) = format::parse(&bytes.into()) else {
+            tracing::error!(path = %path.display(), "the promises are damaged beyond repair; this broker joins as a new member and copies its logs from its peers");
+            durable::rename(disk, &path, &path.with_added_extension("damaged"))?;
+            return Ok(None);
+        };
+        if contents.was_damaged {
+            tracing::warn!(path = %path.display(), "the promises were damaged, and are repaired from their second copy");
+        }
+        let (head, mut table) = (contents.head, Table::default());
+        for mut body in contents.bodies {
+            while !body.is_empty() {
+                table.apply(get(&mut body).ok_or_else(|| too_new(&path))?);
+            }
+        }
+        Ok(Some(Self { head, table }))
+    }
 }
 
 /// The promise log of a broker.
 #[derive(Debug)]
 pub(crate) struct Promises {
-    /// Only flushed promises.
-    table: Arc<Mutex<Table>>,
-    /// The promise of a log that has none in the file.
-    blank: Promise,
+    state: Arc<Mutex<State>>,
     /// Each log has at most one request waiting.
     requests: mpsc::UnboundedSender<Request>,
+    notes: Mutex<Notes>,
+    noted: Notify,
+}
+
+/// Facts that are saved a moment later, and that no answer waits for.
+#[derive(Debug, Default)]
+struct Notes {
+    committed: HashMap<LogId, Offset>,
+    peers: HashMap<MemberId, u64>,
 }
 
 impl Promises {
-    /// Reads the file, notes what may have been forgotten since it was written, and rewrites it. Blocking.
-    ///
-    /// A `key_stamp` other than the stored one means that the directory is a copy, which may be out of date.
+    /// Notes what may have been forgotten since the file was written, and rewrites it. Blocking.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        key_stamp: u128,
+        stored: Option<Stored>,
     ) -> Result<Self, DiskError> {
         let path = dir.join(FILE);
         let boot = disk.boot().map_or(UNKNOWN_BOOT, u128::from_be_bytes);
-        let ((last_boot, last_stamp), mut table) = match durable::read(disk.as_ref(), &path)? {
-            Some(bytes) => parse(bytes.into()).ok_or_else(|| damaged(&path))?,
-            None => ((boot, key_stamp), Table::default()),
-        };
-        let mut blank = Promise::default();
-        if last_stamp != key_stamp {
-            tracing::warn!(dir = %dir.display(), "the data directory was copied or restored; its replicas catch up before they count");
-            blank.forgotten = Forgotten::Suffix;
-        }
-        for promise in table.promises.values_mut() {
-            promise.forgotten = promise.forgotten.max(blank.forgotten);
-            if boot == UNKNOWN_BOOT || boot != last_boot {
-                promise.lose_unflushed();
+        let mut state = State::default();
+        if let Some(Stored { head, mut table }) = stored {
+            if boot == UNKNOWN_BOOT || head.is_none_or(|(last_boot, _)| last_boot != boot) {
+                table
+                    .promises
+                    .values_mut()
+                    .for_each(Promise::lose_unflushed);
             }
+            if !head.is_some_and(|(_, stored)| stamp::matches(&path, stored)) {
+                warn_of_restore();
+                table.mark_restored();
+            }
+            state.starts_progress = table.progress.value > 0;
+            state.table = table;
         }
-        let table = Arc::new(Mutex::new(table));
-        let mut writer = Writer {
-            disk,
-            path,
-            head: (boot, key_stamp),
-            table: Arc::clone(&table),
-            file: None,
-            bytes: 0,
-            rewrite_at: 0,
-        };
-        writer.file = Some(writer.rewrite()?);
-        let (requests, queue) = mpsc::unbounded_channel();
-        tokio::spawn(writer.run(queue));
+        let state = Arc::new(Mutex::new(state));
         Ok(Self {
-            table,
-            blank,
-            requests,
+            requests: Writer::start(disk, path, boot, Arc::clone(&state))?,
+            state,
+            notes: Mutex::default(),
+            noted: Notify::new(),
         })
     }
 
     pub(crate) fn contains(&self, log: &str) -> bool {
-        lock(&self.table).promises.contains_key(log)
+        lock(&self.state).table.promises.contains_key(log)
     }
 
     pub(crate) fn get(&self, log: &str) -> Promise {
-        lock(&self.table)
-            .promises
-            .get(log)
-            .unwrap_or(&self.blank)
-            .clone()
+        let table = &lock(&self.state).table;
+        table.promises.get(log).unwrap_or(&table.blank).clone()
     }
 
     pub(crate) fn sets(&self, log: &str) -> Option<Sets> {
-        lock(&self.table).sets.get(log).cloned()
+        lock(&self.state).table.sets.get(log).cloned()
+    }
+
+    /// The log's committed mark as it was last saved.
+    pub(crate) fn committed(&self, log: &str) -> Offset {
+        let table = &lock(&self.state).table;
+        table.committed.get(log).copied().unwrap_or_default()
     }
 
     /// Writes a change and waits for the flush.
     pub(crate) async fn save(&self, log: &LogId, change: Change) -> Result<(), DiskError> {
+        self.write(vec![(Arc::clone(log), change)]).await
+    }
+
+    pub(crate) fn start_progress(&self) {
+        let mut state = lock(&self.state);
+        if state.table.progress.value == 0 {
+            state.starts_progress = true;
+            self.noted.notify_one();
+        }
+    }
+
+    pub(crate) fn progress(&self) -> u64 {
+        lock(&self.state).table.progress.value
+    }
+
+    /// This broker's progress, and that of a peer as it is remembered.
+    pub(crate) fn progress_with(&self, peer: MemberId) -> (u64, u64) {
+        let table = &lock(&self.state).table;
+        let remembered = table.peers.get(&peer).copied();
+        (table.progress.value, remembered.unwrap_or(0))
+    }
+
+    /// Returns true, and marks every promise, if `remembered` shows that this disk is an older copy.
+    pub(crate) fn check_progress(&self, remembered: u64) -> bool {
+        let mut state = lock(&self.state);
+        if !state.table.progress.has_lost(remembered) {
+            return false;
+        }
+        let is_news = state.lost.is_none();
+        state.lost = state.lost.max(Some(remembered));
+        if is_news {
+            warn_of_restore();
+            state.table.mark_restored();
+        }
+        self.noted.notify_one();
+        is_news
+    }
+
+    /// Notes that a log has changed, and how far it is committed.
+    pub(crate) fn note_committed(&self, log: &LogId, end: Offset) {
+        let earlier = lock(&self.notes).committed.insert(Arc::clone(log), end);
+        if earlier.is_none() {
+            self.noted.notify_one();
+        }
+    }
+
+    pub(crate) fn note_peer(&self, peer: MemberId, progress: u64) {
+        let mut state = lock(&self.state);
+        let known = state.table.peers.entry(peer).or_default();
+        if *known < progress {
+            *known = progress;
+            lock(&self.notes).peers.insert(peer, progress);
+            self.noted.notify_one();
+        }
+    }
+
+    /// Waits until there is something for [`Promises::save_notes`] to do.
+    pub(crate) async fn noted(&self) {
+        self.noted.notified().await;
+    }
+
+    pub(crate) async fn save_notes(&self) {
+        let Notes { committed, peers } = std::mem::take(&mut *lock(&self.notes));
+        let committed = committed
+            .into_iter()
+            .map(|(log, end)| (log, Change::Committed(end)));
+        let peers = peers
+            .into_iter()
+            .map(|(peer, value)| Change::PeerProgressed(peer, value));
+        let mut entries: Vec<_> = committed
+            .chain(peers.map(|change| (LogId::default(), change)))
+            .collect();
+        if self.progress() == 0 {
+            entries.clear();
+        }
+        // The writer logs a failure. Its next write replaces the file, which a pending loss needs.
+        if self.write(entries).await.is_err() {
+            self.noted.notify_one();
+        }
+    }
+
+    async fn write(&self, entries: Vec<Entry>) -> Result<(), DiskError> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.requests.send(((Arc::clone(log), change), reply));
+        let _ = self.requests.send((entries, reply));
         let stopped =
             |_| DiskError::new("write", Path::new(FILE), &io::ErrorKind::Interrupted.into());
         answer.await.map_err(stopped)?
     }
 }
 
-struct Writer {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
-    head: (u128, u128),
-    table: Arc<Mutex<Table>>,
-    /// None after a failure: a failed flush must not be repeated on the same file.
-    file: Option<Arc<dyn DiskFile>>,
-    bytes: u64,
-    rewrite_at: u64,
+fn warn_of_restore() {
+    tracing::warn!(
+        "the data directory was copied or restored; its replicas catch up before they count"
+    );
 }
 
-impl Writer {
-    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Request>) {
-        let mut group = Vec::new();
-        while queue.recv_many(&mut group, usize::MAX).await > 0 {
-            let (entries, replies): (Vec<_>, Vec<_>) = group.drain(..).unzip();
-            let was_working = self.file.is_some();
-            let result;
-            (result, self) = blocking(move || (self.append(entries), self)).await;
-            if was_working && let Err(error) = &result {
-                tracing::error!(%error, "promises cannot be saved; this broker joins no new generation until its disk works");
-            }
-            for reply in replies {
-                let _ = reply.send(result.clone());
-            }
-        }
-    }
-
-    fn append(&mut self, entries: Vec<Entry>) -> Result<(), DiskError> {
-        let file = match self.file.take() {
-            Some(file) if self.bytes < self.rewrite_at => file,
-            Some(_) | None => self.rewrite()?,
-        };
-        let mut body = Vec::new();
-        entries.iter().for_each(|entry| entry.put(&mut body));
-        let block = block(&body);
-        file.write_at(&[IoSlice::new(&block)], self.bytes)
-            .and_then(|()| file.sync_data())
-            .map_err(|error| DiskError::new("write", &self.path, &error))?;
-        self.bytes += block.len() as u64;
-        self.file = Some(file);
-        let mut table = lock(&self.table);
-        entries
-            .into_iter()
-            .for_each(|entry| apply(&mut table, entry));
-        Ok(())
-    }
-
-    fn rewrite(&mut self) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let mut body = Vec::new();
-        self.head.put(&mut body);
-        let table = lock(&self.table);
-        for (log, promise) in &table.promises {
-            (Arc::clone(log), Change::Promised(promise.clone())).put(&mut body);
-        }
-        for (log, sets) in &table.sets {
-            (Arc::clone(log), Change::Learned(sets.clone())).put(&mut body);
-        }
-        drop(table);
-        let block = block(&body);
-        durable::replace(self.disk.as_ref(), &self.path, &block)?;
-        self.bytes = block.len() as u64;
-        self.rewrite_at = 2 * self.bytes + PROMISES_SLACK_BYTES;
-        self.disk
-            .open(&self.path)
-            .map_err(|error| DiskError::new("open", &self.path, &error))
-    }
-}
-
-fn block(body: &[u8]) -> Vec<u8> {
-    let mut block = Vec::new();
-    (MAGIC, checksum(body)).put(&mut block);
-    put_bytes(body, &mut block);
-    block
-}
-
-/// The body of the block at the front, and what follows it.
-fn split_block(mut file: Bytes) -> Option<(Bytes, Bytes)> {
-    let ((magic, sum), body): ((u32, u32), Bytes) = get(&mut file)?;
-    (magic == MAGIC && sum == checksum(&body)).then_some((body, file))
-}
-
-fn parse(file: Bytes) -> Option<((u128, u128), Table)> {
-    let (mut body, mut rest) = split_block(file)?;
-    let head = get(&mut body)?;
-    let mut table = Table::default();
-    loop {
-        while !body.is_empty() {
-            apply(&mut table, get(&mut body)?);
-        }
-        let Some(next) = split_block(rest.clone()) else {
-            break;
-        };
-        (body, rest) = next;
-    }
-    // Each block is flushed before the next is written, so a crash tears only the last.
-    let is_damaged = (1..rest.len()).any(|at| split_block(rest.slice(at..)).is_some());
-    (!is_damaged).then_some((head, table))
-}
-
-fn apply(table: &mut Table, (log, change): Entry) {
-    match change {
-        Change::DropPromise => drop(table.promises.remove(&log)),
-        Change::Promised(promise) => drop(table.promises.insert(log, promise)),
-        Change::Learned(sets) => drop(table.sets.insert(log, sets)),
-        Change::DropAll => {
-            table.promises.remove(&log);
-            table.sets.remove(&log);
-        }
-    }
-}
-
-fn damaged(path: &Path) -> DiskError {
-    let advice = "the file is damaged; start this broker on an empty data directory, and it copies its logs from its peers";
+fn too_new(path: &Path) -> DiskError {
+    let advice = "it was written by a later release of Felix; start that release";
     DiskError::new(
         "read",
         path,

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use felix_engine::replica::{
-    Assignment, Event, Fault, Forgotten, Input, Lag, MemberId, Message, Status,
+    Assignment, Event, Fault, Forgotten, Health, Input, MemberId, Message, Status,
 };
 use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
 use felix_model::Offset;
@@ -19,7 +19,8 @@ use crate::context::{Assign, Command, Context, Mailbox, Running, blocking, lock}
 use crate::leader::{Leader, NotLeading};
 use crate::options::{LogId, Options, Peer, Sets, Storage};
 use crate::peers::{Inbox, Peers, Traffic, Tunnel};
-use crate::promises::{self, Change, Promises};
+use crate::promises::{Change, Promises, Stored};
+use crate::store::SET_ASIDE;
 use crate::task;
 use crate::tls::{self, Identity};
 
@@ -61,7 +62,14 @@ impl Replicas {
         let (promises, identity) = blocking(move || open_directory(disk, &dir)).await?;
         let fingerprint = identity.fingerprint.clone();
         let logs = Arc::new(Logs::default());
-        let peers = Peers::start(listener, identity, options.protocol, Arc::clone(&logs) as _);
+        let (promises, inbox) = (Arc::new(promises), Arc::clone(&logs) as _);
+        let peers = Peers::start(
+            listener,
+            identity,
+            options.protocol,
+            Arc::clone(&promises),
+            inbox,
+        );
         let context = Context::start(options, promises, peers, events);
         Ok(Self {
             context,
@@ -104,6 +112,51 @@ impl Replicas {
     #[must_use]
     pub fn announced(&self, peer: MemberId) -> Option<(u64, Instant)> {
         self.context.peers.announced(peer)
+    }
+
+    /// Starts to store and exchange what earlier releases cannot read: progress, committed marks and the state of the disk.
+    /// Call it once every broker of the cluster can. It lasts through restarts.
+    pub fn enable_progress(&self) {
+        self.context.promises.start_progress();
+    }
+
+    /// A number that rises while this broker's disk changes, or zero. Whoever remembers it can recognise a restored disk.
+    #[must_use]
+    pub fn progress(&self) -> u64 {
+        self.context.promises.progress()
+    }
+
+    /// The last progress that a peer has told this broker, or zero.
+    #[must_use]
+    pub fn remembered(&self, peer: MemberId) -> u64 {
+        self.context.promises.progress_with(peer).1
+    }
+
+    /// Takes the last [`Replicas::progress`] that the control plane remembers. If the disk has lost that state, its replicas
+    /// must catch up before they count.
+    pub fn check_progress(&self, remembered: u64) {
+        self.context.peers.check_progress(remembered);
+    }
+
+    /// Tells all peers whether this broker's disk takes new records.
+    pub fn announce_full(&self, is_full: bool) {
+        self.context.peers.announce_full(is_full);
+    }
+
+    /// Whether a peer last said that its disk takes no new records.
+    #[must_use]
+    pub fn is_full(&self, peer: MemberId) -> bool {
+        self.context.peers.is_full(peer)
+    }
+
+    /// The directories with acknowledged records that this broker had to cut from its logs. They stay until an operator
+    /// deletes them. Blocking.
+    #[must_use]
+    pub fn set_aside(&self) -> Vec<PathBuf> {
+        let Options { disk, dir, .. } = &self.context.options;
+        let dir = dir.join(SET_ASIDE);
+        let entries = disk.list(&dir).unwrap_or_default();
+        entries.iter().map(|entry| dir.join(&entry.name)).collect()
     }
 
     /// Bytes on the replication connections since the start.
@@ -181,12 +234,11 @@ impl Replicas {
         self.context.promises.save(log, Change::Learned(sets)).await
     }
 
-    /// How far the followers are behind, if this broker leads the log. It wakes no task.
+    /// The state of this broker's replica and of its followers, if it has one. It wakes no task.
     #[must_use]
-    pub fn lag(&self, log: &LogId) -> Lag {
+    pub fn health(&self, log: &LogId) -> Option<Health> {
         let logs = self.logs.read();
-        logs.get(log)
-            .map_or_else(Lag::default, |running| *lock(&running.lag))
+        logs.get(log).map(|running| lock(&running.health).clone())
     }
 
     /// Hands out the right to write, between [`Event::Leading`] and [`Event::Deposed`]. An earlier [`Leader`] of the log
@@ -295,6 +347,7 @@ impl Replicas {
             mailbox.closed().await;
         }
         self.context.peers.stopped().await;
+        self.context.promises.save_notes().await;
     }
 
     fn begin_stop(&self) -> Vec<Mailbox> {
@@ -315,12 +368,13 @@ impl Drop for Replicas {
 
 fn open_directory(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Promises, Identity), DiskError> {
     durable::create_dirs(disk.as_ref(), dir)?;
-    if durable::read(disk.as_ref(), &dir.join(promises::FILE))?.is_none() {
+    let stored = Stored::read(disk.as_ref(), dir)?;
+    if stored.is_none() {
         // A broker that has lost its promises must not be taken for the member that made them.
         durable::unlink(disk.as_ref(), &dir.join(tls::FILE))?;
     }
     let identity = Identity::open(disk.as_ref(), dir)?;
-    Ok((Promises::open(disk, dir, identity.stamp)?, identity))
+    Ok((Promises::open(disk, dir, stored)?, identity))
 }
 
 /// Routes commands to the task of each log.
@@ -355,6 +409,12 @@ impl Inbox for Logs {
     fn connected(&self, peer: MemberId) {
         for Running { mailbox, .. } in self.read().values() {
             mailbox.post(Command::Input(Input::Connected(peer)));
+        }
+    }
+
+    fn restored(&self) {
+        for Running { mailbox, .. } in self.read().values() {
+            mailbox.post(Command::Input(Input::Failed(Fault::Restored)));
         }
     }
 }

@@ -14,6 +14,9 @@ use crate::context::{Command, Context, Mailbox, Watched, blocking, extent, lock}
 use crate::limits::{RETRY, SILENCE};
 use crate::options::{LogId, Options, Storage};
 
+/// The directory, inside [`Options::dir`], for acknowledged records that were cut from a log.
+pub(crate) const SET_ASIDE: &str = "set-aside";
+
 /// One log on disk.
 #[derive(Clone)]
 pub(crate) struct Store {
@@ -37,6 +40,21 @@ impl Store {
     /// Closes the log, which also disables the handle of a former leader.
     pub(crate) async fn close(&mut self) -> Result<(), Failure> {
         self.off_runtime(Self::close_here).await
+    }
+
+    /// Flushes the log in the background, and reports the result to its task.
+    pub(crate) fn flush(&self, ticket: u64) {
+        let (store, Some(log)) = (self.clone(), self.log.clone()) else {
+            return;
+        };
+        tokio::spawn(async move {
+            let _turn = store.context.disk_jobs.acquire().await;
+            let input = match blocking(move || log.flush()).await {
+                Ok(_) => Input::Flushed(ticket),
+                Err(_) => Input::Failed(Fault::Unflushed),
+            };
+            store.mailbox.post(Command::Journal(store.opening, input));
+        });
     }
 
     async fn off_runtime<T: Send + 'static>(
@@ -79,6 +97,18 @@ impl Store {
             }
             DiskOp::Truncate(end) => {
                 tracing::info!(log = &*self.id, %end, "truncating a replica to match its leader");
+                snapshots.discard(dir, *end)?;
+                replica::truncate(disk, dir, *end)?;
+            }
+            DiskOp::SetAside(end) => {
+                let generation = self.context.promises.get(&self.id).generation;
+                let name = format!("{}.{generation}", self.id.replace(['/', ':'], "_"));
+                let kept = self.context.options.dir.join(SET_ASIDE).join(name);
+                replica::set_aside(disk, dir, *end, &kept)?;
+                tracing::error!(
+                    log = &*self.id, from = %end, directory = %kept.display(),
+                    "the leader lacks acknowledged records that this copy held; they are set aside, and you can delete them once you have recovered them"
+                );
                 snapshots.discard(dir, *end)?;
                 replica::truncate(disk, dir, *end)?;
             }

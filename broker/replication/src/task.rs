@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use felix_engine::replica::{
-    Assignment, Cause, DiskOp, Effect, Event, Fault, Input, Lag, Limits, MemberId, Promise, Replica,
+    Assignment, Cause, DiskOp, Effect, Event, Fault, Health, Input, Limits, MemberId, Promise,
+    Replica,
 };
 use felix_journal::{Completions, WriteFailure};
 use felix_model::{Offset, TimeMs};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cleanup::Cleanup;
 use crate::context::{Assign, Command, Context, Mailbox, Running, extent, lock, wall_clock};
@@ -38,7 +39,9 @@ struct Task {
     serial: u64,
     /// Keeps a failure that repeats from being logged again.
     last_failure: String,
-    lag: Arc<Mutex<Lag>>,
+    health: Arc<Mutex<Health>>,
+    /// How far the log was held and committed when that was last noted as progress.
+    noted: (Offset, Offset),
 }
 
 /// The holder of the current [`Leader`].
@@ -64,10 +67,13 @@ pub(crate) fn spawn(
         append_bytes: APPEND_BYTES,
     };
     let run = RandomState::new().hash_one(id);
-    let lag = Arc::default();
+    let mut replica = Replica::new(me, context.promises.get(id), assignment, limits, run);
+    let committed = context.promises.committed(id);
+    replica.handle(TimeMs::ZERO, Input::WasCommitted(committed));
+    let health = Arc::default();
     let task = Box::new(Task {
         me,
-        replica: Replica::new(me, context.promises.get(id), assignment, limits, run),
+        replica,
         store: Store {
             context: Arc::clone(context),
             id: Arc::clone(id),
@@ -84,10 +90,11 @@ pub(crate) fn spawn(
         writer: None,
         serial: 0,
         last_failure: String::new(),
-        lag: Arc::clone(&lag),
+        health: Arc::clone(&health),
+        noted: (Offset::ZERO, committed),
     });
     context.runtime.spawn(task.run());
-    Running { mailbox, lag }
+    Running { mailbox, health }
 }
 
 impl Task {
@@ -210,6 +217,7 @@ impl Task {
                             log.write(batch, end);
                         }
                     }
+                    Effect::Flush(ticket) => self.store.flush(ticket),
                     Effect::Read(to, ticket, read) => {
                         self.reads.start(&self.store, to, ticket, read)
                     }
@@ -236,26 +244,41 @@ impl Task {
         }
         self.reads.release_copies(&self.replica);
         self.hand_out_leader();
-        *lock(&self.lag) = self.replica.lag();
+        self.replica.update_health(&mut lock(&self.health));
+        let marks @ (_, committed) = self.replica.held_and_committed();
+        if std::mem::replace(&mut self.noted, marks) != marks {
+            let Store { context, id, .. } = &self.store;
+            context.promises.note_committed(id, committed);
+        }
         ControlFlow::Continue(())
     }
 
-    /// Retries until the promise is on disk. Meanwhile the replica ignores its peers and declines to lead.
+    /// Retries until the promise is on disk. While the disk fails or hangs, the replica ignores its peers and declines to lead.
     async fn save(&mut self, promise: Promise) -> ControlFlow<()> {
         let mut declined = (promise.leader == Some(self.me)).then_some(promise.generation);
         let mut deferred = Vec::new();
-        while self
-            .store
-            .context
-            .promises
-            .save(&self.store.id, Change::Promised(promise.clone()))
-            .await
-            .is_err()
-        {
-            if self.store.context.peers.is_stopped() {
+        let (context, id) = (Arc::clone(&self.store.context), Arc::clone(&self.store.id));
+        let begin = || {
+            Box::pin(
+                context
+                    .promises
+                    .save(&id, Change::Promised(promise.clone())),
+            )
+        };
+        let (mut saving, mut patience) = (begin(), context.options.commit_deadline);
+        loop {
+            match timeout(patience, &mut saving).await {
+                Ok(Ok(())) => break,
+                Ok(Err(_)) => {
+                    sleep(RETRY).await;
+                    saving = begin();
+                }
+                Err(_) => patience = RETRY,
+            }
+            if context.peers.is_stopped() {
                 return ControlFlow::Break(());
             }
-            sleep(RETRY).await;
+            self.fail_writer();
             while let Ok(command) = self.commands.try_recv() {
                 match &command {
                     Command::Stop => return ControlFlow::Break(()),
@@ -267,9 +290,8 @@ impl Task {
                         deferred.retain(|old| !matches!(old, Command::Assign(_)));
                         deferred.push(command);
                     }
-                    Command::Input(Input::Loaded(..) | Input::Failed(_)) | Command::Journal(..) => {
-                        deferred.push(command)
-                    }
+                    Command::Input(Input::Loaded(..) | Input::Flushed(_) | Input::Failed(_))
+                    | Command::Journal(..) => deferred.push(command),
                     Command::Input(_)
                     | Command::Lead(..)
                     | Command::Write(..)

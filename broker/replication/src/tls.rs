@@ -3,7 +3,7 @@
 
 use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -49,8 +49,6 @@ pub(crate) struct Identity {
     provider: Arc<CryptoProvider>,
     key: Arc<SingleCertAndKey>,
     pub(crate) fingerprint: String,
-    /// The change time of the file's inode, which no copy or restore of files can preserve.
-    pub(crate) stamp: u128,
 }
 
 impl Identity {
@@ -84,14 +82,10 @@ impl Identity {
         let fingerprint = fingerprint(&certificate);
         let key = CertifiedKey::from_der(vec![certificate], key, &provider)
             .map_err(|error| unusable(&error))?;
-        let stamp = path.metadata().map_or(0, |file| {
-            (file.ctime() as u128) << 64 | file.ctime_nsec() as u128
-        });
         Ok(Self {
             provider,
             key: Arc::new(key.into()),
             fingerprint,
-            stamp,
         })
     }
 

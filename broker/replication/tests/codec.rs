@@ -5,7 +5,9 @@ use felix_engine::replica::{
     Answer, Body, Chunk, Downstream, Forgotten, History, Message, Offer, Tip, Upstream,
 };
 use felix_model::{Generation, Offset};
-use felix_replication::codec::{Malformed, decode, encode};
+use felix_replication::codec::{
+    DiskState, Malformed, decode, decode_disk_state, encode, encode_disk_state,
+};
 
 use crate::cluster::{batch, log};
 
@@ -38,6 +40,30 @@ fn an_oversized_frame_is_refused_by_its_length_and_no_flipped_bit_panics() {
         damaged[bit / 8] ^= 1 << (bit % 8);
         crate::entry::replication(&damaged);
     }
+}
+
+#[test]
+fn the_state_of_a_disk_keeps_its_bytes_and_waits_until_it_is_whole() {
+    let state = DiskState {
+        progress: 1,
+        remembered: 2,
+        checked: 3,
+        is_full: true,
+    };
+    let mut frame = Vec::new();
+    encode_disk_state(state, &mut frame);
+    let numbers = [29 << 32, 1, 2, 3_u64].map(u64::to_be_bytes);
+    assert_eq!(frame, [numbers.as_flattened(), &[1]].concat());
+    let mut input = BytesMut::new();
+    for byte in frame {
+        assert_eq!(
+            (decode_disk_state(&mut input), decode(&mut input)),
+            (None, Ok(None))
+        );
+        input.extend([byte]);
+    }
+    assert_eq!(decode_disk_state(&mut input), Some(state));
+    assert!(input.is_empty());
 }
 
 fn messages() -> Vec<Message> {

@@ -6,7 +6,7 @@ use felix_journal::{RealDisk, SyncMode, durable};
 use felix_model::Generation;
 use felix_replication::{Cause, Event};
 
-use crate::cluster::{Broker, Cluster, id, log, records};
+use crate::cluster::{Broker, Cluster, id, log, records, until};
 
 #[tokio::test]
 async fn a_power_cut_of_all_brokers_loses_nothing_that_was_flushed_on_commit() {
@@ -104,7 +104,7 @@ async fn a_change_of_the_sync_mode_reaches_every_replica() {
 }
 
 #[tokio::test]
-async fn torn_promises_open_damaged_ones_do_not_and_lost_ones_end_the_identity() {
+async fn torn_promises_open_and_lost_ones_end_the_identity() {
     let mut cluster = Cluster::start(SyncMode::OnCommit).await;
     cluster.elect(0).await;
     let fingerprint = cluster.brokers[&0].peer().fingerprint;
@@ -114,15 +114,9 @@ async fn torn_promises_open_damaged_ones_do_not_and_lost_ones_end_the_identity()
     let torn = [&disk.contents(&path).unwrap()[..], b"FXP1\0\0"].concat();
     durable::replace(disk, &path, &torn).unwrap();
     assert_eq!(start().await.unwrap().peer().fingerprint, fingerprint);
-    disk.flip(&path, 60, 0).unwrap();
-    assert!(
-        start()
-            .await
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("empty data directory")
-    );
+    let half_erased = [&vec![0; torn.len() / 2][..], &torn[torn.len() / 2..]].concat();
+    durable::replace(disk, &path, &half_erased).unwrap();
+    assert_ne!(start().await.unwrap().peer().fingerprint, fingerprint);
     durable::unlink(disk, &path).unwrap();
     assert_ne!(start().await.unwrap().peer().fingerprint, fingerprint);
 }
@@ -148,8 +142,65 @@ async fn a_directory_restored_from_a_backup_is_recognised() {
         status.may_have_forgotten
     };
     assert!(!may_have_forgotten().await);
-    assert!(!may_have_forgotten().await);
     let key = root.path().join("replication/identity.pem");
-    durable::replace(&RealDisk, &key, &std::fs::read(&key).unwrap()).unwrap();
+    std::fs::set_permissions(&key, key.metadata().unwrap().permissions()).unwrap();
+    assert!(
+        !may_have_forgotten().await,
+        "a change of mode is no restore"
+    );
+    let key = std::fs::File::open(key).unwrap();
+    key.set_modified(std::time::UNIX_EPOCH).unwrap();
     assert!(may_have_forgotten().await);
+}
+
+#[tokio::test]
+async fn a_flipped_bit_anywhere_in_the_promises_loses_none() {
+    let mut cluster = Cluster::start(SyncMode::OnCommit).await;
+    cluster.elect(1).await;
+    let generation = cluster.elect(0).await.leader.generation;
+    let fingerprint = cluster.brokers[&0].peer().fingerprint;
+    cluster.kill(0).await;
+    let path = cluster.promises();
+    let mut older = cluster.assignment.clone();
+    (older.generation, older.leader) = (Generation(1), id(1));
+    for byte in 0..cluster.disks[0].contents(&path).unwrap().len() {
+        let disk = cluster.disks[0].fork();
+        disk.flip(&path, byte as u64, byte as u8 % 8).unwrap();
+        let broker = Broker::start(Arc::new(disk), cluster.root.path())
+            .await
+            .unwrap();
+        let replicas = &broker.replicas;
+        replicas.assign(&log(), id(0), cluster.storage.clone(), older.clone());
+        let promised = replicas.status(&log()).await.unwrap().generation;
+        assert_eq!(
+            (promised, replicas.fingerprint()),
+            (generation, &*fingerprint),
+            "byte {byte}"
+        );
+        replicas.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_peer_recognises_a_disk_that_was_rolled_back_even_after_its_own_restart() {
+    let mut cluster = Cluster::start(SyncMode::OnCommit).await;
+    (0..3).for_each(|broker| cluster.replicas(broker).enable_progress());
+    let mut writer = cluster.elect(0).await;
+    cluster.caught_up(1, &writer).await;
+    until(async || cluster.replicas(1).progress() > 0).await;
+    let snapshot = cluster.disks[1].fork();
+    let at_snapshot = cluster.replicas(1).progress();
+    // The progress is saved after the disk has changed, so a later value can still be in the snapshot.
+    while cluster.replicas(2).remembered(id(1)) <= at_snapshot + 2 {
+        writer.commit(1).await;
+    }
+    cluster.kill(0).await;
+    cluster.kill(1).await;
+    cluster.brokers.remove(&2).unwrap().replicas.stop().await;
+    cluster.disks[1] = snapshot;
+    cluster.disks[1].kill();
+    cluster.restart(1).await;
+    assert!(!cluster.status(1).await.may_have_forgotten);
+    cluster.restart(2).await;
+    until(async || cluster.status(1).await.may_have_forgotten).await;
 }

@@ -41,9 +41,9 @@ async fn a_certificate_that_is_not_pinned_is_refused_in_both_directions() {
 }
 
 #[tokio::test]
-async fn brokers_of_neighbouring_releases_replicate_with_the_newest_version_that_both_know() {
+async fn brokers_of_different_releases_replicate_with_the_newest_version_that_both_know() {
     let mut cluster = Cluster::start(SyncMode::None).await;
-    for (broker, protocol) in [(1, PROTOCOL - 1), (2, PROTOCOL + 1)] {
+    for (broker, protocol) in [(1, 1), (2, PROTOCOL + 1)] {
         cluster.kill(broker).await;
         let disk = Arc::new(cluster.disks[broker].clone());
         let started = Broker::speaking(protocol, disk, cluster.root.path()).await;

@@ -34,8 +34,8 @@ pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
     Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
-    ClusterCommand, ClusterConflict, FEATURES, Load, Move, MoveReason, Placement, PlacementStatus,
-    Position, Registration, ResourceId, ShardChange, ShardRequest,
+    ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, Load, Move, MoveReason, Placement,
+    PlacementStatus, Position, Registration, ResourceId, ShardChange, ShardRequest,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

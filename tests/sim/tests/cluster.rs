@@ -28,9 +28,11 @@ fn three_and_five_brokers_keep_every_rule_under_a_sample_of_seeds() {
         tally.set_changes,
         tally.reads,
         tally.moves,
+        tally.full_disks,
+        tally.repairs,
     ];
     assert!(counts.iter().all(|count| *count > 20), "{tally:?}");
-    assert!(tally.losses > 5, "{tally:?}");
+    assert!(tally.losses > 5 && tally.rollbacks > 5, "{tally:?}");
     assert_eq!(run(Plan::of(7)), run(Plan::of(7)));
 }
 
@@ -59,6 +61,10 @@ fn every_check_catches_a_broken_twin() {
         (Twin::HandsOverAtOnce, Check::Seamless),
         (Twin::ForgetsLoss, Check::NoReuse),
         (Twin::HidesGap, Check::GapReported),
+        (Twin::KeepsNoReserve, Check::Space),
+        (Twin::TrimsOnlyWhatItHolds, Check::Space),
+        (Twin::DiscardsDamagedCopy, Check::Live),
+        (Twin::SeatsWithoutNewcomers, Check::Copies),
     ] {
         let mut found = (1..500).flat_map(|seed| {
             run(Plan {
@@ -238,8 +244,7 @@ fn a_reader_is_reset_when_an_accepted_loss_keeps_the_writes_of_a_deposed_leader(
         cluster.run_for(100);
         assert_eq!(cluster.status(A).committed, Offset(1_000_000_006));
         cluster.recover();
-        let violations = cluster.violations().iter();
-        violations.map(|broken| broken.check).collect::<Vec<_>>()
+        checks(&cluster)
     };
     assert_eq!(broken(None), []);
     assert_eq!(broken(Some(Twin::MissesFork)), [Check::ReaderReset]);
@@ -449,6 +454,146 @@ fn a_replica_that_missed_hundreds_of_generations_is_copied_anew() {
     elect(&mut cluster, C);
     assert_eq!(cluster.tally().truncations, 1);
     assert_recovers(cluster);
+}
+
+#[test]
+fn a_handover_does_not_pause_when_a_restored_control_plane_reuses_its_generation() {
+    for (forgotten, witness, steps) in [(B, C, 1), (C, B, 1), (A, B, 1), (B, C, 3), (C, B, 2)] {
+        let mut cluster = led_by_a(3);
+        let before = cluster.assignment().clone();
+        let others = [A, B, C].into_iter().filter(|id| *id != witness);
+        others.for_each(|id| cluster.pause(id, 100));
+        (0..steps).for_each(|_| cluster.plan(|next| next.leader = forgotten));
+        cluster.run_for(50);
+        cluster.assign(|restored| *restored = before);
+        assert_recovers(cluster);
+    }
+}
+
+#[test]
+fn a_copy_is_not_dropped_until_the_whole_next_set_holds_the_log() {
+    // D replaces C, joins them, or has joined and then fallen behind.
+    for (replicas, joining) in [
+        (vec![A, B, C], vec![A, B, D]),
+        (vec![A, B, C], vec![A, B, C, D]),
+        (vec![A, B, C, D], vec![A, B, D]),
+    ] {
+        let mut cluster = Cluster::new(Plan::of(1));
+        cluster.isolate(D);
+        cluster
+            .assign(|first| (first.replicas, first.joining) = (replicas.clone(), joining.clone()));
+        for _ in 0..60 {
+            cluster.write(A);
+            cluster.run_for(1_000);
+            cluster.answer_requests();
+        }
+        assert_eq!(cluster.assignment().replicas, replicas);
+        assert!(
+            cluster.tally().committed > 50,
+            "the shard is served meanwhile"
+        );
+        cluster.heal();
+        cluster.run_for(1_000);
+        cluster.answer_requests();
+        assert_eq!(cluster.assignment().replicas, joining);
+        assert_recovers(cluster);
+    }
+}
+
+#[test]
+fn one_of_two_copies_goes_on_alone_only_if_it_has_lost_nothing() {
+    for (is_restored, replicas) in [(false, vec![B]), (true, vec![A, B])] {
+        let mut cluster = Cluster::new(Plan::of(0));
+        cluster.assign(|first| first.replicas = vec![A, B]);
+        cluster.run_for(100);
+        cluster.back_up(B);
+        write(&mut cluster, A);
+        cluster.kill(A);
+        if is_restored {
+            cluster.roll_back(B);
+            cluster.restart(B);
+        }
+        cluster.assign(|next| (next.leader, next.joining) = (B, vec![B]));
+        for _ in 0..10 {
+            cluster.run_for(1_000);
+            cluster.answer_requests();
+        }
+        assert_eq!(cluster.assignment().replicas, replicas);
+        assert_recovers(cluster);
+    }
+}
+
+#[test]
+fn a_disk_that_went_back_in_time_does_not_outvote_an_acknowledged_record() {
+    let broken = |twin| {
+        let mut cluster = with_a_rolled_back_follower(twin);
+        cluster.restart(B);
+        elect(&mut cluster, C);
+        cluster.recover();
+        checks(&cluster)
+    };
+    assert_eq!(broken(None), []);
+    assert!(broken(Some(Twin::MissesRollback)).contains(&Check::Durable));
+}
+
+#[test]
+fn a_leader_that_was_outvoted_sets_its_committed_records_aside() {
+    let outvoted = |twin| {
+        let mut cluster = with_a_rolled_back_follower(twin);
+        cluster.forget_progress(B);
+        cluster.restart(B);
+        elect(&mut cluster, C);
+        cluster.restart(A);
+        cluster.run_for(1_000);
+        (
+            cluster.tally().set_aside,
+            checks(&cluster).contains(&Check::Kept),
+        )
+    };
+    assert_eq!(outvoted(None), (3, false));
+    assert_eq!(outvoted(Some(Twin::ForgetsCommitted)), (0, true));
+}
+
+#[test]
+fn a_quiet_log_survives_a_power_cut_of_all_brokers_and_the_loss_of_one() {
+    let after_the_cut = |twin| {
+        let mut cluster = Cluster::new(Plan {
+            twin,
+            ..Plan::of(2)
+        });
+        cluster.assign(|first| first.replicas = vec![A, B, C]);
+        cluster.run_for(100);
+        write(&mut cluster, A);
+        cluster.run_for(12_000);
+        [A, B, C].into_iter().for_each(|id| cluster.cut_power(id));
+        [B, C].into_iter().for_each(|id| cluster.restart(id));
+        elect(&mut cluster, B);
+        (cluster.status(B).phase, checks(&cluster))
+    };
+    assert_eq!(after_the_cut(None), (Phase::Leading, vec![]));
+    assert_eq!(after_the_cut(Some(Twin::SkipsFlush)).1, [Check::Durable]);
+}
+
+/// Only A and B had three committed records. A is down, and B has gone back to before them.
+fn with_a_rolled_back_follower(twin: Option<Twin>) -> Cluster {
+    let mut cluster = Cluster::new(Plan {
+        twin,
+        ..Plan::of(0)
+    });
+    cluster.assign(|first| first.replicas = vec![A, B, C]);
+    cluster.run_for(100);
+    cluster.back_up(B);
+    cluster.isolate(C);
+    (0..3).for_each(|_| write(&mut cluster, A));
+    cluster.kill(A);
+    cluster.roll_back(B);
+    cluster.heal();
+    cluster
+}
+
+fn checks(cluster: &Cluster) -> Vec<Check> {
+    let violations = cluster.violations().iter();
+    violations.map(|broken| broken.check).collect()
 }
 
 fn led_by_a(brokers: u32) -> Cluster {

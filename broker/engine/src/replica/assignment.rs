@@ -67,8 +67,8 @@ pub enum Event {
         /// The generation that has not started.
         generation: Generation,
     },
-    /// A majority of the joining set holds everything committed. The control plane may make it the replica set, but only
-    /// if the generation is still this one.
+    /// The joining set holds the log. The control plane may make it the replica set, but only if the generation is still
+    /// this one.
     Seated {
         /// The generation to compare.
         generation: Generation,
@@ -106,15 +106,6 @@ pub enum Phase {
     Starting,
     /// It serves.
     Leading,
-}
-
-/// How far a leader's slowest follower is behind.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lag {
-    /// Committed records that it is not known to hold.
-    pub records: u64,
-    /// Whether a follower does not answer, or is further behind than the batches in memory.
-    pub is_catching_up: bool,
 }
 
 /// A replica's state, for operators.

@@ -59,6 +59,12 @@ impl History {
         shared.unwrap_or(Offset::ZERO)
     }
 
+    /// Whether it cannot tell what became of `generation`: that was too long ago, or the log was a single copy since.
+    pub(super) fn begins_after(&self, generation: Generation) -> bool {
+        let first = self.0.iter().find(|(known, _)| *known > Generation::ZERO);
+        first.is_some_and(|(known, start)| *known > generation && *start > Offset::ZERO)
+    }
+
     fn end_of(&self, index: usize) -> Offset {
         self.0
             .get(index + 1)

@@ -27,7 +27,8 @@ pub struct Promise {
     pub leader: Option<MemberId>,
     /// What it may have lost since it last caught up with a leader.
     pub forgotten: Forgotten,
-    /// It acknowledges records before they are flushed. The shell clears this after closing the log.
+    /// It may have acknowledged records that are not flushed. Cleared when the log has been quiet for a while, and by the
+    /// shell after closing the log.
     pub is_dirty: bool,
     /// The generations of its log.
     pub history: History,
@@ -85,6 +86,8 @@ pub enum Fault {
     Refused,
     /// A flush failed.
     Unflushed,
+    /// Another broker remembers a later state of this disk, so it was restored from an older copy.
+    Restored,
     /// Flushed records are missing.
     Missing,
     /// It cannot be used until it is truncated to zero.
@@ -106,6 +109,10 @@ pub enum Input {
     Propose(Bytes),
     /// The log holds everything below this offset.
     Held(Offset),
+    /// Answers the [`Effect::Flush`] with this ticket.
+    Flushed(u64),
+    /// The log was committed below this offset before the broker restarted.
+    WasCommitted(Offset),
     /// Retention or compaction has run.
     Shrunk(Extent),
     /// Answers a [`DiskOp`].
@@ -127,6 +134,8 @@ pub enum Effect {
     Disk(DiskOp),
     /// Queue a batch that ends at this offset; answered by [`Input::Held`].
     Write(Bytes, Offset),
+    /// Flush the log in the background; answered by [`Input::Flushed`] with this ticket, unless it fails.
+    Flush(u64),
     /// Read for this member in the background; always answered by [`Input::Loaded`] with this ticket.
     Read(MemberId, u64, Read),
     /// Send a message, or drop it.
@@ -152,6 +161,8 @@ pub enum DiskOp {
     OpenIntact,
     /// Cut the log so that it ends here. Zero replaces it by an empty log.
     Truncate(Offset),
+    /// The same, but first save the records that are cut. They were acknowledged, and the leader lacks them.
+    SetAside(Offset),
     /// Store a chunk beside the log. With the last one, the copy replaces the log.
     Stage(Chunk),
 }

@@ -23,8 +23,8 @@ pub(super) struct Leading {
     is_serving: bool,
     commit_by: Option<TimeMs>,
     change: Change,
-    /// Until then the change waits for newcomers that do not answer.
-    newcomers_by: TimeMs,
+    /// Until then the change waits for every member that does not answer.
+    answers_by: TimeMs,
     /// The latest round that was sent.
     round: u64,
     /// Its retries and deadline, until it is confirmed.
@@ -115,7 +115,7 @@ impl Leading {
             is_serving: false,
             commit_by: None,
             change: Change::CatchingUp(local.end, local.now),
-            newcomers_by: local.deadline(),
+            answers_by: local.deadline(),
             round: 0,
             open_round: None,
             wants_round: false,
@@ -161,7 +161,6 @@ impl Leading {
 
     fn change_set(&mut self, local: &mut Local, votes: Votes<'_>) {
         let Assignment {
-            replicas,
             joining,
             generation,
             ..
@@ -171,12 +170,9 @@ impl Leading {
             return;
         }
         let held = votes.majority(joining, local.held, |sender| sender.matched);
-        let awaited = votes.senders.iter().filter(|(id, sender)| {
-            !replicas.contains(id) && (!sender.is_probing() || local.now < self.newcomers_by)
-        });
-        let slowest = awaited
-            .map(|(_, sender)| sender.matched)
-            .fold(held, Offset::min);
+        let slowest = votes
+            .slowest_awaited(self.answers_by <= local.now)
+            .min(held);
         while let Change::CatchingUp(target, since) = self.change
             && slowest >= target
         {
@@ -186,7 +182,7 @@ impl Leading {
                 Change::CatchingUp(local.end, local.now)
             };
         }
-        if self.change == Change::Joint && held >= local.committed {
+        if self.change == Change::Joint && held >= local.committed && slowest >= self.start_end {
             self.change = Change::Reported;
             local.report(Event::Seated {
                 generation: *generation,
@@ -220,6 +216,40 @@ impl Leading {
 }
 
 impl Votes<'_> {
+    /// How far all members hold the log that the change of the set waits for.
+    ///
+    /// A member that leaves deletes its copy, so the change then waits for the whole next set. Otherwise it waits for the
+    /// newcomers.
+    fn slowest_awaited(self, is_overdue: bool) -> Offset {
+        let Assignment {
+            replicas, joining, ..
+        } = self.assignment;
+        let is_silent = |id: &MemberId| self.senders.get(id).is_some_and(Sender::is_probing);
+        let leaving = replicas.iter().filter(|id| !joining.contains(id));
+        let drops_a_copy = leaving.clone().next().is_some();
+        let drops_a_live_copy = !leaving.clone().all(is_silent);
+        let newcomers = joining.iter().filter(|id| !replicas.contains(id)).count();
+        let is_awaited = |id: &MemberId| {
+            let is_gone = is_overdue && is_silent(id);
+            if replicas.contains(id) {
+                // Two dead members must not keep each other from being replaced.
+                drops_a_copy && (drops_a_live_copy || !is_gone)
+            } else {
+                // A set that grows by several members gains from those that answer.
+                drops_a_copy || newcomers == 1 || !is_gone
+            }
+        };
+        let awaited = joining.iter().filter(|id| is_awaited(id));
+        let held = awaited.filter_map(|id| self.senders.get(id)).map(|sender| {
+            if sender.is_probing() {
+                Offset::ZERO
+            } else {
+                sender.matched
+            }
+        });
+        held.min().unwrap_or(Offset::MAX)
+    }
+
     /// The highest value that more than half of `set` have reached.
     fn majority<T: Copy + Default + Ord>(
         self,

@@ -12,6 +12,9 @@ use super::tail::Tail;
 /// The wait before a log whose disk failed is opened again.
 const REOPEN_MS: u64 = 1_000;
 
+/// A log without writes for this long is flushed and marked clean. The next write waits for the dirty mark.
+const QUIET_MS: u64 = 5_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disk {
     /// To be opened at this time.
@@ -19,6 +22,15 @@ pub(super) enum Disk {
     Busy,
     Open,
     Damaged,
+}
+
+/// The flush that clears the dirty mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Flush {
+    NotNeeded,
+    Due(TimeMs),
+    /// Nothing was written since the flush with this ticket began.
+    Running(u64),
 }
 
 /// The state that every role works on.
@@ -35,6 +47,13 @@ pub(super) struct Local {
     pub(super) end: Offset,
     pub(super) held: Offset,
     pub(super) committed: Offset,
+    /// The committed mark from before the broker restarted.
+    pub(super) was_committed: Offset,
+    /// The generation in which an operator last accepted a loss.
+    pub(super) loss: Generation,
+    /// See [`Opened::flushes`].
+    flushes: bool,
+    flush: Flush,
     pub(super) tail: Tail,
     /// When a take-over counts as stalled, unless it makes progress first.
     pub(super) stalls_at: Option<TimeMs>,
@@ -55,6 +74,10 @@ impl Local {
             end: Offset::ZERO,
             held: Offset::ZERO,
             committed: Offset::ZERO,
+            was_committed: Offset::ZERO,
+            loss: Generation::ZERO,
+            flushes: true,
+            flush: Flush::NotNeeded,
             tail: Tail::default(),
             stalls_at: None,
             last_ticket: run,
@@ -72,6 +95,10 @@ impl Local {
         matches!(self.disk, Disk::Open | Disk::Damaged) && self.held == self.end
     }
 
+    pub(super) fn known_committed(&self) -> Offset {
+        self.committed.max(self.was_committed)
+    }
+
     pub(super) fn answer(&self) -> Answer {
         Answer {
             run: self.run,
@@ -84,6 +111,7 @@ impl Local {
     pub(super) fn write(&mut self, batch: Bytes) -> bool {
         match BatchHeader::parse(&batch) {
             Ok(header) if header.base() == self.end && header.total_bytes() == batch.len() => {
+                self.mark_dirty();
                 self.end = header.next_offset();
                 self.effects.push(Effect::Write(batch, self.end));
                 true
@@ -100,6 +128,55 @@ impl Local {
             self.tail.push(base..self.end, batch);
         }
         is_written
+    }
+
+    /// Saves the dirty mark, unless the log flushes each write before it is acknowledged.
+    pub(super) fn mark_dirty(&mut self) {
+        if !self.flushes {
+            self.flush = Flush::Due(self.now.plus(QUIET_MS));
+            if !std::mem::replace(&mut self.promise.is_dirty, true) {
+                self.save();
+            }
+        }
+    }
+
+    pub(super) fn flush_due(&self) -> Option<TimeMs> {
+        match self.flush {
+            Flush::Due(due) => Some(due),
+            Flush::NotNeeded | Flush::Running(_) => None,
+        }
+    }
+
+    pub(super) fn flush_if_quiet(&mut self) {
+        if self.flush_due().is_none_or(|due| self.now < due) {
+            return;
+        }
+        if self.is_settled() {
+            let ticket = self.ticket();
+            self.flush = Flush::Running(ticket);
+            self.effects.push(Effect::Flush(ticket));
+        } else {
+            self.mark_dirty();
+        }
+    }
+
+    pub(super) fn flushed(&mut self, ticket: u64) {
+        if self.flush == Flush::Running(ticket) {
+            self.flush = Flush::NotNeeded;
+            self.promise.is_dirty = false;
+            self.save();
+        }
+    }
+
+    /// Cuts the log to match `leader`'s history. Records that clients may have been promised are set aside.
+    pub(super) fn truncate(&mut self, keep: Offset, leader: &History) {
+        let last = self.answer().tip.generation;
+        let is_committed = keep < self.known_committed() && !leader.begins_after(last);
+        self.begin(if keep < self.end && (is_committed || last < self.loss) {
+            DiskOp::SetAside(keep)
+        } else {
+            DiskOp::Truncate(keep)
+        });
     }
 
     pub(super) fn begin(&mut self, op: DiskOp) {
@@ -144,28 +221,36 @@ impl Local {
         self.extent = opened.extent;
         (self.end, self.held) = (opened.end, opened.end);
         self.committed = self.committed.min(opened.end);
+        self.was_committed = self.was_committed.min(opened.end);
         self.note_progress();
         if self.promise.generation == Generation::ZERO && opened.end > Offset::ZERO {
             self.promise.generation = opened.last_generation;
             self.promise.history = History(vec![(Generation::ZERO, Offset::ZERO)]);
         }
-        if self.promise.is_dirty == opened.flushes {
-            self.promise.is_dirty = !opened.flushes;
+        (self.flushes, self.flush) = (opened.flushes, Flush::NotNeeded);
+        if self.promise.is_dirty && opened.flushes {
+            self.promise.is_dirty = false;
             self.save();
+        } else if self.promise.is_dirty {
+            self.mark_dirty();
         }
     }
 
     pub(super) fn failed(&mut self, fault: Fault) {
         self.run = self.ticket();
         (self.end, self.held) = (Offset::ZERO, Offset::ZERO);
+        self.flush = Flush::NotNeeded;
         self.disk = match fault {
-            Fault::Reconfigured | Fault::Missing => Disk::Closed(self.now),
+            Fault::Reconfigured | Fault::Restored | Fault::Missing => Disk::Closed(self.now),
             Fault::Refused | Fault::Unflushed => Disk::Closed(self.now.plus(REOPEN_MS)),
             Fault::Damaged => Disk::Damaged,
         };
         match fault {
             Fault::Reconfigured | Fault::Refused => return,
             Fault::Unflushed => self.promise.lose_unflushed(),
+            Fault::Restored => {
+                self.promise.forgotten = self.promise.forgotten.max(Forgotten::Suffix)
+            }
             Fault::Missing | Fault::Damaged => self.promise.forgotten = Forgotten::Anything,
         }
         self.save();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use felix_model::{Generation, Offset, TimeMs};
 
-use super::assignment::{Assignment, Cause, Event, Lag, MemberId, Phase, Status};
+use super::assignment::{Assignment, Cause, Event, MemberId};
 use super::history::Tip;
 use super::io::{DiskOp, Effect, Fault, Forgotten, Input, Limits, Promise};
 use super::lead::Leading;
@@ -99,6 +99,8 @@ impl Replica {
                 }
             }
             Input::Held(end) => self.local.held = self.local.held.max(end.min(self.local.end)),
+            Input::Flushed(ticket) => self.local.flushed(ticket),
+            Input::WasCommitted(end) => self.local.was_committed = end,
             Input::Shrunk(extent) => self.local.extent = extent,
             Input::Opened(opened) => self.local.opened(opened),
             Input::Staged => self.local.disk = Disk::Open,
@@ -128,6 +130,10 @@ impl Replica {
             } else {
                 DiskOp::Open
             });
+        }
+        self.local.flush_if_quiet();
+        if let Some(loss) = self.assignment.loss {
+            self.local.loss = loss.generation;
         }
         if let Some(receiver) = &mut self.receiver {
             receiver.advance(&mut self.local);
@@ -165,7 +171,11 @@ impl Replica {
         let senders = self.senders.values().map(Sender::next_timeout);
         senders
             .chain([reopen, leading, receiver])
-            .chain([self.local.stalls_at, self.hands_over_by])
+            .chain([
+                self.local.stalls_at,
+                self.local.flush_due(),
+                self.hands_over_by,
+            ])
             .flatten()
             .min()
     }
@@ -184,46 +194,7 @@ impl Replica {
         self.senders.get(&member).is_some_and(Sender::is_copying)
     }
 
-    /// How far its followers are behind. Nothing unless it serves.
-    #[must_use]
-    pub fn lag(&self) -> Lag {
-        let mut lag = Lag::default();
-        for sender in self.senders.values().filter(|_| self.is_serving()) {
-            let behind = self.local.committed.0.saturating_sub(sender.matched.0);
-            lag.records = lag.records.max(behind);
-            lag.is_catching_up |= !sender.is_in_sync(&self.local);
-        }
-        lag
-    }
-
-    /// Its state, for operators.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let phase = match (self.local.disk, &self.role) {
-            (Disk::Closed(_) | Disk::Busy, _) => Phase::Opening,
-            (Disk::Damaged, _) => Phase::Damaged,
-            (_, Role::Follower) if self.is_following() => Phase::Following,
-            (_, Role::Follower) => Phase::Waiting,
-            (_, Role::Fencing) => Phase::Fencing,
-            (_, Role::Fetching(_)) => Phase::Fetching,
-            (_, Role::Leading(_)) if self.is_serving() => Phase::Leading,
-            (_, Role::Leading(_)) => Phase::Starting,
-        };
-        Status {
-            phase,
-            generation: self.local.promise.generation,
-            end: self.local.held,
-            committed: self.local.committed,
-            may_have_forgotten: self.local.promise.forgotten != Forgotten::Nothing,
-            followers: self
-                .senders
-                .iter()
-                .map(|(id, sender)| (*id, sender.matched))
-                .collect(),
-        }
-    }
-
-    fn is_following(&self) -> bool {
+    pub(super) fn is_following(&self) -> bool {
         matches!(self.role, Role::Follower)
             && self.receiver.as_ref().is_some_and(Receiver::is_synced)
     }
@@ -234,7 +205,11 @@ impl Replica {
             && new.replicas == old.joining
             && new.joining.is_empty();
         let is_used_up = matches!(self.role, Role::Follower) && !self.is_assignment_new;
-        if new.generation > old.generation {
+        // A control plane that was restored from a backup can take back a handover that this member still waits for.
+        let replaces_unused = self.is_assignment_new
+            && new != *old
+            && new.generation >= self.local.promise.generation;
+        if new.generation > old.generation || (replaces_unused && self.is_following()) {
             self.assignment = new;
             self.is_assignment_new = true;
             self.hands_over_by = hands_over_by;
@@ -262,7 +237,8 @@ impl Replica {
         let is_unused = generation > self.local.promise.generation;
         // A promise would fail the writes that the previous leader has in flight. A follower therefore waits for the
         // fence, and the next leader waits for the previous one to release the log.
-        let is_early = self.hands_over_by.is_some() && self.released < generation;
+        let is_early =
+            self.hands_over_by.is_some() && self.released <= self.local.promise.generation;
         if is_unused && self.is_following() && (leader != self.local.me || is_early) {
             return;
         }
@@ -331,9 +307,12 @@ impl Replica {
     fn failed(&mut self, fault: Fault) {
         let is_leader = !matches!(self.role, Role::Follower)
             || (self.is_assignment_new && self.assignment.leader == self.local.me);
+        if fault == Fault::Restored {
+            self.possibly_used = self.assignment.generation;
+        }
         match fault {
             _ if !is_leader => self.follow(),
-            Fault::Reconfigured => self.step_down(Cause::Used),
+            Fault::Reconfigured | Fault::Restored => self.step_down(Cause::Used),
             Fault::Refused | Fault::Unflushed | Fault::Missing | Fault::Damaged => {
                 self.step_down(Cause::Disk)
             }

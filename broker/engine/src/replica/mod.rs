@@ -7,12 +7,14 @@
 //! leader's side. `send.rs` and `receive.rs` move a log between two members, in either direction.
 
 mod assignment;
+mod health;
 mod history;
 mod io;
 mod lead;
 mod local;
 mod member;
 mod message;
+mod progress;
 mod receive;
 mod send;
 mod start;
@@ -20,12 +22,14 @@ mod tail;
 mod takeover;
 mod timer;
 
-pub use assignment::{Assignment, Cause, Event, Lag, Loss, MemberId, Phase, Status};
+pub use assignment::{Assignment, Cause, Event, Loss, MemberId, Phase, Status};
+pub use health::{Follower, FollowerState, Health};
 pub use history::{History, Tip};
 pub use io::{
     DiskOp, Effect, Extent, Fault, Forgotten, Input, Limits, Loaded, Opened, Promise, Read,
 };
 pub use member::Replica;
 pub use message::{Answer, Body, Chunk, Downstream, Message, Offer, Upstream};
+pub use progress::Progress;
 pub use start::StartRecord;
 pub use takeover::OFFSETS_SKIPPED;

@@ -78,7 +78,13 @@ impl Receiver {
                 local.note_progress();
             }
             Downstream::Chunk(chunk) => self.chunk = Some(chunk),
-            Downstream::Trim(start) => self.trim = self.trim.max(Some(start)),
+            Downstream::Trim(start) => {
+                // A replica that is behind frees what it has at once. With a full disk it could not catch up otherwise.
+                if local.disk == Disk::Open && local.held < start {
+                    local.effects.push(Effect::Trim(local.held));
+                }
+                self.trim = self.trim.max(Some(start));
+            }
             Downstream::Compact(after, survivors) => self.compaction = Some((after, survivors)),
         }
     }
@@ -114,13 +120,16 @@ impl Receiver {
                 .min(local.end);
             if keep < local.end || local.disk == Disk::Damaged {
                 // The fork must be gone before the history stops describing it.
+                local.truncate(keep, &offer.history);
                 self.offer = Some(offer);
-                return local.begin(DiskOp::Truncate(keep));
+                return;
             }
             self.offered_end = Some(offer.end);
             if local.promise.history != offer.history {
                 local.promise.history = offer.history;
                 local.save();
+                // A start record follows, so the two changes share one flush.
+                local.mark_dirty();
             }
         }
         self.staging = None;

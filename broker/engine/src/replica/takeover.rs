@@ -20,6 +20,9 @@ pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 /// The skip doubles with each loss up to this one. Every two billion offsets cost the log a segment.
 const LOSSES_DOUBLED: u32 = 10;
 
+/// How long one of two replicas waits for the other before it goes on alone.
+const ALONE_AFTER_MS: u64 = 500;
+
 impl Replica {
     pub(super) fn fence(&mut self) {
         let others = self
@@ -29,7 +32,19 @@ impl Replica {
             .filter(|id| *id != self.local.me);
         self.senders = others.map(|id| (id, Sender::new(id))).collect();
         self.role = Role::Fencing;
-        self.local.stalls_at = Some(self.local.deadline());
+        self.local.stalls_at = Some(if self.may_go_on_alone() {
+            self.local.now.plus(ALONE_AFTER_MS)
+        } else {
+            self.local.deadline()
+        });
+    }
+
+    /// Whether a set of two shrinks to this member. Every commit of that set included it, so unless it has lost records,
+    /// it needs no answer from the other.
+    fn may_go_on_alone(&self) -> bool {
+        self.assignment.replicas.len() == 2
+            && self.assignment.joining == [self.local.me]
+            && self.local.promise.forgotten == Forgotten::Nothing
     }
 
     pub(super) fn advance_takeover(&mut self, wall_clock: TimeMs) {
@@ -42,6 +57,15 @@ impl Replica {
                 Some((tip, member)) => return self.fetch(tip, member),
                 None => {}
             },
+            Role::Fencing if has_stalled && self.may_go_on_alone() => {
+                if self.local.disk == Disk::Open {
+                    let generation = self.local.promise.generation;
+                    self.local.report(Event::Seated { generation });
+                } else {
+                    self.local.stalls_at = Some(now.plus(ALONE_AFTER_MS));
+                }
+                return;
+            }
             Role::Fetching(tip) if is_settled && self.has_fetched(tip) => {
                 return self.start(wall_clock);
             }
@@ -78,6 +102,15 @@ impl Replica {
         };
         // Half of the set, rounded up, overlaps every majority.
         answered > replicas.len() / 2 && count(tolerated) >= replicas.len().div_ceil(2)
+    }
+
+    /// Whether a majority has answered the fence, and that is not enough.
+    pub(super) fn lacks_trusted_copies(&self) -> bool {
+        let replicas = &self.assignment.replicas;
+        let answers = || replicas.iter().filter_map(|id| self.answer_of(*id));
+        matches!(self.role, Role::Fencing)
+            && answers().count() > replicas.len() / 2
+            && !self.is_fenced()
     }
 
     /// The furthest log that answered; the local one in a tie.

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use felix_controlplane_client::{Follower, FollowerState};
-use felix_meta::{Assignment, BrokerId, Catalogue, ResourceId, ShardChange, ShardRequest};
+use felix_meta::{
+    Assignment, BrokerId, Catalogue, DISK_RECOVERY, ResourceId, ShardChange, ShardRequest,
+};
 use felix_model::{Generation, Incarnation, ShardIndex};
 use felix_replication::{Cause, Event, LogId, Loss, MemberId, Peer, Replicas, Sets, Storage};
 use felix_wire::ack::Owner;
@@ -335,6 +337,13 @@ impl Cluster {
                 },
             )
         });
+        if catalogue
+            .cluster()
+            .enabled_features()
+            .contains(DISK_RECOVERY)
+        {
+            self.replicas.enable_progress();
+        }
         self.replicas.set_peers(peers.collect());
         self.announce();
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use felix_meta::{BrokerId, ShardChange};
 use felix_model::ShardIndex;
-use felix_replication::{COMPARE_EVERY, Compared, MemberId};
+use felix_replication::{COMPARE_EVERY, Compared, FollowerState, MemberId};
 
 use super::cluster::{Cluster, ShardKey};
 use super::lock;
@@ -39,7 +39,10 @@ impl<S: Spec> Registry<S> {
             {
                 let marks = actor.marks();
                 let records = marks.committed.0.saturating_sub(marks.start.0).max(1);
-                let copied = records.saturating_sub(cluster.replicas.lag(&key.log("data")).records);
+                let health = cluster.replicas.health(&key.log("data"));
+                let followers = health.into_iter().flat_map(|health| health.followers);
+                let lag = followers.map(|follower| follower.lag).max();
+                let copied = records.saturating_sub(lag.unwrap_or(0));
                 let percent = (copied * 10 / records * 10) as u8;
                 cluster.ask(&key, assignment.generation, ShardChange::Copied { percent });
             }
@@ -97,9 +100,11 @@ impl Cluster {
                 let mut others = assignment.members().filter(|id| *id != self.me);
                 let mut is_short = others.any(|id| !self.reaches(id));
                 if let Some(replicated) = lock(&self.state).shards.get(&key) {
-                    for lag in replicated.logs.keys().map(|log| self.replicas.lag(log)) {
-                        is_short |= lag.is_catching_up;
-                        worst_lag = lag.records.max(worst_lag);
+                    let logs = replicated.logs.keys();
+                    let logs = logs.filter_map(|log| self.replicas.health(log));
+                    for follower in logs.flat_map(|health| health.followers) {
+                        is_short |= follower.state != FollowerState::Current;
+                        worst_lag = follower.lag.max(worst_lag);
                     }
                 }
                 under_replicated += u64::from(is_short);

@@ -8,8 +8,11 @@ use crate::event::Event;
 /// Brokers can hand a shard over, and can read the events of moves and drains.
 pub(super) const SHARD_MOVES: &str = "shard_moves";
 
+/// Brokers keep and exchange what they need to recover from full, damaged and restored disks.
+pub const DISK_RECOVERY: &str = "disk_recovery";
+
 /// The features of this release. A name is never taken back.
-pub const FEATURES: [&str; 1] = [SHARD_MOVES];
+pub const FEATURES: [&str; 2] = [DISK_RECOVERY, SHARD_MOVES];
 
 impl Cluster {
     /// The features in use. A broker that lacks one cannot register.

@@ -29,7 +29,7 @@ pub use self::broker::{
 };
 pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
-pub use self::features::FEATURES;
+pub use self::features::{DISK_RECOVERY, FEATURES};
 pub use self::moves::{Move, MoveReason};
 use crate::catalogue::Revision;
 use crate::event::Event;

@@ -165,14 +165,14 @@ impl Planner<'_> {
                 ..shard
             };
         }
-        // Both of two replicas hold every committed record, so a single copy that was moving can go on with either.
+        // A single copy that was moving can go on with either of its two replicas. Only that replica knows whether it has
+        // lost records, so it completes the change itself.
         if demand.copies == 1
             && shard.replicas.len() == 2
             && !self.cluster.has_majority(&shard.replicas)
         {
             return Assignment {
-                replicas: vec![shard.leader],
-                joining: Vec::new(),
+                joining: vec![shard.leader],
                 successor: None,
                 moving: None,
                 ..shard

@@ -30,6 +30,8 @@ pub(super) struct Broker {
     /// It is killed after this many more effects.
     pub(super) effects_left: Option<u64>,
     pub(super) replica: Option<Replica>,
+    /// The disk has refused a write, and takes none until the log is opened again.
+    is_refusing: bool,
     wakes_at: Option<TimeMs>,
     /// It takes no more writes in this generation, because another is planned.
     closed: Generation,
@@ -51,6 +53,7 @@ impl Broker {
             paused_until: TimeMs::ZERO,
             effects_left: None,
             replica: None,
+            is_refusing: false,
             wakes_at: None,
             closed: Generation::ZERO,
             committed: 0,
@@ -64,12 +67,13 @@ impl Broker {
     }
 
     pub(super) fn takes_writes(&self) -> bool {
-        self.is_serving() && self.closed != self.disk.promise.generation
+        self.is_serving() && self.closed != self.disk.promise.generation && !self.disk.is_full()
     }
 
     pub(super) fn kill(&mut self) {
         self.disk.cut(self.disk.written);
         (self.is_up, self.replica, self.effects_left) = (false, None, None);
+        self.is_refusing = false;
     }
 
     pub(super) fn step(&mut self, world: &mut World, step: Step) {
@@ -77,7 +81,7 @@ impl Broker {
             Step::Input(input) => Some(input),
             Step::Learn => self.learn(world),
             Step::Written => Some(self.written(world)),
-            Step::Write(value) => self.takes_writes().then(|| {
+            Step::Write(value) => (self.takes_writes() && world.has_room).then(|| {
                 let value =
                     value.unwrap_or_else(|| world.random.next().to_be_bytes().to_vec().into());
                 Input::Propose(record(
@@ -132,21 +136,33 @@ impl Broker {
             return Some(Input::HandOver(assignment));
         }
         let mut promise = self.disk.promise.clone();
+        let is_restored = self.check_progress(world);
         if world.is(Twin::IgnoresLoss) {
             promise.forgotten = Forgotten::Nothing;
         }
         if world.is(Twin::ForgetsPromise) {
             promise.generation = promise.generation.min(Generation(1));
         }
-        self.replica = Some(Replica::new(
-            self.id,
-            promise,
-            assignment,
-            LIMITS,
-            world.random.next(),
-        ));
-        self.wakes_at = None;
-        None
+        let mut replica = Replica::new(self.id, promise, assignment, LIMITS, world.random.next());
+        if !world.is(Twin::ForgetsCommitted) {
+            replica.handle(world.now, Input::WasCommitted(self.disk.committed));
+        }
+        (self.replica, self.wakes_at) = (Some(replica), None);
+        is_restored.then_some(Input::Failed(Fault::Restored))
+    }
+
+    /// Whether the others remember a progress that this disk has lost.
+    fn check_progress(&mut self, world: &World) -> bool {
+        let remembered = world.progress.get(&self.id).copied().unwrap_or(0);
+        let disk = &mut self.disk;
+        disk.progress.start(world.now.plus(1));
+        disk.is_rolled_back = false;
+        let is_restored = disk.progress.has_lost(remembered) && !world.is(Twin::MissesRollback);
+        if is_restored {
+            disk.promise.forgotten = disk.promise.forgotten.max(Forgotten::Suffix);
+            disk.progress.accept_loss(remembered);
+        }
+        is_restored
     }
 
     fn written(&mut self, world: &mut World) -> Input {
@@ -178,6 +194,7 @@ impl Broker {
     fn poll(&mut self, world: &mut World) {
         while let Some(replica) = &mut self.replica {
             let effects = replica.poll(world.now, world.now);
+            let (_, committed) = replica.held_and_committed();
             if let Some(due) = replica.next_timeout()
                 && self.wakes_at.is_none_or(|planned| due < planned)
             {
@@ -195,17 +212,29 @@ impl Broker {
                 world.trace(self.id, &effect);
                 self.carry_out(world, effect);
             }
-            if !has_news {
+            self.disk.committed = committed;
+            if !has_news && !self.is_refusing {
                 return;
+            }
+            if let Some(replica) = &mut self.replica
+                && std::mem::take(&mut self.is_refusing)
+            {
+                replica.handle(world.now, Input::Failed(Fault::Refused));
             }
         }
     }
 
     fn carry_out(&mut self, world: &mut World, effect: Effect) {
+        if matches!(effect, Effect::Save(_) | Effect::Write(..)) {
+            self.disk.progress.advance();
+            world.progress.insert(self.id, self.disk.progress.value);
+        }
         match effect {
             Effect::Save(promise) => self.disk.promise = promise,
             Effect::Disk(op) => {
-                world.tally.truncations += u64::from(matches!(op, DiskOp::Truncate(_)));
+                self.check_cut(world, &op);
+                world.tally.truncations +=
+                    u64::from(matches!(op, DiskOp::Truncate(_) | DiskOp::SetAside(_)));
                 world.tally.copies +=
                     u64::from(matches!(&op, DiskOp::Stage(chunk) if chunk.is_last()));
                 let result = self.disk.perform(op, world.plan.flushes);
@@ -214,6 +243,12 @@ impl Broker {
                 }
             }
             Effect::Write(batch, _) => self.write(world, batch),
+            Effect::Flush(ticket) => {
+                if !world.is(Twin::SkipsFlush) {
+                    self.disk.flushed = self.disk.written;
+                }
+                world.soon(self.id, Step::Input(Input::Flushed(ticket)));
+            }
             Effect::Read(to, ticket, read) => {
                 let loaded = match read {
                     Read::Batches(range) => self.disk.read(&range),
@@ -229,6 +264,7 @@ impl Broker {
                 world.soon(self.id, Step::Input(Input::Loaded(to, ticket, loaded)));
             }
             Effect::Send(to, message) => world.send(self.id, to, message),
+            Effect::Trim(start) if world.is(Twin::TrimsOnlyWhatItHolds) && start < world.start => {}
             Effect::Trim(start) => self.shrink(world, start, Offset::ZERO),
             Effect::Compact(list) => self.shrink(world, Offset::ZERO, self.disk.offset(list.len())),
             Effect::Committed(end) => self.commit(world, self.disk.length(end)),
@@ -239,13 +275,43 @@ impl Broker {
                     let failed = self.disk.log.len().saturating_sub(self.committed);
                     world.tally.failed_writes += failed as u64;
                 }
+                if let Event::Leading { generation } = event
+                    && world.is(Twin::SeatsWithoutNewcomers)
+                {
+                    world.requests.push((self.id, Event::Seated { generation }));
+                }
                 world.requests.push((self.id, event));
             }
         }
     }
 
+    fn check_cut(&self, world: &mut World, op: &DiskOp) {
+        let was_lost = world.assignment.loss.is_some() || world.checker.may_have_lost;
+        let detail = match *op {
+            // A replica whose generations the leader has forgotten starts from zero.
+            DiskOp::Truncate(end) if Offset::ZERO < end && end < self.disk.committed => {
+                format!("{:?} deleted committed records from {end}", self.id)
+            }
+            DiskOp::SetAside(end) if !was_lost => {
+                format!("{:?} raised a false alarm at {end}", self.id)
+            }
+            DiskOp::SetAside(end) => {
+                world.tally.set_aside += (self.disk.log.len() - self.disk.length(end)) as u64;
+                return;
+            }
+            DiskOp::Truncate(_) | DiskOp::Open | DiskOp::OpenIntact | DiskOp::Stage(_) => return,
+        };
+        world.checker.fail(Check::Kept, detail);
+    }
+
     fn write(&mut self, world: &mut World, mut batch: Bytes) {
         let generation = self.disk.promise.generation;
+        let is_control = BatchHeader::parse(&batch).is_ok_and(|header| header.is_control());
+        self.is_refusing |= (self.disk.has_used_its_reserve() && !is_control)
+            || (self.disk.is_full() && world.is(Twin::KeepsNoReserve));
+        if self.is_refusing {
+            return;
+        }
         let is_start = |batch: &Bytes| {
             BatchHeader::parse(batch)
                 .is_ok_and(|header| header.is_control() && header.generation() == Some(generation))
@@ -266,7 +332,8 @@ impl Broker {
     }
 
     /// Retention and compaction flush the log first.
-    pub(super) fn shrink(&mut self, world: &World, start: Offset, cleaned_to: Offset) {
+    pub(super) fn shrink(&mut self, world: &mut World, start: Offset, cleaned_to: Offset) {
+        world.start = world.start.max(start);
         let extent = &mut self.disk.extent;
         extent.start = extent.start.max(start);
         extent.cleaned_to = extent.cleaned_to.max(cleaned_to);

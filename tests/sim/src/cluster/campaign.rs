@@ -1,6 +1,6 @@
 //! Draws load and faults from a seed, then ends the faults and checks that the log recovers.
 
-use felix_engine::replica::{Fault, Forgotten, Input, MemberId};
+use felix_engine::replica::{Fault, Input, MemberId};
 use felix_model::{Generation, Offset};
 
 use super::broker::{Broker, record};
@@ -43,6 +43,14 @@ pub struct Tally {
     pub losses: u64,
     /// Writes that a leader had in flight when it was deposed.
     pub failed_writes: u64,
+    /// Disks filled.
+    pub full_disks: u64,
+    /// Damaged batches that a peer supplied.
+    pub repairs: u64,
+    /// Disks that went back in time.
+    pub rollbacks: u64,
+    /// Batches that were set aside.
+    pub set_aside: u64,
     /// Messages sent.
     pub messages: u64,
 }
@@ -58,6 +66,10 @@ impl std::ops::AddAssign for Tally {
         self.moves += other.moves;
         self.losses += other.losses;
         self.failed_writes += other.failed_writes;
+        self.full_disks += other.full_disks;
+        self.repairs += other.repairs;
+        self.rollbacks += other.rollbacks;
+        self.set_aside += other.set_aside;
         self.messages += other.messages;
     }
 }
@@ -74,6 +86,11 @@ enum Action {
     CutAllPower,
     Lose(Fault),
     SwapDisk,
+    Fill(usize),
+    Free,
+    FlipBit,
+    CutNewcomers,
+    Idle,
     BackUp,
     Restore,
     Shrink,
@@ -175,6 +192,8 @@ impl Cluster {
             ]),
             5..12 => random.pick([Elect, Elect, Elect, ChangeSet, Move, Move, Shrink, BackUp]),
             12..22 => random.pick([Restart, Restart, Restart, Heal]),
+            22 => random.pick([Fill(1), Fill(2), Fill(5), FlipBit, FlipBit, FlipBit]),
+            23 => random.pick([Free, Free, Free, Free, CutNewcomers, CutNewcomers, Idle]),
             _ => return,
         };
         let id = self.any_of(&self.ids());
@@ -183,7 +202,7 @@ impl Cluster {
     }
 
     /// Members that have lost records or their disk, and have not caught up.
-    fn forgetful(&self) -> usize {
+    pub(super) fn forgetful(&self) -> usize {
         let members = self.assignment().members().into_iter();
         members
             .filter(|id| {
@@ -197,8 +216,8 @@ impl Cluster {
     /// Whether one more member can lose records while those that have lost some stay a minority of each set.
     fn can_lose(&self) -> bool {
         let sets = [&self.assignment().replicas, &self.assignment().joining];
-        sets.iter()
-            .all(|set| set.is_empty() || 2 * (self.forgetful() + 1) < set.len())
+        let is_minority = |set: &&Vec<_>| set.is_empty() || 2 * (self.forgetful() + 1) < set.len();
+        sets.iter().all(is_minority) && !self.has_flipped_bits()
     }
 
     fn act(&mut self, id: MemberId, action: Action) {
@@ -224,13 +243,17 @@ impl Cluster {
                     (broker.disk.promise.generation > Generation::ZERO).then_some(fault);
             }
             Action::SwapDisk if can_lose => self.swap_disk(id),
-            Action::BackUp => broker.backup = broker.disk.clone(),
-            Action::Restore if can_lose => {
-                broker.disk = broker.backup.clone();
-                broker.kill();
-                broker.disk.promise.forgotten =
-                    broker.disk.promise.forgotten.max(Forgotten::Suffix);
+            Action::Fill(count) => {
+                let ids = self.ids().into_iter().cycle().skip(amount as usize % 5);
+                ids.take(count).for_each(|id| self.fill(id));
             }
+            Action::Free => self.free_disks(),
+            Action::FlipBit => self.flip_bit(id, amount as usize),
+            Action::CutNewcomers => self.cut_newcomers_off(),
+            // Long enough for the replicas to flush and clear their dirty marks.
+            Action::Idle => self.run_for(4_000 + amount),
+            Action::BackUp => self.back_up(id),
+            Action::Restore if can_lose => self.roll_back(id),
             Action::Shrink if broker.is_serving() => {
                 let start = broker.disk.offset(broker.committed / 2);
                 let cleaned_to = broker.disk.offset(broker.committed * (amount % 2) as usize);
@@ -261,7 +284,7 @@ impl Cluster {
 
     /// Without flushing, this may lose the committed records that no replica had flushed, and no others.
     fn cut_all_power(&mut self) {
-        if self.forgetful() > 0 {
+        if self.forgetful() > 0 || self.has_flipped_bits() {
             return;
         }
         self.answer_requests();
@@ -333,14 +356,14 @@ impl Cluster {
 
     /// Hands the lead to every broker in turn while all of them are sent writes.
     fn check_handovers(&mut self) {
-        // A handover is slower if a restored control plane gives its generation out for the second time.
-        self.world.assignment.generation = self.world.highest;
         let before = self.tally();
         for id in self.ids() {
             self.plan(|next| next.leader = id);
             for _ in 0..60 {
                 self.ids().into_iter().for_each(|id| self.write(id));
                 self.run_for(1);
+                // A restored control plane may give out a generation for the second time.
+                self.answer_requests();
             }
             if self.serving().map(|(_, leader)| leader) != Some(id) {
                 let detail = format!("{id:?} does not lead 60 ms after a handover");
@@ -358,6 +381,7 @@ impl Cluster {
     pub fn recover(&mut self) {
         self.world.is_faulty = false;
         self.heal();
+        self.free_disks();
         self.brokers
             .values_mut()
             .for_each(|broker| broker.effects_left = None);
@@ -379,6 +403,7 @@ impl Cluster {
         if self.serving().is_some() {
             self.check_handovers();
             self.run_for(1_000);
+            self.check_full_disks();
         }
         let before = self.tally();
         self.write(self.assignment().leader);

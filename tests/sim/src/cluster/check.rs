@@ -30,6 +30,12 @@ pub enum Check {
     GapReported,
     /// A reader whose records were lost or replaced is reset to the first of them or earlier. No other take-over resets it.
     ReaderReset,
+    /// With full disks the log is still served, and retention frees every copy.
+    Space,
+    /// No copy is dropped before its replacement holds the log.
+    Copies,
+    /// A replica sets aside the records that it knows were committed, and no others unless some were lost.
+    Kept,
 }
 
 /// A broken rule.
@@ -69,6 +75,20 @@ pub enum Twin {
     HidesGap,
     /// A reader's position is trusted unless the log has a later generation below it.
     MissesFork,
+    /// A full disk refuses start records.
+    KeepsNoReserve,
+    /// A follower that is behind its leader's start frees nothing.
+    TrimsOnlyWhatItHolds,
+    /// A copy with one damaged batch is thrown away.
+    DiscardsDamagedCopy,
+    /// A broker does not compare its progress with what others remember.
+    MissesRollback,
+    /// The control plane changes the set as soon as its leader serves.
+    SeatsWithoutNewcomers,
+    /// A replica loses its committed mark in a restart.
+    ForgetsCommitted,
+    /// A quiet log is marked clean without a flush.
+    SkipsFlush,
 }
 
 /// An accepted loss after which no leader has started yet.
@@ -88,6 +108,8 @@ pub(super) struct Checker {
     pub(super) lost: Option<(Generation, Offset)>,
     /// What was committed before each loss.
     pub(super) before_losses: Vec<Vec<(Bytes, Generation)>>,
+    /// Committed records may be gone without an accepted loss: all disks lost power, or a rollback went unnoticed.
+    pub(super) may_have_lost: bool,
     started: BTreeSet<Generation>,
     pub(super) violations: Vec<Violation>,
 }
@@ -124,6 +146,7 @@ impl Checker {
     /// Allows the loss of all committed batches but the first `kept`. Readers may have seen them.
     pub(super) fn lose_all_but(&mut self, kept: usize) {
         if kept < self.committed.len() {
+            self.may_have_lost = true;
             self.before_losses.push(self.committed.clone());
             self.committed.truncate(kept);
         }

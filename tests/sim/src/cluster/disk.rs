@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use felix_engine::replica::{
-    Chunk, DiskOp, Extent, Fault, Forgotten, Input, Loaded, Opened, Promise,
+    Chunk, DiskOp, Extent, Fault, Forgotten, Input, Loaded, Opened, Progress, Promise,
 };
 use felix_model::{BatchHeader, Generation, Offset};
 
@@ -12,9 +12,21 @@ use felix_model::{BatchHeader, Generation, Offset};
 const READ_BATCHES: usize = 5;
 const CHUNK_BATCHES: usize = 100;
 
+/// Batches beyond its capacity that a disk takes from a leader, which admitted them before the disk was full.
+const RESERVE_BATCHES: usize = 20;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub(super) promise: Promise,
+    pub(super) progress: Progress,
+    /// The committed mark as it was last saved.
+    pub(super) committed: Offset,
+    /// It is full when it holds this many batches.
+    pub(super) capacity: Option<usize>,
+    /// The index of a damaged batch. The log does not open until a peer has supplied it.
+    pub(super) flipped: Option<usize>,
+    /// It is an older copy, and its broker has not found that out yet.
+    pub(super) is_rolled_back: bool,
     /// Includes queued writes. Trimmed and compacted batches stay for the checks, but only a copy carries them.
     pub(super) log: Vec<Bytes>,
     pub(super) written: usize,
@@ -28,13 +40,31 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn may_have_forgotten(&self) -> bool {
-        self.promise.forgotten != Forgotten::Nothing || self.fault.is_some()
+        self.promise.forgotten != Forgotten::Nothing || self.fault.is_some() || self.is_rolled_back
+    }
+
+    /// The batches that take space.
+    pub(super) fn used(&self) -> usize {
+        self.log
+            .len()
+            .saturating_sub(self.length(self.extent.start))
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.capacity
+            .is_some_and(|capacity| self.used() >= capacity)
+    }
+
+    pub(super) fn has_used_its_reserve(&self) -> bool {
+        self.capacity
+            .is_some_and(|capacity| self.used() >= capacity + RESERVE_BATCHES)
     }
 
     pub(super) fn cut(&mut self, end: usize) {
         self.log.truncate(end);
         self.written = self.log.len();
         self.flushed = self.flushed.min(self.written);
+        self.flipped.take_if(|index| *index >= end);
         if end == 0 {
             self.extent = Extent::default();
         }
@@ -63,15 +93,19 @@ impl Disk {
 
     pub(super) fn perform(&mut self, op: DiskOp, flushes: bool) -> Input {
         match (op, self.fault) {
-            (DiskOp::Truncate(Offset::ZERO), _) => self.cut(0),
+            (DiskOp::Truncate(Offset::ZERO) | DiskOp::SetAside(Offset::ZERO), _) => self.cut(0),
+            _ if self.flipped.is_some() => return Input::Failed(Fault::Refused),
+            (DiskOp::Stage(_), _) if self.is_full() => return Input::Failed(Fault::Refused),
             (DiskOp::OpenIntact, Some(fault)) | (_, Some(fault @ Fault::Damaged)) => {
                 return Input::Failed(fault);
             }
             (DiskOp::Open | DiskOp::OpenIntact, _) => {}
-            (DiskOp::Truncate(end), _) if self.length(end) < self.dense_from() => {
+            (DiskOp::Truncate(end) | DiskOp::SetAside(end), _)
+                if self.length(end) < self.dense_from() =>
+            {
                 return Input::Failed(Fault::Damaged);
             }
-            (DiskOp::Truncate(end), _) => self.cut(self.length(end)),
+            (DiskOp::Truncate(end) | DiskOp::SetAside(end), _) => self.cut(self.length(end)),
             (DiskOp::Stage(mut chunk), _) => {
                 if chunk.index == 0 {
                     self.staged.clear();

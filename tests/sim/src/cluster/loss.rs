@@ -40,6 +40,9 @@ impl Cluster {
 
     /// Keeps one or two intact replicas, those that are furthest behind.
     pub(super) fn lose_most_disks(&mut self) {
+        if self.has_flipped_bits() {
+            return;
+        }
         let replicas = self.assignment().replicas.iter();
         let mut intact: Vec<_> = replicas
             .filter_map(|id| Some((*id, &self.brokers.get(id)?.disk)))

@@ -7,6 +7,7 @@ mod broker;
 mod campaign;
 mod check;
 mod disk;
+mod disk_faults;
 mod loss;
 mod world;
 

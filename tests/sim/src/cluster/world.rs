@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use felix_engine::replica::{Assignment, Event, Input, MemberId, Message, Replica, Status};
-use felix_model::{Generation, TimeMs};
+use felix_model::{Generation, Offset, TimeMs};
 
 use super::broker::Broker;
 use super::campaign::Tally;
@@ -68,6 +68,12 @@ pub(super) struct World {
     pub(super) highest: Generation,
     /// The latest generation that began while the previous leader was thought to be alive.
     pub(super) planned: Generation,
+    /// The latest progress of each broker, as its peers and the control plane remember it.
+    pub(super) progress: BTreeMap<MemberId, u64>,
+    /// Whether a majority of the replicas has room. Leaders refuse new records otherwise.
+    pub(super) has_room: bool,
+    /// The furthest that retention has come on any broker.
+    pub(super) start: Offset,
     /// Events on their way to the control plane.
     pub(super) requests: Vec<(MemberId, Event)>,
     pub(super) checker: Checker,
@@ -102,6 +108,9 @@ impl Cluster {
             },
             highest: Generation::ZERO,
             planned: Generation::ZERO,
+            progress: BTreeMap::new(),
+            has_room: true,
+            start: Offset::ZERO,
             requests: Vec::new(),
             checker: Checker::default(),
             tally: Tally::default(),
@@ -118,6 +127,7 @@ impl Cluster {
 
     /// Lets time pass.
     pub fn run_for(&mut self, ms: u64) {
+        self.share_disks();
         let world = &mut self.world;
         let until = world.now.plus(ms);
         while let Some(next) = world
@@ -188,6 +198,8 @@ impl Cluster {
                 Event::Seated { generation }
                     if generation == current.generation && !current.joining.is_empty() =>
                 {
+                    self.check_copies();
+                    let current = &mut self.world.assignment;
                     current.replicas = std::mem::take(&mut current.joining);
                     self.world.tally.set_changes += 1;
                     self.announce();
@@ -220,7 +232,7 @@ impl Cluster {
     /// Writes a value at once, and returns how long the log is with it. `None` if the broker takes no write now.
     pub fn propose(&mut self, id: MemberId, value: Bytes) -> Option<usize> {
         let broker = self.brokers.get_mut(&id)?;
-        if !broker.takes_writes() || broker.paused_until > self.world.now {
+        if !broker.takes_writes() || !self.world.has_room || broker.paused_until > self.world.now {
             return None;
         }
         let length = broker.disk.log.len() + 1;
@@ -364,9 +376,13 @@ impl World {
         self.schedule(delay, id, step);
     }
 
+    pub(super) fn is_cut(&self, from: MemberId, to: MemberId) -> bool {
+        self.cuts.contains(&(from, to))
+    }
+
     pub(super) fn send(&mut self, from: MemberId, to: MemberId, message: Message) {
         self.tally.messages += 1;
-        if self.cuts.contains(&(from, to)) || (self.is_faulty && self.random.percent(1)) {
+        if self.is_cut(from, to) || (self.is_faulty && self.random.percent(1)) {
             return;
         }
         if self.is_faulty && self.random.percent(3) {

@@ -1,0 +1,117 @@
+//! Describes a replica and, on a leader, the other copies of its log.
+
+use felix_model::{Generation, Offset};
+
+use super::assignment::{MemberId, Phase, Status};
+use super::io::Forgotten;
+use super::local::Disk;
+use super::member::{Replica, Role};
+
+/// The state of one log, as one of its replicas knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// What the replica is doing.
+    pub phase: Phase,
+    /// The highest generation that it has promised.
+    pub generation: Generation,
+    /// The committed mark. A follower learns it with the next append.
+    pub committed: Offset,
+    /// Whether it may lack records that it once acknowledged.
+    pub may_have_forgotten: bool,
+    /// A majority has answered its fence, but too many of them may have lost records. The take-over waits for the other
+    /// replicas, or for an operator to accept the loss.
+    pub lacks_trusted_copies: bool,
+    /// The other members of both sets, while the replica leads or takes over.
+    pub followers: Vec<Follower>,
+}
+
+/// Another member, as the leader knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Follower {
+    /// The member.
+    pub member: MemberId,
+    /// Whether it keeps up.
+    pub state: FollowerState,
+    /// Committed offsets that it is not known to hold.
+    pub lag: u64,
+    /// Whether it may lack records that it once acknowledged.
+    pub may_have_forgotten: bool,
+}
+
+/// Whether a follower keeps up. An idle log sends nothing, so its leader does not notice a follower that has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FollowerState {
+    /// It does not answer, or its log does not open.
+    Silent,
+    /// It answers, but is further behind than the batches in the leader's memory.
+    CatchingUp,
+    /// It receives new batches as they are written.
+    Current,
+}
+
+impl Replica {
+    /// Overwrites `health`, which saves an allocation for each write.
+    pub fn update_health(&self, health: &mut Health) {
+        health.phase = self.phase();
+        health.generation = self.local.promise.generation;
+        health.committed = self.local.committed;
+        health.may_have_forgotten = self.local.promise.forgotten != Forgotten::Nothing;
+        health.lacks_trusted_copies = self.lacks_trusted_copies();
+        let senders = self.senders.iter().filter(|_| self.local.is_leader());
+        let followers = senders.map(|(member, sender)| {
+            let state = if sender.is_probing() {
+                FollowerState::Silent
+            } else if sender.is_in_sync(&self.local) {
+                FollowerState::Current
+            } else {
+                FollowerState::CatchingUp
+            };
+            let forgotten = sender.answer.map(|answer| answer.forgotten);
+            Follower {
+                member: *member,
+                state,
+                lag: self.local.committed.0.saturating_sub(sender.matched.0),
+                may_have_forgotten: state != FollowerState::Current
+                    && forgotten > Some(Forgotten::Nothing),
+            }
+        });
+        health.followers.clear();
+        health.followers.extend(followers);
+    }
+
+    /// How far it holds the log, and how much of that it knows to be committed.
+    #[must_use]
+    pub fn held_and_committed(&self) -> (Offset, Offset) {
+        (self.local.held, self.local.known_committed())
+    }
+
+    /// Its state, for operators.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status {
+            phase: self.phase(),
+            generation: self.local.promise.generation,
+            end: self.local.held,
+            committed: self.local.committed,
+            may_have_forgotten: self.local.promise.forgotten != Forgotten::Nothing,
+            followers: self
+                .senders
+                .iter()
+                .map(|(id, sender)| (*id, sender.matched))
+                .collect(),
+        }
+    }
+
+    fn phase(&self) -> Phase {
+        match (self.local.disk, &self.role) {
+            (Disk::Closed(_) | Disk::Busy, _) => Phase::Opening,
+            (Disk::Damaged, _) => Phase::Damaged,
+            (_, Role::Follower) if self.is_following() => Phase::Following,
+            (_, Role::Follower) => Phase::Waiting,
+            (_, Role::Fencing) => Phase::Fencing,
+            (_, Role::Fetching(_)) => Phase::Fetching,
+            (_, Role::Leading(_)) if self.is_serving() => Phase::Leading,
+            (_, Role::Leading(_)) => Phase::Starting,
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Recognises a data directory that went back in time.
+//!
+//! A broker counts the changes to its disk, and tells its peers and the control plane each value once it is flushed. If
+//! one of them remembers a value that the disk never had, the disk is an older copy.
+
+use felix_model::TimeMs;
+
+/// The counter remembers its jumps for this many starts.
+const JUMPS_KEPT: usize = 8;
+
+/// A counter that rises while a broker's disk changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Zero until the counter is first started.
+    pub value: u64,
+    /// The values before and after each jump, oldest first.
+    pub jumps: Vec<(u64, u64)>,
+}
+
+impl Progress {
+    /// Jumps to the time in microseconds, at each start of the broker. An older copy of the disk therefore does not count
+    /// through the values that it has lost. A clock that went back only weakens the check.
+    pub fn start(&mut self, wall_clock: TimeMs) {
+        let before = self.value;
+        self.value = wall_clock.0.saturating_mul(1_000).max(before);
+        self.jumps.push((before, self.value));
+        let excess = self.jumps.len().saturating_sub(JUMPS_KEPT);
+        self.jumps.drain(..excess);
+    }
+
+    /// Counts a change, if the counter was started.
+    pub fn advance(&mut self) {
+        self.value = self.value.saturating_add(u64::from(self.value > 0));
+    }
+
+    /// Whether the disk has lost the state that it had at `remembered`.
+    #[must_use]
+    pub fn has_lost(&self, remembered: u64) -> bool {
+        remembered > self.value || self.jumps.iter().any(|jump| skips(*jump, remembered))
+    }
+
+    /// Notes that the loss was dealt with, so that other brokers which remember it raise no second alarm.
+    pub fn accept_loss(&mut self, remembered: u64) {
+        self.value = self.value.max(remembered);
+        self.jumps.retain(|jump| !skips(*jump, remembered));
+    }
+}
+
+fn skips((before, after): (u64, u64), value: u64) -> bool {
+    before < value && value < after
+}

@@ -1,0 +1,55 @@
+//! Keeps the records that are about to be cut from a replica's log.
+
+use std::io::IoSlice;
+use std::path::Path;
+use std::sync::Arc;
+
+use felix_model::Offset;
+
+use super::CutFailed;
+use crate::backup::CopyRefused;
+use crate::disk::{Disk, Doing};
+use crate::durable;
+use crate::log::{Log, LogOptions};
+use crate::reader::ReadRefused;
+
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+
+/// Copies the batches of the closed log in `dir`, from `from` to its end, into a segment file in the directory `to`.
+///
+/// # Errors
+/// See [`CutFailed`]. The log is not changed.
+pub fn set_aside(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    from: Offset,
+    to: &Path,
+) -> Result<(), CutFailed> {
+    let (log, _) = Log::open(Arc::clone(disk), dir, LogOptions::default())?;
+    let (disk, log) = (disk.as_ref(), log.reader());
+    let mut next = from.max(log.start());
+    let path = to.join(format!("{:020}.log", next.0));
+    // A crash during the cut leaves a shorter log, which must not replace the complete file.
+    if next >= log.end() || disk.open_read_only(&path).is_ok() {
+        return Ok(());
+    }
+    let unfinished = path.with_added_extension("tmp");
+    durable::create_dirs(disk, to)?;
+    durable::unlink(disk, &unfinished)?;
+    let (file, mut length) = (durable::create(disk, &unfinished)?, 0);
+    while next < log.end() {
+        let page = match log.read(next, PAGE_BYTES, log.end()) {
+            Ok(page) => page,
+            Err(ReadRefused::Damaged(damage)) => return Err(CopyRefused::from(damage).into()),
+            Err(ReadRefused::Io(error)) => return Err(error.into()),
+            Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => break,
+        };
+        let bytes = page.batches.concat();
+        file.write_at(&[IoSlice::new(&bytes)], length)
+            .doing("write", &unfinished)?;
+        length += bytes.len() as u64;
+        next = page.next;
+    }
+    file.sync_data().doing("sync", &unfinished)?;
+    Ok(durable::rename(disk, &unfinished, &path)?)
+}

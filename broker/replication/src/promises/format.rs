@@ -1,0 +1,92 @@
+//! The blocks of the promises file. `docs/REPLICATION.md` draws them.
+//!
+//! Every block with entries is written twice in a row, so damage to one copy loses nothing. Applying a block twice has the
+//! same effect as applying it once, which lets earlier releases read the file.
+
+use bytes::Bytes;
+use felix_model::batch::checksum;
+
+use crate::codec::{Field, get, put_bytes};
+
+const MAGIC: u32 = u32::from_be_bytes(*b"FXP1");
+const EMPTY_BLOCK_BYTES: usize = 12;
+const HEAD_BLOCK_BYTES: usize = EMPTY_BLOCK_BYTES + 32;
+
+/// The boot id, and the stamp by which a copy of the file is recognised.
+pub(super) type Head = (u128, u128);
+
+/// What a file holds.
+pub(super) struct Contents {
+    /// `None` if it is damaged.
+    pub(super) head: Option<Head>,
+    /// The encoded entries of each block, oldest first.
+    pub(super) bodies: Vec<Bytes>,
+    /// Whether damage was found.
+    pub(super) was_damaged: bool,
+}
+
+/// The start of a file: its head, then an empty block, which says that the later ones are written twice.
+pub(super) fn head(head: Head) -> Vec<u8> {
+    let mut body = Vec::new();
+    head.put(&mut body);
+    [block(&body), block(&[])].concat()
+}
+
+pub(super) fn twice(body: &[u8]) -> Vec<u8> {
+    block(body).repeat(2)
+}
+
+fn block(body: &[u8]) -> Vec<u8> {
+    let mut block = Vec::new();
+    (MAGIC, checksum(body)).put(&mut block);
+    put_bytes(body, &mut block);
+    block
+}
+
+/// The body of the block that begins at `at`.
+fn body_at(file: &Bytes, at: usize) -> Option<Bytes> {
+    let mut rest = file.slice(at.min(file.len())..);
+    let (magic, sum): (u32, u32) = get(&mut rest)?;
+    let body: Bytes = get(&mut rest)?;
+    (magic == MAGIC && sum == checksum(&body)).then_some(body)
+}
+
+/// `None` if damage has destroyed entries.
+pub(super) fn parse(file: &Bytes) -> Option<Contents> {
+    let mut first = body_at(file, 0);
+    let marker = body_at(file, HEAD_BLOCK_BYTES).filter(Bytes::is_empty);
+    let mut at = EMPTY_BLOCK_BYTES + first.as_ref().map_or(32, Bytes::len);
+    let is_doubled = marker.is_some()
+        || (at == HEAD_BLOCK_BYTES
+            && body_at(file, at).is_none()
+            && body_at(file, at + EMPTY_BLOCK_BYTES).is_some());
+    if first.is_none() && marker.is_none() {
+        return None;
+    }
+    let mut contents = Contents {
+        was_damaged: first.is_none() || (is_doubled && marker.is_none()),
+        head: first.as_mut().and_then(get),
+        bodies: first.into_iter().collect(),
+    };
+    at += if is_doubled { EMPTY_BLOCK_BYTES } else { 0 };
+    let block_bytes = |body: &Bytes| EMPTY_BLOCK_BYTES + body.len();
+    // Each write is flushed before the next, so only the end of the file can be torn.
+    while let Some((start, body)) = (at..file.len()).find_map(|at| Some((at, body_at(file, at)?))) {
+        let (skipped, length) = (start - at, block_bytes(&body));
+        at = start + length;
+        let is_second_copy =
+            is_doubled && skipped == length && body_at(file, at).as_ref() != Some(&body);
+        if skipped > 0 && !is_second_copy {
+            return None;
+        }
+        if is_doubled && skipped == 0 {
+            contents.was_damaged |= body_at(file, at).is_none() && at + length <= file.len();
+            at += length;
+        }
+        contents.was_damaged |= skipped > 0;
+        contents.bodies.push(body);
+    }
+    // A file is created whole, with at least one block after the empty one.
+    (!is_doubled || contents.bodies.len() > usize::from(contents.head.is_some()))
+        .then_some(contents)
+}

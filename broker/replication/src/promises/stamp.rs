@@ -1,0 +1,33 @@
+//! Recognises a data directory that was copied file by file, even if no other broker remembers its later state.
+//!
+//! The promises file stores when it was created, which no tool can give to a copy. It also stores when the broker's key
+//! was modified, so that an operator can announce a restore by touching that file. Modes, owners and labels change neither.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::SystemTime;
+
+use crate::tls;
+
+/// The stamp of a promises file. A simulated disk has no times, and its stamp is zero.
+pub(super) fn of(file: &Path) -> u128 {
+    let nanoseconds = |time: SystemTime| {
+        let since = time.duration_since(SystemTime::UNIX_EPOCH);
+        since.map_or(0, |since| since.as_nanos() as u64)
+    };
+    let created = |file: Metadata| file.created().map_or_else(|_| file.ino(), nanoseconds);
+    let modified = key(file).and_then(|key| key.modified().ok());
+    u128::from(modified.map_or(0, nanoseconds)) << 64
+        | u128::from(file.metadata().map_or(0, created))
+}
+
+/// Whether `file` is the one that `stored` was written to. Earlier releases stored the change time of the key.
+pub(super) fn matches(file: &Path, stored: u128) -> bool {
+    let changed = |key: Metadata| (key.ctime() as u128) << 64 | key.ctime_nsec() as u128;
+    stored == of(file) || key(file).map(changed) == Some(stored)
+}
+
+fn key(beside: &Path) -> Option<Metadata> {
+    beside.with_file_name(tls::FILE).metadata().ok()
+}

@@ -1,0 +1,91 @@
+//! What the promises file says, and the entries that change it.
+
+use std::collections::BTreeMap;
+
+use felix_engine::replica::{Forgotten, MemberId, Progress, Promise};
+use felix_model::Offset;
+
+use crate::codec::Field;
+use crate::options::{LogId, Sets};
+
+/// A change, and its log. The id is empty for a change that concerns the whole broker.
+pub(super) type Entry = (LogId, Change);
+
+/// What an entry says. The last three are written only once the broker's progress has been started.
+#[derive(Debug)]
+pub(crate) enum Change {
+    DropPromise,
+    Promised(Promise),
+    Learned(Sets),
+    DropAll,
+    Committed(Offset),
+    Progressed(Progress),
+    PeerProgressed(MemberId, u64),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Table {
+    pub(super) promises: BTreeMap<LogId, Promise>,
+    pub(super) sets: BTreeMap<LogId, Sets>,
+    pub(super) committed: BTreeMap<LogId, Offset>,
+    pub(super) progress: Progress,
+    pub(super) peers: BTreeMap<MemberId, u64>,
+    /// The promise of a log that has none in the file.
+    pub(super) blank: Promise,
+}
+
+impl Table {
+    pub(super) fn apply(&mut self, (log, change): Entry) {
+        match change {
+            Change::DropPromise => {
+                self.promises.remove(&log);
+                self.committed.remove(&log);
+            }
+            Change::Promised(promise) => drop(self.promises.insert(log, promise)),
+            Change::Learned(sets) => drop(self.sets.insert(log, sets)),
+            Change::DropAll => {
+                self.sets.remove(&log);
+                self.apply((log, Change::DropPromise));
+            }
+            Change::Committed(end) => {
+                if self.promises.contains_key(&log) {
+                    self.committed.insert(log, end);
+                }
+            }
+            Change::Progressed(progress) => self.progress = progress,
+            Change::PeerProgressed(peer, value) => {
+                let known = self.peers.entry(peer).or_default();
+                *known = value.max(*known);
+            }
+        }
+    }
+
+    /// Notes that every log may have lost its newest records, also those that the table does not know.
+    pub(super) fn mark_restored(&mut self) {
+        for promise in self.promises.values_mut().chain([&mut self.blank]) {
+            promise.forgotten = promise.forgotten.max(Forgotten::Suffix);
+        }
+    }
+
+    /// The entries that rebuild it.
+    pub(super) fn encode(self) -> Vec<u8> {
+        let mut body = Vec::new();
+        let mut put = |entry: Entry| entry.put(&mut body);
+        for (log, promise) in self.promises {
+            put((log, Change::Promised(promise)));
+        }
+        for (log, sets) in self.sets {
+            put((log, Change::Learned(sets)));
+        }
+        if self.progress.value > 0 {
+            put((LogId::default(), Change::Progressed(self.progress)));
+            for (log, end) in self.committed {
+                put((log, Change::Committed(end)));
+            }
+            for (peer, value) in self.peers {
+                put((LogId::default(), Change::PeerProgressed(peer, value)));
+            }
+        }
+        body
+    }
+}

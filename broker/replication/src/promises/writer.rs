@@ -1,0 +1,151 @@
+//! Writes the promises file. Changes that arrive at the same time share one flush.
+
+use std::io::IoSlice;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use felix_journal::{Disk, DiskError, DiskFile, durable};
+use tokio::sync::{mpsc, oneshot};
+
+use super::table::{Change, Entry, Table};
+use super::{format, stamp};
+use crate::codec::Field;
+use crate::context::{blocking, lock, wall_clock};
+use crate::limits::PROMISES_SLACK_BYTES;
+use crate::options::LogId;
+
+pub(super) type Request = (Vec<Entry>, oneshot::Sender<Result<(), DiskError>>);
+
+/// What the writer shares with its callers.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// Only flushed promises and progress.
+    pub(super) table: Table,
+    /// The progress shall be started with the next write.
+    pub(super) starts_progress: bool,
+    /// A remembered progress that this disk has lost, until the file says so.
+    pub(super) lost: Option<u64>,
+}
+
+pub(super) struct Writer {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    boot: u128,
+    state: Arc<Mutex<State>>,
+    /// None after a failure: a failed flush must not be repeated on the same file.
+    file: Option<Arc<dyn DiskFile>>,
+    bytes: u64,
+    rewrite_at: u64,
+}
+
+impl Writer {
+    /// Rewrites the file, then serves requests in the background. Blocking.
+    pub(super) fn start(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        boot: u128,
+        state: Arc<Mutex<State>>,
+    ) -> Result<mpsc::UnboundedSender<Request>, DiskError> {
+        let mut writer = Self {
+            disk,
+            path,
+            boot,
+            state,
+            file: None,
+            bytes: 0,
+            rewrite_at: 0,
+        };
+        writer.file = Some(writer.rewrite()?);
+        let (requests, queue) = mpsc::unbounded_channel();
+        tokio::spawn(writer.run(queue));
+        Ok(requests)
+    }
+
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Request>) {
+        let mut group = Vec::new();
+        while queue.recv_many(&mut group, usize::MAX).await > 0 {
+            let (entries, replies): (Vec<_>, Vec<_>) = group.drain(..).unzip();
+            let entries = entries.into_iter().flatten().collect();
+            let was_working = self.file.is_some();
+            let result;
+            (result, self) = blocking(move || (self.append(entries), self)).await;
+            if was_working && let Err(error) = &result {
+                tracing::error!(%error, "promises cannot be saved; this broker joins no new generation until its disk works");
+            }
+            for reply in replies {
+                let _ = reply.send(result.clone());
+            }
+        }
+    }
+
+    fn append(&mut self, mut entries: Vec<Entry>) -> Result<(), DiskError> {
+        let is_current = {
+            let state = lock(&self.state);
+            !state.starts_progress && state.lost.is_none() && self.bytes < self.rewrite_at
+        };
+        let file = match self.file.take() {
+            Some(file) if is_current => file,
+            Some(_) | None => self.rewrite()?,
+        };
+        let mut progress = lock(&self.state).table.progress.clone();
+        // Noting a peer's progress is no progress, or two idle brokers would keep each other writing.
+        if progress.value > 0 && entries.iter().any(|(log, _)| !log.is_empty()) {
+            progress.advance();
+            entries.push((LogId::default(), Change::Progressed(progress)));
+        }
+        if !entries.is_empty() {
+            let mut body = Vec::new();
+            entries.iter().for_each(|entry| entry.put(&mut body));
+            let blocks = format::twice(&body);
+            file.write_at(&[IoSlice::new(&blocks)], self.bytes)
+                .and_then(|()| file.sync_data())
+                .map_err(|error| DiskError::new("write", &self.path, &error))?;
+            self.bytes += blocks.len() as u64;
+        }
+        self.file = Some(file);
+        let table = &mut lock(&self.state).table;
+        entries.into_iter().for_each(|entry| table.apply(entry));
+        Ok(())
+    }
+
+    /// Replaces the file by one that holds each fact once. A loss and the marks that it causes are saved together.
+    fn rewrite(&mut self) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let (mut table, starts_progress, lost) = {
+            let state = lock(&self.state);
+            (state.table.clone(), state.starts_progress, state.lost)
+        };
+        if starts_progress {
+            table.progress.start(wall_clock());
+        }
+        if let Some(lost) = lost {
+            table.mark_restored();
+            table.progress.accept_loss(lost);
+        }
+        let progress = table.progress.clone();
+        let (disk, temporary) = (self.disk.as_ref(), self.path.with_added_extension("tmp"));
+        durable::unlink(disk, &temporary)?;
+        let failed = |error| DiskError::new("write", &temporary, &error);
+        let file = disk.create(&temporary).map_err(failed)?;
+        let head = format::head((self.boot, stamp::of(&temporary)));
+        let bytes = [head, format::twice(&table.encode())].concat();
+        file.write_at(&[IoSlice::new(&bytes)], 0)
+            .and_then(|()| file.sync_data())
+            .map_err(failed)?;
+        durable::rename(disk, &temporary, &self.path)?;
+        self.bytes = bytes.len() as u64;
+        self.rewrite_at = 2 * self.bytes + PROMISES_SLACK_BYTES;
+        let mut state = lock(&self.state);
+        state.table.progress = progress;
+        state.starts_progress &= !starts_progress;
+        if state
+            .lost
+            .take_if(|pending| Some(*pending) == lost)
+            .is_some()
+        {
+            state.table.mark_restored();
+        }
+        drop(state);
+        disk.open(&self.path)
+            .map_err(|error| DiskError::new("open", &self.path, &error))
+    }
+}
