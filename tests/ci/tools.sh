@@ -69,7 +69,7 @@ tool_kafka() {
 }
 
 tool_cluster() {
-  tool_go && debian iptables iptables && debian ip iproute2 && debian strace strace &&
+  tool_go && debian iptables iptables && debian ip iproute2 && debian strace strace && debian rsync rsync &&
     virtualenv cluster-venv tests/cluster/requirements.txt
 }
 

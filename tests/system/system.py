@@ -6,12 +6,20 @@ import json
 import shutil
 import signal
 import subprocess
+import uuid
 from pathlib import Path
 
 import pytest
 from brokers import PATIENCE_SECONDS, Cluster
 
 CLONE_NEWNS = 0x20000
+
+
+def private_mounts():
+    """From now on, only this process and its later children see what it mounts."""
+    if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
+        pytest.skip("mounting needs root")
+    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
 
 
 class System(Cluster):
@@ -75,10 +83,8 @@ class System(Cluster):
         self.kill(*names, how=signal.SIGTERM)
 
     def mount_disk(self, name, mib):
-        """Moves a stopped broker's directory to a tmpfs. Only this process and its later children see the mount."""
-        if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
-            pytest.skip("a small disk needs root")
-        subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+        """Moves a stopped broker's directory to a tmpfs."""
+        private_mounts()
         directory, aside = self.data(name), self.home / f"{name}.before"
         directory.rename(aside)
         directory.mkdir()
@@ -86,6 +92,14 @@ class System(Cluster):
         self.cleanup.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
         shutil.copytree(aside, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("ballast"))
         shutil.rmtree(aside)
+
+    def reboot(self):
+        """Brokers that start from now on see a new boot id, as after a power cut."""
+        private_mounts()
+        boot_id, target = self.home / "boot-id", "/proc/sys/kernel/random/boot_id"
+        boot_id.write_text(f"{uuid.uuid4()}\n")
+        subprocess.run(["mount", "--bind", boot_id, target], check=True)
+        self.cleanup.callback(subprocess.run, ["umount", "--lazy", target], check=True)
 
     @contextlib.contextmanager
     def peers_blocked(self, name):

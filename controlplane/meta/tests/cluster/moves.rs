@@ -307,9 +307,11 @@ impl World {
         let cluster = self.0.cluster().clone();
         for (resource, index, shard) in cluster.shards() {
             let change = match shard.successor {
-                _ if !cluster.is_live(shard.leader) || !cluster.has_majority(&shard.replicas) => {
-                    continue;
+                _ if !cluster.is_live(shard.leader) => continue,
+                None if shard.replicas.len() == 2 && shard.joining == [shard.leader] => {
+                    ShardChange::Seated
                 }
+                _ if !cluster.has_majority(&shard.replicas) => continue,
                 Some(to) => ShardChange::HandOver { to },
                 None if cluster.has_majority(&shard.joining) => ShardChange::Seated,
                 None => continue,
@@ -365,13 +367,12 @@ pub(super) fn check_change(old: &Assignment, new: &Assignment) {
         new.replicas == old.joining && new.joining.is_empty() && new.leader == old.leader;
     let keeps_sets =
         (new.leader, &new.replicas, &new.joining) == (old.leader, &old.replicas, &old.joining);
-    let keeps_one_of_two = old.replicas.len() == 2 && new.replicas == [new.leader];
     let rules = [
         new.replicas.contains(&new.leader)
             && (new.joining.is_empty() || new.joining.contains(&new.leader)),
         new.generation > old.generation
             || (new.generation == old.generation && (is_seating || keeps_sets)),
-        new.replicas == old.replicas || is_seating || keeps_one_of_two,
+        new.replicas == old.replicas || is_seating,
         old.replicas.contains(&new.leader),
         new.successor
             .is_none_or(|id| id != new.leader && new.replicas.contains(&id)),
