@@ -183,6 +183,7 @@ impl Shared {
     /// Sets the gauges that are read and not counted.
     pub(crate) fn refresh_gauges(&self) {
         self.caches.refresh_gauges();
+        self.shards.count_drops();
         let metrics = &self.metrics;
         if let Some(cluster) = self.shards.cluster() {
             cluster.measure(&metrics.replication);

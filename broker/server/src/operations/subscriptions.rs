@@ -42,6 +42,18 @@ struct Row {
     dropped: AtomicU64,
 }
 
+impl Row {
+    /// The records that the subscriber lost, whether or not it has been told.
+    fn dropped(&self) -> u64 {
+        let reader = self
+            .actor
+            .upgrade()
+            .and_then(|actor| actor.reader(self.reader));
+        let told = self.dropped.load(Ordering::Relaxed);
+        told.max(reader.map_or(0, |reader| reader.lost))
+    }
+}
+
 /// One subscription's row; taken out when dropped.
 #[derive(Debug)]
 pub(crate) struct Listing {
@@ -190,16 +202,14 @@ fn matches(filter: &SubscriptionFilter, key: &SortKey, row: &Row) -> bool {
         && same(&filter.stream, stream)
         && filter.shard.is_none_or(|wanted| wanted == *shard)
         && same(&filter.principal, &row.principal)
-        && (!filter.dropping || row.dropped.load(Ordering::Relaxed) > 0)
+        && (!filter.dropping || row.dropped() > 0)
 }
 
 fn view(key: SortKey, row: &Row) -> SubscriptionView {
     let (tenant_id, namespace, stream, shard, subscriber_id) = key;
     let actor = row.actor.upgrade();
     let tail = actor.as_ref().map_or(0, |actor| actor.marks().committed.0);
-    let reader = actor.and_then(|actor| actor.reader(row.reader));
     let position = row.position.load(Ordering::Relaxed);
-    let lost = reader.as_ref().map_or(0, |reader| reader.lost);
     SubscriptionView {
         tenant_id,
         namespace,
@@ -214,7 +224,7 @@ fn view(key: SortKey, row: &Row) -> SubscriptionView {
         // A cursor has no queue: what it is behind by is counted in records.
         depth: tail.saturating_sub(position),
         capacity: 0,
-        dropped: row.dropped.load(Ordering::Relaxed).max(lost),
+        dropped: row.dropped(),
         position: Some(position),
         tail,
         age_ms: u64::try_from(row.since.elapsed().as_millis()).unwrap_or(u64::MAX),

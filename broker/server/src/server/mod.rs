@@ -373,6 +373,7 @@ impl Running {
         self.tasks.spawn(admin::serve(admin, shared, stop));
         self.every(UPKEEP_INTERVAL, |shared| {
             shared.shards.time_out();
+            shared.shards.count_drops();
             shared.metrics.upkeep();
         });
         let service = Arc::clone(&self.service);

@@ -1,6 +1,7 @@
 //! Serves stream shards: their records, producers, commits, retention and compaction.
 
 mod compact;
+mod drops;
 pub(crate) mod log_start;
 pub(crate) mod marker;
 mod open;
@@ -192,6 +193,7 @@ pub(crate) struct SideFiles {
 #[derive(Debug, Default)]
 pub(crate) struct Background {
     pub(crate) timers: Arc<Timers>,
+    drops: drops::Drops,
     /// Streams whose compaction failed, and when.
     not_compacted: Mutex<HashMap<(StreamId, u32), Instant>>,
 }

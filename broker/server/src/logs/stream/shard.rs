@@ -70,6 +70,8 @@ struct Inner {
     core: Shard,
     /// The time of the last turn.
     clock: TimeMs,
+    /// How many of the records that readers lost have been counted.
+    drops_counted: u64,
     log: Option<Log>,
     waiting: Slab<Settle>,
     /// The state that commits left; `None` while there never was a commit.
@@ -104,6 +106,7 @@ impl StreamActor {
             memory_incarnation: log.is_none().then(memory_incarnation),
             inner: Mutex::new(Inner {
                 clock: TimeMs(0),
+                drops_counted: 0,
                 log,
                 waiting: Slab::new(),
                 view,
@@ -350,6 +353,18 @@ impl StreamActor {
     /// When held appends time out, if any are held.
     pub(crate) fn next_timeout(&self) -> Option<TimeMs> {
         self.lock().core.next_timeout()
+    }
+
+    /// The records that slow readers lost since the last call.
+    pub(super) fn take_drops(&self) -> u64 {
+        let mut inner = self.lock();
+        let new = inner
+            .core
+            .stats()
+            .lost_records
+            .saturating_sub(inner.drops_counted);
+        inner.drops_counted += new;
+        new
     }
 
     /// How far one reader is.

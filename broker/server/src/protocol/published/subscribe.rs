@@ -276,9 +276,6 @@ impl Egress {
                             let metrics = &self.conn.shared.metrics;
                             metrics.delivered_messages.increment(delivered.records);
                             metrics.delivered_bytes.increment(delivered.bytes);
-                            if delivery.lost > 0 {
-                                metrics.dropped.increment(delivery.lost);
-                            }
                         }
                         Err(error) => {
                             tracing::error!(%error, "a stored batch cannot be delivered");

@@ -1,0 +1,49 @@
+//! Counts and logs the records that slow subscribers of in-memory streams lose.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::Streams;
+use crate::logs::lock;
+use crate::logs::spec::Spec as _;
+
+/// The shortest time between two warnings of one broker.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+/// The drops since the last warning.
+#[derive(Debug, Default)]
+pub(super) struct Drops(Mutex<Unlogged>);
+
+#[derive(Debug, Default)]
+struct Unlogged {
+    records: u64,
+    /// The stream and shard of the latest drop.
+    latest: Option<(String, u32)>,
+    warned_at: Option<Instant>,
+}
+
+impl Streams {
+    /// Counts the drops since the last call, including those of subscribers that never read again.
+    pub(crate) fn count_drops(&self) {
+        let mut unlogged = lock(&self.common.drops.0);
+        for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_none()) {
+            let records = actor.take_drops();
+            if records > 0 {
+                self.metrics.dropped.increment(records);
+                unlogged.records += records;
+                unlogged.latest = Some((handle.spec().id.to_string(), shard.0));
+            }
+        }
+        let is_due = unlogged
+            .warned_at
+            .is_none_or(|at| at.elapsed() >= WARN_EVERY);
+        if let Some((stream, shard)) = unlogged.latest.take_if(|_| is_due) {
+            unlogged.warned_at = Some(Instant::now());
+            let records = std::mem::take(&mut unlogged.records);
+            tracing::warn!(
+                records, latest_stream = %stream, latest_shard = shard,
+                "slow subscribers of in-memory streams lost records; speed them up, or use a durable stream or `--overflow block`"
+            );
+        }
+    }
+}
