@@ -43,7 +43,9 @@ class Node:
 
     def attempt(self, line, stdin=""):
         command = [self.felixctl, *line.split(), "--timeout", "60s"]
-        return subprocess.run(command, env={"HOME": self.home}, input=stdin, capture_output=True, text=True, check=False)
+        return subprocess.run(
+            command, env={"HOME": self.home}, input=stdin, capture_output=True, text=True, check=False
+        )
 
     def run(self, line, stdin=""):
         done = self.attempt(line, stdin)

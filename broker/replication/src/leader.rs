@@ -1,5 +1,8 @@
 //! The handle through which a broker writes to a log that it leads.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use felix_journal::LogHandle;
 use felix_model::{Generation, Offset};
@@ -26,6 +29,7 @@ pub struct Leader {
     pub log: LogHandle,
     pub(crate) serial: u64,
     pub(crate) mailbox: Mailbox,
+    pub(crate) timed_out: Arc<AtomicBool>,
 }
 
 impl Leader {
@@ -47,6 +51,13 @@ impl Leader {
         let (reply, answer) = oneshot::channel();
         self.mailbox.post(Command::Confirm(self.serial, reply));
         answer.await.map_err(|_| NotLeading)
+    }
+
+    /// Whether this leader stepped down because no majority answered in time. It is set before the waiting writes and
+    /// reads fail.
+    #[must_use]
+    pub fn timed_out(&self) -> bool {
+        self.timed_out.load(Ordering::Acquire)
     }
 
     /// Gives the handle up; the broker still leads. Earlier writes are still replicated and later ones are dropped. A

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ struct Writer {
     committed: Offset,
     /// Each read with the round that it waits for.
     reads: VecDeque<(u64, oneshot::Sender<()>)>,
+    /// See [`Leader::timed_out`].
+    timed_out: Arc<AtomicBool>,
 }
 
 pub(crate) fn spawn(
@@ -205,7 +208,14 @@ impl Task {
     async fn carry_out(&mut self) -> ControlFlow<()> {
         let mut has_news = true;
         while std::mem::take(&mut has_news) {
-            for effect in self.replica.poll(self.now(), wall_clock()) {
+            let effects = self.replica.poll(self.now(), wall_clock());
+            // The cause follows `Deposed`, which fails the writer.
+            if let Some(writer) = &self.writer
+                && effects.iter().any(reports_no_majority)
+            {
+                writer.timed_out.store(true, Ordering::Release);
+            }
+            for effect in effects {
                 match effect {
                     Effect::Save(promise) => self.save(promise).await?,
                     Effect::Disk(op) => {
@@ -357,10 +367,12 @@ impl Task {
         {
             self.fail_writer();
             self.serial += 1;
+            let timed_out = Arc::default();
             self.writer = Some(Writer {
                 completions,
                 committed: end,
                 reads: VecDeque::new(),
+                timed_out: Arc::clone(&timed_out),
             });
             let (start, mailbox) = (log.reader().start(), self.store.mailbox.clone());
             let _ = reply.send(Leader {
@@ -370,6 +382,7 @@ impl Task {
                 log,
                 serial: self.serial,
                 mailbox,
+                timed_out,
             });
         }
     }
@@ -385,6 +398,10 @@ impl Task {
     fn now(&self) -> TimeMs {
         TimeMs(self.started.elapsed().as_millis() as u64)
     }
+}
+
+fn reports_no_majority(effect: &Effect) -> bool {
+    matches!(effect, Effect::Event(Event::NeedsGeneration { cause, .. }) if *cause == Cause::NoMajority)
 }
 
 impl Writer {

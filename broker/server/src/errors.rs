@@ -86,9 +86,12 @@ pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
         }
         AppendRefused::Poisoned => return not_ready(message).into(),
         AppendRefused::OutcomeUnknown => {
-            return Failure::new(Code::Storage, "the shard lost its disk or its leader during the write, which may or may not be stored")
-                .with_retry(Retry::OutcomeUnknown)
-                .into();
+            return Failure::new(
+                Code::Storage,
+                "the shard's disk failed during the write, which may or may not be stored",
+            )
+            .with_retry(Retry::OutcomeUnknown)
+            .into();
         }
         AppendRefused::Closed { reason } => return closed(reason).into(),
     };
@@ -161,7 +164,15 @@ pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
         .with_retry(Retry::Fatal)
 }
 
-/// The leader died or lost its majority while a request was in flight.
+/// The leader waited `quorum_timeout_ms` for a majority, and stepped down.
+pub(crate) fn quorum_timeout() -> Failure {
+    Failure::new(
+        Code::QuorumTimeout,
+        "a majority of the shard's replicas did not confirm in time, so a write may or may not be applied; see `felixctl broker ls`, and send reads and idempotent writes again",
+    )
+}
+
+/// The leader died or was replaced while a request was in flight.
 pub(crate) fn leadership_lost() -> Failure {
     Failure::new(
         Code::LeadershipLost,

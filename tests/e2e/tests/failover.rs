@@ -197,7 +197,7 @@ async fn a_leader_without_a_majority_acknowledges_nothing_and_recovers_by_itself
         read = &mut read => return Err(format!("a read was answered without a majority: {read:?}").into()),
         published = client.publish("s", "in doubt") => {
             let error = published.err().ok_or("acknowledged without a majority")?;
-            assert_eq!((error.code(), error.retry()), ("leadership_lost", Retry::OutcomeUnknown));
+            assert_eq!((error.code(), error.retry()), ("quorum_timeout", Retry::OutcomeUnknown));
         }
     }
 

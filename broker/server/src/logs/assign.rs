@@ -199,7 +199,7 @@ impl<S: Spec> Registry<S> {
         for (_, _, actor) in self.open_shards() {
             if let Some(log) = actor.log() {
                 self.runtime
-                    .spawn(async move { log.confirm_leadership().await });
+                    .spawn(async move { log.leadership().confirm().await });
             }
         }
     }

@@ -18,6 +18,7 @@ use felix_replication::{Leader, LogId, Storage};
 
 use super::cluster::{Cluster, NotServed, Role};
 use super::commit_wait::CommitWait;
+use super::leadership::Leadership;
 use super::lock;
 use crate::metrics::Metrics;
 
@@ -290,12 +291,8 @@ impl Log {
             .map_or(Role::Alone, |leader| Role::Leader(leader.generation))
     }
 
-    /// Checks with a majority that no other broker has taken over. A read that follows is linearizable.
-    pub(crate) async fn confirm_leadership(&self) -> Result<(), NotServed> {
-        match &self.leader {
-            Some(leader) => leader.confirm().await.map_err(|_| NotServed::TakingOver),
-            None => Ok(()),
-        }
+    pub(crate) fn leadership(&self) -> Leadership {
+        Leadership(self.leader.clone())
     }
 
     /// Flushes and closes the log. `false` when the flush failed.

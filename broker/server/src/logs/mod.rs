@@ -10,6 +10,7 @@ pub(crate) mod coordinator;
 pub(crate) mod handle;
 mod handover;
 mod health;
+pub(crate) mod leadership;
 mod lease;
 mod leftovers;
 pub(crate) mod listing;

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::cluster::ShardKey;
 use super::handle::Handle;
+use super::leadership::Leadership;
 use super::log::{Log, LogSpec, Marks, RecoveryError, Store};
 use super::open_failed::OpenFailed;
 use super::registry::Registry;
@@ -89,6 +90,10 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
 pub(crate) trait OpenShard: Debug + Send + Sync + 'static {
     /// The log of a durable shard.
     fn log(&self) -> Option<Log>;
+    /// The leadership of that log.
+    fn leadership(&self) -> Leadership {
+        self.log().map(|log| log.leadership()).unwrap_or_default()
+    }
     /// Start, committed mark and end of the log.
     fn marks(&self) -> Marks;
     /// Refuses new requests and ends the readers. Resolves when every write in flight is settled.

@@ -14,7 +14,6 @@ use super::quotas::{Exceeded, TenantUse, User};
 use crate::logs::cache::shard::{CacheActor, Request};
 use crate::logs::cache::values::{Done, Outcome};
 use crate::logs::cache::{CacheHandle, Caches};
-use crate::logs::open_failed::OpenFailed;
 
 /// Reaches the shards of caches for one client.
 #[derive(Clone)]
@@ -185,9 +184,9 @@ pub(crate) async fn serve(actor: &Arc<CacheActor>, requests: Vec<Request>) {
     };
     if let Some(log) = &actor.replicated
         && !requests.iter().all(always_writes)
-        && let Err(why) = log.confirm_leadership().await
+        && let Err(failure) = log.leadership().confirm().await
     {
-        return refuse(requests, &OpenFailed::from(why).failure());
+        return refuse(requests, &failure);
     }
     actor.ask(requests);
 }

@@ -22,7 +22,7 @@ use super::quotas::User;
 use super::shared::Shared;
 use crate::errors::{NotPublished, closed, not_appended};
 use crate::logs::handle::Admission;
-use crate::logs::open_failed::OpenFailed;
+use crate::logs::leadership::Leadership;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{StreamActor, read_commit};
@@ -226,7 +226,7 @@ pub(crate) async fn submit(
     // Before the marker: what is refused anyway leaves nothing behind.
     if let Err(refused) = op.check(options.commit_bytes_max) {
         shared.metrics.publish_refused.increment(1);
-        done(Err(refusal(&refused)));
+        done(Err(refusal(&refused, &Leadership::default())));
         return Ok(());
     }
     let bytes = bytes(&op);
@@ -241,6 +241,7 @@ pub(crate) async fn submit(
     let grant = reserve(shared, &id.tenant, bytes).await?;
     shared.shards.mark(&handle, shard, Marker::Commits).await?;
     let metrics = Arc::clone(&shared.metrics);
+    let leadership = admission.actor.leadership();
     let counted = move |outcome: Result<Committed, CommitRefused>| {
         match &outcome {
             Ok(Committed { repeated, .. }) if !repeated => {
@@ -250,7 +251,7 @@ pub(crate) async fn submit(
             Ok(_) => {}
             Err(_) => metrics.publish_refused.increment(1),
         }
-        done(outcome.map_err(|refused| refusal(&refused)));
+        done(outcome.map_err(|refused| refusal(&refused, &leadership)));
         drop(grant);
     };
     admission.actor.commit(op, options, Box::new(counted));
@@ -267,7 +268,7 @@ fn bytes(op: &CommitOp) -> u64 {
     (commit.entity.len() + commit.event.len() + changes.sum::<usize>()) as u64
 }
 
-fn refusal(refused: &CommitRefused) -> Refused {
+fn refusal(refused: &CommitRefused, leadership: &Leadership) -> Refused {
     let message = refused.to_string();
     let limit = |reason| Failure::new(Code::LimitExceeded, message.clone()).with_reason(reason);
     match *refused {
@@ -293,14 +294,14 @@ fn refusal(refused: &CommitRefused) -> Refused {
             Refused::OffsetMismatch { tail }
         }
         CommitRefused::Append(refused) => match not_appended(refused) {
-            NotPublished::Failed(failure) => failure.into(),
+            NotPublished::Failed(failure) => leadership.explain(failure).into(),
             NotPublished::Refused(_, message) => Failure::new(Code::InvalidRequest, message).into(),
         },
     }
 }
 
 async fn get(actor: Arc<StreamActor>, entity: Bytes, key: Bytes) -> Result<Answer, Refused> {
-    confirm_leadership(&actor).await?;
+    actor.leadership().confirm().await?;
     let (found, as_of) = actor.state_get(&entity, &key);
     let value = match found {
         None => None,
@@ -316,7 +317,7 @@ async fn list(
     after: Option<Bytes>,
     limit: usize,
 ) -> Result<Answer, Refused> {
-    confirm_leadership(&actor).await?;
+    actor.leadership().confirm().await?;
     let (found, mut more, as_of) = actor.state_list(&entity, &prefix, after.as_deref(), limit);
     let mut rows = Vec::with_capacity(found.len());
     let mut room = PAGE_BYTES;
@@ -356,13 +357,4 @@ async fn value(actor: &Arc<StreamActor>, key: &Bytes, found: StateFound) -> Resu
     let value = value
         .ok_or_else(|| unreadable(format!("the commit at offset {version} has no such key")))?;
     Ok(Value { version, value })
-}
-
-async fn confirm_leadership(actor: &StreamActor) -> Result<(), Failure> {
-    let Some(log) = actor.log() else {
-        return Ok(());
-    };
-    log.confirm_leadership()
-        .await
-        .map_err(|why| OpenFailed::from(why).failure())
 }

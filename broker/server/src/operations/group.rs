@@ -15,6 +15,7 @@ use super::permissions::check_group;
 use super::quotas::User;
 use super::shared::Shared;
 use crate::logs::handle::Admission;
+use crate::logs::leadership::Leadership;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::logs::work_queue::shard::{QueueActor, Reply};
 
@@ -52,7 +53,7 @@ pub(crate) async fn call(
     principal: &Principal,
     (handle, shard): (&Arc<StreamHandle>, u32),
     ask: GroupRequest,
-    reply: impl FnOnce() -> Reply,
+    reply: impl FnOnce(Leadership) -> Reply,
 ) -> Result<Option<PendingPoll>, Failure> {
     check_group(principal, &handle.spec().id, &ask)?;
     if let GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. } = &ask {
@@ -70,7 +71,7 @@ pub(crate) async fn call(
     } = open_actor(shared, handle, shard).await?;
     let waits =
         matches!(&ask, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0);
-    let reply = reply();
+    let reply = reply(actor.group_log().leadership());
     if !waits {
         actor.ask(ask, reply);
         return Ok(None);

@@ -161,7 +161,7 @@ impl Trim {
         outcome
             .await
             .unwrap_or(Err(AppendRefused::OutcomeUnknown))
-            .map_err(not_appended)?;
+            .map_err(|refused| self.actor.leadership().not_appended(refused))?;
         Ok(())
     }
 }

@@ -17,8 +17,7 @@ use super::answers::AnswerSlot;
 use super::forward::Destination;
 use super::stream::{Route, StreamState};
 use super::{forward, forward_publish};
-use crate::errors::{NotPublished, closed, leadership_lost, not_appended};
-use crate::logs::cluster::Role;
+use crate::errors::{NotPublished, closed};
 use crate::logs::handle::Admission;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
@@ -196,14 +195,12 @@ async fn try_publish(
         started,
     };
     let durable = matches!(spec.kind, Kind::Durable { .. });
-    let replicated = shared.shards.cluster().is_some()
-        && batch
-            .actor
-            .log()
-            .is_some_and(|log| log.role() != Role::Alone);
+    // Skipped outside a cluster, because it takes the shard's lock.
+    let leadership = shared.shards.cluster().map(|_| batch.actor.leadership());
+    let leadership = leadership.unwrap_or_default();
     let early = durable
         && !shared.config.ack_on_commit
-        && !replicated
+        && !leadership.is_replicated()
         && !batch.idempotent
         && batch.expected.is_none()
         && !stream.peer.has(Features::ACK_ON_COMMIT);
@@ -218,8 +215,7 @@ async fn try_publish(
             Ok(appended) => Ok(appended.base().filter(|_| durable)),
             // A client that cannot read this refusal is told that its batch is stored.
             Err(AppendRefused::SequenceReused { base, .. }) if !reads_reused => Ok(Some(base)),
-            Err(AppendRefused::OutcomeUnknown) if replicated => Err(leadership_lost().into()),
-            Err(refused) => Err(not_appended(refused)),
+            Err(refused) => Err(leadership.not_appended(refused)),
         });
         true
     })

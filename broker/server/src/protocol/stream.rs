@@ -26,6 +26,7 @@ use super::login::{Login, LoginState, Over};
 use super::{publish, published};
 use crate::limits::{FETCHED_REMEMBERED_MAX, ROUTES_REMEMBERED_MAX};
 use crate::logs::cache::CacheHandle;
+use crate::logs::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::logs::work_queue::shard::Reply;
 use crate::operations::group::PendingPoll;
@@ -390,7 +391,7 @@ impl StreamState {
         handle: &Arc<StreamHandle>,
         shard: u32,
         ask: GroupRequest,
-        reply: impl FnOnce() -> Reply,
+        reply: impl FnOnce(Leadership) -> Reply,
     ) -> Result<(), Failure> {
         let poll = group::call(
             &self.conn.shared,

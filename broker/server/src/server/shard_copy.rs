@@ -173,9 +173,8 @@ async fn lead<S: Spec>(
     let spec = spec.filter(|spec| shard.0 < spec.shards());
     let handle = registry.handle(spec.ok_or_else(|| failed("this broker knows no such shard"))?);
     let actor = registry.open(&handle, shard).await.map_err(failed)?;
-    if let Some(log) = actor.log() {
-        log.confirm_leadership().await.map_err(failed)?;
-    }
+    let confirmed = actor.leadership().confirm().await;
+    confirmed.map_err(|failure| failed(failure.message))?;
     Ok((handle, shard, actor))
 }
 

@@ -132,7 +132,7 @@ impl Inner {
         let deadline = waits_until + config.request_timeout;
         let mut backoff = Backoff::new(config.reconnect);
         let mut hops = usize::from(at.is_some());
-        let mut unanswered = None;
+        let (mut unanswered, mut unconfirmed) = (None, None);
         loop {
             let failed = match self.try_once(&call, how, at.take(), deadline).await {
                 Attempt::Answered(reply) if unanswered.is_some() => return Ok(again(reply)),
@@ -157,10 +157,13 @@ impl Inner {
             let wait = backoff.next(started.elapsed(), at_least, backoff::random());
             let Some(wait) = wait.filter(|wait| Instant::now() + *wait < deadline) else {
                 // What the first attempt may have done is not undone by a later one that did nothing.
-                return Err(unanswered.unwrap_or(failed));
+                let earlier = unconfirmed.or(unanswered);
+                return Err(earlier.unwrap_or_else(|| safe_if_read(failed, &call.ask)));
             };
             if matches!(failed, CallFailed::Unanswered { .. }) {
                 unanswered = Some(failed);
+            } else if failed.retry() == Retry::OutcomeUnknown {
+                unconfirmed = Some(safe_if_read(failed, &call.ask));
             }
             sleep(wait).await;
             how.patience = waits_until.saturating_duration_since(Instant::now());
@@ -428,6 +431,27 @@ fn not_answered(failed: NotAsked, changes: bool) -> CallFailed {
         NotAsked::Lost { sent: true, why } => CallFailed::Unanswered { why, changes },
         NotAsked::Protocol { what } => CallFailed::Protocol { what },
     }
+}
+
+/// A linearizable read can get `quorum_timeout` like a write, but it has changed nothing.
+fn safe_if_read(mut failed: CallFailed, ask: &Ask) -> CallFailed {
+    let is_read = matches!(
+        ask,
+        Ask::CacheGet(_)
+            | Ask::CacheGetMany(_)
+            | Ask::CacheList(_)
+            | Ask::CounterGet(_)
+            | Ask::CounterList(_)
+            | Ask::StateGet(_)
+            | Ask::StateList(_)
+    );
+    if let CallFailed::Refused(refused) = &mut failed
+        && is_read
+        && refused.retry == Retry::OutcomeUnknown
+    {
+        refused.retry = Retry::Retry;
+    }
+    failed
 }
 
 /// Whether a refusal is one of a condition that did not hold.

@@ -26,7 +26,7 @@ pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
         match outcome {
             Ok(answer) if wants_values(&answer) => to_read.push((done, key, answer)),
             Ok(answer) => done(Ok(answer)),
-            Err(why) => done(Err(cache_refused(&why))),
+            Err(why) => done(Err(actor.leadership().explain(cache_refused(&why)))),
         }
     }
     if to_read.is_empty() {

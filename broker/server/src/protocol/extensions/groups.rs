@@ -74,11 +74,12 @@ async fn one(state: &mut StreamState, handle: &Arc<StreamHandle>, ask: Wire, cal
     };
     let Question { shard, ask, form } = question;
     let mut caller = Some(caller);
-    let asked = state.call_group(handle, shard, ask, || {
+    let asked = state.call_group(handle, shard, ask, |leadership| {
         let caller = caller.take();
         Box::new(move |answer| {
             if let Some(caller) = caller {
-                caller.answer(reply(answer, form).map_err(Refused::from));
+                let reply = reply(answer, form).map_err(|failure| leadership.explain(failure));
+                caller.answer(reply.map_err(Refused::from));
             }
         })
     });
@@ -122,16 +123,16 @@ async fn cancel_anywhere(
         }
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let ask = GroupRequest::Cancel { id: id.clone() };
-        let asked = state.call_group(handle, shard, ask, || {
+        let asked = state.call_group(handle, shard, ask, |leadership| {
             Box::new(move |answer| {
-                // Whoever asks waits for it below.
-                let _ = sender.send(answer);
+                let reply = reply(answer, Form::Cancelled);
+                let _ = sender.send(reply.map_err(|failure| leadership.explain(failure)));
             })
         });
         if let Err(failure) = asked.await {
             return caller.fail(failure);
         }
-        match receiver.await.map(|answer| reply(answer, Form::Cancelled)) {
+        match receiver.await {
             Ok(Ok(Reply::ScheduleCancel(cancelled))) => existed |= cancelled.existed,
             Ok(Ok(_)) | Err(_) => {}
             Ok(Err(failure)) => return caller.fail(failure),

@@ -16,6 +16,7 @@ use felix_wire::message::{
 };
 use felix_wire::negotiate::{Features, Peer};
 
+use crate::logs::leadership::Leadership;
 use crate::protocol::events::micros;
 use crate::protocol::group_errors::{refused, unsettled};
 use crate::protocol::stream::StreamState;
@@ -64,13 +65,15 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) -> Result<
         state.conn.shared.shards.runtime.clone(),
     );
     let request_id = target.request_id;
-    let reply = move || -> crate::logs::work_queue::shard::Reply {
+    let reply = move |leadership: Leadership| -> crate::logs::work_queue::shard::Reply {
         let place = answers.reserve();
         Box::new(move |answer| {
             if is_large(&answer) {
-                runtime.spawn_blocking(move || place.fill(encode(answer, request_id, &peer)));
+                runtime.spawn_blocking(move || {
+                    place.fill(encode(answer, request_id, &peer, &leadership))
+                });
             } else {
-                place.fill(encode(answer, request_id, &peer));
+                place.fill(encode(answer, request_id, &peer, &leadership));
             }
         })
     };
@@ -222,10 +225,10 @@ fn is_large(answer: &Answer) -> bool {
     deliveries.iter().map(bytes).sum::<usize>() > LARGE_ANSWER_BYTES
 }
 
-fn encode(answer: Answer, request_id: u64, peer: &Peer) -> bytes::Bytes {
+fn encode(answer: Answer, request_id: u64, peer: &Peer, leadership: &Leadership) -> bytes::Bytes {
     match message(answer, request_id, peer) {
         Ok(message) => message.encode(),
-        Err(failure) => peer.error(failure).encode(),
+        Err(failure) => peer.error(leadership.explain(failure)).encode(),
     }
 }
 

@@ -103,7 +103,7 @@ async fn try_append(
         idempotent: header.producer().is_some(),
         started,
     };
-    let caller = Arc::clone(caller);
+    let (caller, leadership) = (Arc::clone(caller), actor.leadership());
     publish::append(&shared, &handle, batch, move |outcome, start| {
         let Some(caller) = take(&caller) else {
             return false;
@@ -118,7 +118,7 @@ async fn try_append(
                 throttle_ms,
                 repeated,
             })),
-            Err(refused) => Err(append_failure(refused).into()),
+            Err(refused) => Err(leadership.explain(append_failure(refused)).into()),
         });
         true
     })

@@ -1,0 +1,55 @@
+//! Tells clients why a request to a replicated log got no confirmation.
+
+use std::sync::Arc;
+
+use felix_engine::AppendRefused;
+use felix_replication::Leader;
+use felix_wire::error::{Code, Failure, Retry};
+
+use super::cluster::NotServed;
+use super::open_failed::OpenFailed;
+use crate::errors::{NotPublished, leadership_lost, not_appended, quorum_timeout};
+
+/// The leadership under which a request runs. A log with one copy has none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Leadership(pub(super) Option<Arc<Leader>>);
+
+impl Leadership {
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Checks with a majority that no other broker has taken over. A read that follows is linearizable.
+    pub(crate) async fn confirm(&self) -> Result<(), Failure> {
+        let Some(leader) = &self.0 else {
+            return Ok(());
+        };
+        leader.confirm().await.map_err(|_| {
+            if leader.timed_out() {
+                quorum_timeout()
+            } else {
+                OpenFailed::from(NotServed::TakingOver).failure()
+            }
+        })
+    }
+
+    /// Gives a write of unknown outcome its real cause. The cores know no replicas, so they report the end of a
+    /// leadership as a failure of storage.
+    pub(crate) fn explain(&self, failure: Failure) -> Failure {
+        let is_in_doubt =
+            failure.code() == Some(Code::Storage) && failure.retry() == Retry::OutcomeUnknown;
+        match self.0.as_ref().filter(|_| is_in_doubt) {
+            Some(leader) if leader.timed_out() => quorum_timeout(),
+            Some(_) => leadership_lost(),
+            None => failure,
+        }
+    }
+
+    /// Like [`not_appended`], with the real cause of an unknown outcome.
+    pub(crate) fn not_appended(&self, refused: AppendRefused) -> NotPublished {
+        match not_appended(refused) {
+            NotPublished::Failed(failure) => self.explain(failure).into(),
+            refused @ NotPublished::Refused(..) => refused,
+        }
+    }
+}
