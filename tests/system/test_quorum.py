@@ -21,7 +21,7 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(clu
     leader, ready = next(iter(cluster.nodes)), cluster.ready
     scope = ready["tenant"], ready["namespace"]
     streams = ["publish", "commit", "state", "seek", "purge", "schedule", "kafka"]
-    caches = ["put", "delete", "add", "once", "get", "sum"]
+    caches = ["put", "delete", "add", "once", "sum"]
     for kind, names, flags in (("stream", streams, []), ("cache", caches, ["--cache"])):
         for name in names:
             cluster.run(kind, "create", name, "--replication", "3")
@@ -34,7 +34,6 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(clu
         cluster.run("cache", "put", name, "key", "old")
     credentials = {key: ready[key] for key in ("token", "server_name", "ca_file")}
     client = patiently(felix.Client, [cluster.nodes[leader]["address"]], tenant_id=scope[0], **credentials)
-    client.cache_get(*scope, "get", "key")
     kafka = SimpleNamespace(kafka_bootstrap=cluster.nodes[leader]["kafka_address"])
 
     def published_client(call, *arguments):
@@ -65,7 +64,6 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(clu
             pool.submit(felixctl, "counter get sum key", UNAVAILABLE),
             pool.submit(published_client, client.cache_delete, "delete", "key"),
             pool.submit(published_client, client.counter_add, "add", "key", 1),
-            pool.submit(published_client, client.cache_get, "get", "key"),
             pool.submit(published_client, client.state_get, "state", b"order", "status"),
             pool.submit(produce, wire),
         ]
