@@ -9,7 +9,7 @@ use felix_wire::publish::Producer;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::answer::{Answered, Outcome, Waiting};
+use super::answer::{Answered, NotPublished, Outcome, Waiting};
 use super::lane::{Accepted, Lane, Step};
 use super::pipe::Pipe;
 use super::prepared::{Prepared, Purpose, Stamp};
@@ -61,6 +61,8 @@ struct State {
     due: Option<Due>,
     /// Since when nothing was acknowledged, and the waits so far.
     trouble: Option<(Instant, Backoff)>,
+    /// The refusal that began the latest round, such as a full disk.
+    refusal: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -183,6 +185,7 @@ impl Shared {
                     round: false,
                     due: None,
                     trouble: None,
+                    refusal: None,
                 }),
             })
         };
@@ -337,7 +340,12 @@ impl Shard {
                 }
                 Some((since, backoff)) => {
                     let wait = backoff.next(since.elapsed(), due.after, backoff::random());
-                    wait.ok_or("nothing was acknowledged for too long")?
+                    wait.ok_or_else(|| {
+                        let why = "nothing was acknowledged for too long";
+                        let refusal = state.refusal.as_ref();
+                        refusal
+                            .map_or_else(|| why.to_owned(), |refusal| format!("{why}: {refusal}"))
+                    })?
                 }
             }
         };
@@ -414,9 +422,16 @@ impl Answered for Round {
             }
             Err(why) => why,
         };
+        let refusal = match &why {
+            NotPublished::Refused(failure) => failure
+                .reason()
+                .map(|reason| format!("{} ({reason})", failure.message)),
+            NotPublished::OutOfPlace(..) | NotPublished::Lost(_) => None,
+        };
         match state.lane.failed(self.epoch, sequence, why) {
             Step::Ignore => {}
             Step::Recover { after, leader } => {
+                state.refusal = refusal;
                 self.shard
                     .begin_round(&self.shared, &mut state, Due { after, leader });
             }
