@@ -24,6 +24,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 const TRY: Duration = Duration::from_millis(1500);
 
 /// Room that is left on the disk when appends are refused: votes, and what others have committed, still fit.
+/// A small disk keeps a sixteenth, so that a broker that shares it stops first and can still be told to free space.
 pub(crate) const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// What one try of an append came to.
@@ -169,9 +170,11 @@ impl Core {
     /// Whether so many bytes may be written, without touching what is reserved for the protocol itself.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         // The raft log and the records both take them.
-        let needed = bytes.saturating_mul(2).saturating_add(RESERVE_BYTES);
+        let needed = bytes.saturating_mul(2);
         match self.raft_dir.disk.space(&self.raft_dir.root) {
-            Ok(space) => space.available >= needed,
+            Ok(space) => {
+                space.available >= needed.saturating_add(RESERVE_BYTES.min(space.total / 16))
+            }
             // The write itself will say what is wrong.
             Err(_) => true,
         }
