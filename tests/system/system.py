@@ -90,7 +90,7 @@ class System(Cluster):
         directory.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mib}m", "tmpfs", directory], check=True)
         self.cleanup.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
-        shutil.copytree(aside, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("ballast"))
+        shutil.copytree(aside, directory, dirs_exist_ok=True)
         shutil.rmtree(aside)
 
     def reboot(self):

@@ -117,6 +117,11 @@ impl Draft {
         bytes_len(self.log.len(), self.native.as_ref())
     }
 
+    /// The bytes that it adds to the log, unless it is a control batch.
+    pub fn data_bytes(&self) -> Option<u64> {
+        (self.kind == BatchKind::Data).then_some(self.log.len() as u64)
+    }
+
     pub(crate) fn kafka(&self) -> Option<KafkaProduced> {
         let header = self
             .is_sequenced

@@ -332,6 +332,7 @@ pub struct CacheStats {
 pub struct CacheShard {
     shard: Shard,
     options: CacheOptions,
+    is_full: bool,
     index: Index,
     sums: Sums,
     values: Values,
@@ -397,6 +398,7 @@ impl CacheShard {
             live_bytes,
             shard,
             options,
+            is_full: false,
             index,
             sums,
             values: Values::new(options.value_bytes),
@@ -423,6 +425,11 @@ impl CacheShard {
             CacheInput::Expire => self.expire(now, effects),
         }
         self.evict(now, effects);
+    }
+
+    /// While it is full, the shard refuses puts and new adds. Deletions pass.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
     }
 
     /// The shard below: its marks, readers and counts.

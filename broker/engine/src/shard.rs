@@ -32,6 +32,7 @@ pub use readers::ReaderView;
 pub struct Shard {
     options: ShardOptions,
     status: Status,
+    is_full: bool,
     /// The first offset the log still holds.
     start: Offset,
     /// The next offset to be given away. Exclusive end of everything admitted.
@@ -73,6 +74,7 @@ impl Shard {
         Self {
             options,
             status: Status::Open,
+            is_full: false,
             start,
             end,
             committed: end,
@@ -94,6 +96,11 @@ impl Shard {
     pub fn with_visible_end(mut self, visible_end: Offset) -> Self {
         self.visible_end = visible_end.min(self.end);
         self
+    }
+
+    /// While it is full, the shard refuses new records. Repeated batches are still answered, and control batches pass.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
     }
 
     /// The end of the last committed record that readers are sent. Control batches may follow it.
@@ -156,6 +163,11 @@ impl Shard {
     /// Exclusive end of what is committed: what readers see.
     pub fn committed(&self) -> Offset {
         self.committed
+    }
+
+    /// The bytes that are admitted and not yet committed.
+    pub fn in_flight_bytes(&self) -> u64 {
+        self.in_flight_bytes
     }
 
     /// The journal failed and the shard must be opened anew.

@@ -281,6 +281,13 @@ pub fn group_log_beside(log_dir: &Path) -> PathBuf {
     log_dir.with_file_name(GROUP_LOG)
 }
 
+/// Whether a log under `root` belongs to one of the broker's own streams.
+#[must_use]
+pub fn is_internal(root: &Path, log_dir: &Path) -> bool {
+    let tenant = StreamId::kafka_groups().tenant;
+    log_dir.starts_with(root.join(STREAMS).join(tenant.as_ref() as &str))
+}
+
 /// The group logs under `root`, in the order of [`logs`].
 ///
 /// # Errors

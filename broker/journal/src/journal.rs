@@ -25,7 +25,9 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
+mod ballast;
 mod follow;
+mod metered;
 mod open;
 mod pool;
 mod queue;
@@ -34,6 +36,7 @@ mod room;
 
 use pool::Pool;
 use queued_log::QueuedLog;
+pub use room::Room;
 
 /// When written bytes are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +132,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Starts the threads. `root` is any directory of the file system whose room is watched.
+    /// Starts the threads. `root` holds all logs, and the room on its file system is watched.
     ///
     /// # Errors
     /// When a thread cannot be started or the room on the disk cannot be read.
@@ -156,6 +159,11 @@ impl Journal {
         completions: Arc<dyn Completions>,
     ) -> Result<(LogHandle, Recovered), OpenRefused> {
         let claim = self.pool.open_dirs().claim(dir)?;
+        // Compacting or trimming a segment copies it, which must be possible on a full disk.
+        let options = LogOptions {
+            segment_bytes: self.room().limit(options.segment_bytes),
+            ..options
+        };
         let (log, recovered) = Log::open_in(self.pool.files(), dir, options)?;
         let reader = log.reader();
         let queued_log = Arc::new(QueuedLog::new(log, sync, completions, claim));
@@ -172,7 +180,19 @@ impl Journal {
         self.pool.room().space()
     }
 
-    /// Whether writes are refused because the disk is nearly full.
+    /// The free space of the disk, and its reserve.
+    #[must_use]
+    pub fn room(&self) -> &Arc<Room> {
+        self.pool.room()
+    }
+
+    /// The disk for every other file of the data directory. Its writes are counted, and may use the ballast.
+    #[must_use]
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(self.pool.files().disk())
+    }
+
+    /// Whether only the reserve of the disk is left, so that no new records should be admitted.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.pool.room().is_full()

@@ -27,7 +27,7 @@ pub mod replica;
 pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
-pub use journal::{Completions, Journal, JournalOptions, LogHandle, SyncMode, WriteFailure};
+pub use journal::{Completions, Journal, JournalOptions, LogHandle, Room, SyncMode, WriteFailure};
 pub use log::{
     AppendFailed, CompactFailed, CompactJob, CompactOptions, Compacted, Damage, DamageKind, Keep,
     Log, LogOptions, OpenFiles, OpenRefused, PrepareJob, Recovered, RetainJob, RetentionPolicy,

@@ -71,14 +71,20 @@ pub const DELETION_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 /// again after a restart is recognised.
 pub const PRODUCER_GRACE_MS: u64 = 10 * 60 * 1000;
 
-/// A shard refuses writes while less than this share of the disk is available …
+/// The share of a disk that is kept in reserve. New records are refused while only the reserve is left.
 pub const LOW_DISK_REFUSE_PERCENT: u64 = 2;
 
-/// … or less than this many bytes, whichever is smaller: two hundredths of a large disk are too many to leave idle.
+/// The largest reserve: two hundredths of a large disk are too many to leave idle.
 pub const LOW_DISK_REFUSE_BYTES: u64 = 1024 * 1024 * 1024;
+
+/// The smallest reserve, or a quarter of the disk if that is less. It holds the records in flight and a compaction.
+pub const LOW_DISK_REFUSE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+
+/// The largest ballast. It holds the promises and start records of 10,000 shards several times over.
+pub const BALLAST_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// An operator is warned while less than this share of the disk is available.
 pub const LOW_DISK_WARN_PERCENT: u64 = 10;
 
-/// How often the room on the disk is looked at.
+/// How often the disk is measured, to notice other programs' files. The broker's own writes are counted.
 pub const SPACE_CHECK_MS: u64 = 1_000;

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 
-use crate::common::{batch, expected, values};
+use crate::common::{batch, batch_at, expected, values};
 use bytes::Bytes;
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::{
@@ -328,6 +328,33 @@ fn a_nearly_full_disk_refuses_writes_before_it_is_full_and_recovers_by_itself() 
             break;
         }
     }
+}
+
+#[test]
+fn records_leave_the_end_of_the_reserve_to_group_logs_and_control_batches() {
+    let disk = SimDisk::new(1);
+    disk.full(1_000_000);
+    let journal = start(&disk);
+    let (data, told) = open(&journal, "/0/data", SyncMode::None, 1 << 20);
+    let mut end = 0;
+    let mut append = |batch: Bytes| {
+        let mut batch = bytes::BytesMut::from(&batch[..]);
+        felix_model::patch(&mut batch, Offset(end), felix_model::Generation(1));
+        data.write(batch.freeze(), Offset(end + 1));
+        data.flush().unwrap();
+        end = data.reader().end().0;
+        end
+    };
+    let stored = (0..100).map(|_| append(batch_at(0, 1, 0, 10_000))).last();
+    assert!(journal.is_full());
+    assert!(told.all().contains(&Event::Failed(86, WriteFailure::Full)));
+    assert_eq!(stored, Some(86));
+
+    let start_record = felix_model::batch::control_batch(2, 0, &[0; 10_000]).unwrap();
+    assert_eq!(append(start_record.freeze()), 87);
+    let (group, told) = open(&journal, "/0/group", SyncMode::None, 1 << 20);
+    group.write(batch_at(0, 1, 0, 10_000), Offset(1));
+    told.wait(|event| *event == Event::Written(1));
 }
 
 #[test]

@@ -67,6 +67,9 @@ pub(crate) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A log whose compaction failed is left alone for this long: neither a full disk nor damage is gone sooner.
 pub(crate) const COMPACTION_RETRY: Duration = Duration::from_secs(60);
 
+/// On a full disk, logs of positions and compacted streams are compacted for this little.
+pub(crate) const COMPACT_WHEN_FULL_BYTES: u64 = 64 * 1024;
+
 /// How long a publish may wait for its turn in the tenant's queue.
 pub(crate) const PUBLISH_QUEUE_WAIT: Duration = Duration::from_millis(2_000);
 

@@ -266,6 +266,10 @@ impl CacheShard {
                 }
             }
         }
+        if self.is_full {
+            let refused = Err(AppendRefused::StorageFull.into());
+            return self.answer(ticket, refused, None, effects);
+        }
         let (before, seen) = self.sum_at_tail(key);
         let before = before.unwrap_or(0);
         let Some(sum) = before.checked_add(delta) else {
@@ -331,6 +335,9 @@ impl CacheShard {
         }
         if bytes > limit {
             return Err(CacheRefused::TooLarge { bytes, limit });
+        }
+        if self.is_full {
+            return Err(AppendRefused::StorageFull.into());
         }
         Ok(())
     }

@@ -166,6 +166,11 @@ impl Groups {
         self.schedules.next_due()
     }
 
+    /// Holds back the records that fall due while the stream is full. Each attempt would add to the group log.
+    pub fn pause_schedules(&mut self, is_paused: bool) {
+        self.schedules.is_paused = is_paused;
+    }
+
     /// Whether the group log failed, and the groups must be opened anew from it.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()

@@ -31,6 +31,8 @@ pub const SCHEDULE_HEADER: &[u8] = b"s";
 /// Every scheduled record of a shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedules {
+    /// The stream takes no records now.
+    pub(super) is_paused: bool,
     by_id: BTreeMap<ScheduleId, Schedule>,
     /// Those that wait for their time, in the order in which they are appended.
     due: BTreeSet<(TimeMs, u64, ScheduleId)>,
@@ -242,7 +244,8 @@ impl Schedules {
 
     /// Begins to append what is due, in the order in which it is due.
     pub(super) fn fire(&mut self, core: &mut Core) {
-        while self.firing.len() < limits::FIRING_MAX
+        while !self.is_paused
+            && self.firing.len() < limits::FIRING_MAX
             && let Some((due, ..)) = self.due.first()
             && *due <= core.wall()
             && let Some((_, _, id)) = self.due.pop_first()

@@ -143,6 +143,11 @@ impl Shard {
                 .kafka()
                 .map(|produced| self.producers.judge_kafka(produced)),
         };
+        // Before the sequence counts: the batches behind a refused one would be told of a gap instead.
+        let is_repeated = matches!(sent_before, Some(Verdict::Duplicate { .. }));
+        if self.is_full && !is_repeated && append.batch.data_bytes().is_some() {
+            return Verdict::Refuse(AppendRefused::StorageFull);
+        }
         if let Some(verdict @ (Verdict::Duplicate { .. } | Verdict::Refuse(_))) = sent_before {
             return verdict;
         }

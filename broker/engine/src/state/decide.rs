@@ -110,6 +110,12 @@ impl StateView {
 }
 
 impl CommitOp {
+    /// The bytes of its entity, event and changes.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        size(&self.commit)
+    }
+
     /// Judges what can be judged without looking at the state, for a stream that takes commits of so many
     /// bytes.
     ///

@@ -46,6 +46,7 @@ impl Interpreter {
         match words[0] {
             "shard" => self.open(&command),
             "at" => self.now = command.number(0),
+            "full" => self.shard().set_full(command.at(0) == "yes"),
             "state" => return vec![self.state()],
             "readers" => return self.readers(),
             "stats" => return self.stats(),

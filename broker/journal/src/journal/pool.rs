@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::JournalOptions;
+use super::metered::MeteredDisk;
 use super::open::OpenDirs;
 use super::queue::{Agenda, Queue};
 use super::queued_log::QueuedLog;
@@ -19,7 +20,7 @@ use crate::log::{OpenFiles, PrepareJob, SealJob};
 #[derive(Debug)]
 pub(super) struct Pool {
     files: Arc<OpenFiles>,
-    room: Room,
+    room: Arc<Room>,
     writes: Queue<Arc<QueuedLog>>,
     chores: Agenda<Chore>,
     /// Earlier than any due time: what is urgent goes first.
@@ -54,7 +55,11 @@ impl Pool {
         root: &Path,
         options: JournalOptions,
     ) -> Result<Arc<Self>, DiskError> {
-        let room = Room::new(Arc::clone(&disk), root)?;
+        let room = Arc::new(Room::new(Arc::clone(&disk), root)?);
+        let disk = Arc::new(MeteredDisk {
+            inner: disk,
+            room: Arc::clone(&room),
+        });
         let pool = Arc::new(Self {
             files: OpenFiles::new(disk, options.open_files),
             awake_left: AtomicUsize::new(options.awake_logs),
@@ -77,7 +82,7 @@ impl Pool {
         &self.open_dirs
     }
 
-    pub(super) fn room(&self) -> &Room {
+    pub(super) fn room(&self) -> &Arc<Room> {
         &self.room
     }
 

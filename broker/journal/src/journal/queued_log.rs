@@ -146,22 +146,29 @@ impl QueuedLog {
     }
 
     fn write(self: &Arc<Self>, writer: &mut Writer, group: Vec<Bytes>, pool: &Arc<Pool>) {
-        let group = writer.without_stale(group);
+        let mut group = writer.without_stale(group);
         if group.is_empty() {
             return;
         }
-        if pool.room().is_full() {
+        let space = pool.room().claim(writer.log.dir(), &group);
+        if space.batches == 0 {
             return writer.fail(WriteFailure::Full);
         }
+        let is_cut = space.batches < group.len();
+        group.truncate(space.batches);
         let before = writer.log.end();
-        let result = writer.append(&group);
+        let result = match writer.append(&group) {
+            Ok(()) if is_cut => Err(AppendFailed::Full),
+            result => result,
+        };
+        drop(space);
         let end = writer.log.end();
         writer.last_write = Instant::now();
         if end > before && !writer.log.is_poisoned() {
             writer.completions.written(end);
         }
         if let Err(failed) = result {
-            writer.append_failed(&failed, pool);
+            writer.append_failed(&failed);
         }
         if self.sync == SyncMode::OnCommit && end > before {
             let result = writer.log.sync_records();
@@ -422,15 +429,12 @@ impl Writer {
         }
     }
 
-    fn append_failed(&mut self, failed: &AppendFailed, pool: &Pool) {
+    fn append_failed(&mut self, failed: &AppendFailed) {
         match failed {
             // A write that could not be undone may be found by recovery, whatever made it fail.
             _ if self.log.is_poisoned() => self.poisoned(),
             AppendFailed::Poisoned => self.poisoned(),
-            AppendFailed::Full => {
-                pool.room().look();
-                self.fail(WriteFailure::Full);
-            }
+            AppendFailed::Full => self.fail(WriteFailure::Full),
             AppendFailed::Io(_) => self.fail(WriteFailure::Io),
             AppendFailed::NotContiguous { .. } | AppendFailed::Malformed(_) => {
                 tracing::error!(error = %failed, dir = %self.log.dir().display(), "batch cannot be appended");

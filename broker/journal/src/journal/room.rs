@@ -1,83 +1,306 @@
-//! Room on the disk: looked at from time to time, so that writes can be refused before the disk is really full.
+//! Tracks the free space of the disk, and decides which writes may use its reserve.
+//!
+//! ```text
+//! free space, with the ballast
+//!   reserve          the disk is full: leaders admit no new records
+//!   reserve / 2      records that were admitted earlier stop
+//!   ballast / 8      positions and deletions stop; control batches, promises and marks go on
+//! ```
+//!
+//! Another program can take everything but the ballast at once. The records in flight then get half of the ballast.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use bytes::Bytes;
+use felix_model::forms::Keyed;
+use felix_model::{BatchHeader, Records};
+
+use super::ballast::Ballast;
 use crate::disk::{Disk, DiskError, Doing, Space};
-use crate::limits;
+use crate::{data_dir, limits};
 
-/// The room on one file system.
-#[derive(Debug)]
-pub(super) struct Room {
+/// The free space of the disk that holds a data directory.
+pub struct Room {
     disk: Arc<dyn Disk>,
     root: PathBuf,
+    /// Held while the disk is measured.
+    ballast: Mutex<Ballast>,
     total: AtomicU64,
     available: AtomicU64,
+    /// `available` and the ballast.
+    measured: AtomicU64,
+    /// Bytes written since the measurement.
+    unmeasured: AtomicU64,
+    /// Bytes of the batches that are being written.
+    claimed: AtomicU64,
+    /// Bytes of records written since the disk became full.
+    overdraft: AtomicU64,
     full: AtomicBool,
     low: AtomicBool,
+    on_change: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl fmt::Debug for Room {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("Room");
+        fields.field("free", &self.free()).finish_non_exhaustive()
+    }
+}
+
+/// Space for batches that are about to be written. Drop it when they are.
+pub(super) struct Claim<'a> {
+    room: &'a Room,
+    bytes: u64,
+    /// How many batches it covers.
+    pub(super) batches: usize,
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.room.claimed.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 impl Room {
-    /// Looks for the first time.
     pub(super) fn new(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, DiskError> {
         let space = disk.space(root).doing("measure", root)?;
-        let room = Self {
+        Ok(Self {
             disk,
             root: root.to_path_buf(),
-            total: AtomicU64::new(0),
-            available: AtomicU64::new(0),
-            full: AtomicBool::new(false),
-            low: AtomicBool::new(false),
-        };
-        room.set(space);
-        Ok(room)
+            ballast: Mutex::default(),
+            total: space.total.into(),
+            available: space.available.into(),
+            measured: space.available.into(),
+            unmeasured: AtomicU64::default(),
+            claimed: AtomicU64::default(),
+            overdraft: AtomicU64::default(),
+            full: (space.available < reserve(space.total)).into(),
+            low: AtomicBool::default(),
+            on_change: OnceLock::new(),
+        })
+    }
+
+    /// Keeps a ballast in the data directory from now on. Blocking.
+    pub fn keep_ballast(&self) {
+        *self.ballast() = Ballast::open(self.disk.as_ref(), &self.root, self.ballast_bytes());
+        self.look();
+    }
+
+    /// Has `wake` called whenever [`Room::is_full`] changes. It must not block. Only the first call counts.
+    pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.on_change.get_or_init(|| Box::new(wake));
+    }
+
+    /// Whether only the reserve is left.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.full.load(Relaxed)
+    }
+
+    /// Whether this many more bytes of records would leave a safe margin to the point where their writes fail. That
+    /// is still so shortly after the disk became full.
+    #[must_use]
+    pub fn has_margin(&self, bytes: u64) -> bool {
+        self.fits_records(bytes, 4)
+    }
+
+    /// The free bytes, with the ballast.
+    #[must_use]
+    pub fn free(&self) -> u64 {
+        let measured = self.measured.load(Relaxed);
+        measured.saturating_sub(self.unmeasured.load(Relaxed))
+    }
+
+    /// Lowers the size of a segment, or a bound of the bytes in flight, to what the reserve of a small disk can absorb.
+    #[must_use]
+    pub fn limit(&self, bytes: u64) -> u64 {
+        match self.reserve() {
+            limits::LOW_DISK_REFUSE_BYTES.. => bytes,
+            reserve => bytes.min((reserve / 8).max(limits::RETAINED_SEGMENT_BYTES_MIN)),
+        }
     }
 
     pub(super) fn space(&self) -> Space {
         Space {
-            total: self.total.load(Ordering::Relaxed),
-            available: self.available.load(Ordering::Relaxed),
+            total: self.total.load(Relaxed),
+            available: self.available.load(Relaxed),
         }
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+    /// Whether a path lies in the data directory.
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        path.starts_with(&self.root)
     }
 
-    /// Looks again. A disk that cannot tell is taken to be as it was.
+    /// Claims space for the first batches of a group, as many as may be written to the log in `dir`.
+    pub(super) fn claim(&self, dir: &Path, group: &[Bytes]) -> Claim<'_> {
+        let mut claim = Claim {
+            room: self,
+            bytes: 0,
+            batches: 0,
+        };
+        for batch in group {
+            let bytes = batch.len() as u64;
+            let is_easy = !self.is_full() && self.fits_records(bytes, 2);
+            if !is_easy && !self.draw_on_reserve(dir, batch) {
+                break;
+            }
+            self.claimed.fetch_add(bytes, Relaxed);
+            claim.bytes += bytes;
+            claim.batches += 1;
+        }
+        claim
+    }
+
+    /// Returns whether a batch may be written although space is short.
+    fn draw_on_reserve(&self, dir: &Path, batch: &Bytes) -> bool {
+        let (bytes, header) = (batch.len() as u64, BatchHeader::parse(batch));
+        if header.as_ref().is_ok_and(BatchHeader::is_control) {
+            return true;
+        }
+        if dir == data_dir::group_log_beside(dir)
+            || data_dir::is_internal(&self.root, dir)
+            || (header.is_ok_and(|header| header.is_internal()) && only_frees(batch))
+        {
+            return self.left_after(bytes) >= self.ballast_bytes() / 8;
+        }
+        let fits = self.fits_records(bytes, 2);
+        if fits {
+            self.overdraft.fetch_add(bytes, Relaxed);
+        }
+        fits
+    }
+
+    /// Whether records stay within `1 / share` of the reserve, or else of the ballast.
+    fn fits_records(&self, bytes: u64, share: u64) -> bool {
+        let (left, reserve, ballast) =
+            (self.left_after(bytes), self.reserve(), self.ballast_bytes());
+        left >= reserve - reserve / share
+            || (self.overdraft.load(Relaxed) + bytes <= ballast / share && left >= ballast / 4)
+    }
+
+    fn left_after(&self, bytes: u64) -> u64 {
+        let claimed = self.claimed.load(Relaxed);
+        self.free().saturating_sub(claimed + bytes)
+    }
+
+    /// Whether a file may grow by this much. A large copy must fail before it starves the small writes.
+    pub(super) fn can_grow(&self, bytes: u64) -> bool {
+        self.free().saturating_sub(bytes) >= bytes.min(self.ballast_bytes() / 4)
+    }
+
+    /// Whether there is so much space that some may be allocated before it is needed.
+    pub(super) fn can_preallocate(&self, bytes: u64) -> bool {
+        self.left_after(bytes) >= 4 * self.reserve()
+    }
+
+    /// Counts bytes that were written or allocated, and measures the disk when the estimate is not good enough.
+    pub(super) fn note_used(&self, bytes: u64) {
+        let unmeasured = self.unmeasured.fetch_add(bytes, Relaxed) + bytes;
+        let reserve = self.reserve();
+        if unmeasured > reserve / 16 || (!self.is_full() && self.free() < reserve) {
+            self.measure();
+        }
+    }
+
+    /// Frees a piece of the ballast after a write found no space. Returns whether there was one.
+    pub(super) fn release_ballast(&self) -> bool {
+        let mut ballast = self.ballast();
+        let is_released = ballast.release(self.disk.as_ref());
+        self.measure_with(&ballast);
+        is_released
+    }
+
+    /// The bytes of ballast that are held now.
+    pub(super) fn ballast_held(&self) -> u64 {
+        self.ballast().bytes()
+    }
+
+    /// Restores the ballast as far as there is space, and measures the disk.
     pub(super) fn look(&self) {
-        match self.disk.space(&self.root) {
-            Ok(space) => self.set(space),
-            Err(error) => {
-                tracing::warn!(%error, root = %self.root.display(), "room on the disk unknown")
-            }
+        let mut ballast = self.ballast();
+        if !ballast.is_whole()
+            && let Ok(space) = self.disk.space(&self.root)
+        {
+            ballast.refill(self.disk.as_ref(), space.available);
         }
+        self.measure_with(&ballast);
     }
 
-    fn set(&self, space: Space) {
-        self.total.store(space.total, Ordering::Relaxed);
-        self.available.store(space.available, Ordering::Relaxed);
-        let (total, available) = (space.total, space.available);
-        let full = is_full(space);
-        if self.full.swap(full, Ordering::Relaxed) != full {
-            if full {
-                tracing::error!(total, available, "disk is nearly full; writes are refused");
-            } else {
-                tracing::info!(total, available, "disk has room again; writes are taken");
+    pub(super) fn measure(&self) {
+        self.measure_with(&self.ballast());
+    }
+
+    /// A disk that cannot be measured is taken to be as it was.
+    fn measure_with(&self, ballast: &Ballast) {
+        self.unmeasured.store(0, Relaxed);
+        let Space { total, available } = match self.disk.space(&self.root) {
+            Ok(space) => space,
+            Err(error) => {
+                return tracing::warn!(%error, root = %self.root.display(), "room on the disk unknown");
             }
+        };
+        let free = available.saturating_add(ballast.bytes());
+        self.total.store(total, Relaxed);
+        self.available.store(available, Relaxed);
+        self.measured.store(free, Relaxed);
+        // The margin keeps a disk at the threshold from changing its state with every small file.
+        let margin = u64::from(self.is_full()) * reserve(total) / 16;
+        // A quota does not show in the measurement, but it keeps the ballast from being restored.
+        let full = free < reserve(total) + margin || !ballast.is_whole();
+        if self.full.swap(full, Relaxed) != full {
+            self.overdraft.store(0, Relaxed);
+            if full {
+                tracing::error!(
+                    total,
+                    available,
+                    "the disk is full and takes no new records; lower a stream's retention, purge one, or grow the disk"
+                );
+            } else {
+                tracing::info!(total, available, "the disk takes new records again");
+            }
+            self.on_change.get().inspect(|wake| wake());
         }
         let low = available < total / 100 * limits::LOW_DISK_WARN_PERCENT;
-        if !self.low.swap(low, Ordering::Relaxed) && low {
+        if !self.low.swap(low, Relaxed) && low {
             tracing::warn!(total, available, "disk is filling up");
         }
     }
+
+    fn reserve(&self) -> u64 {
+        reserve(self.total.load(Relaxed))
+    }
+
+    fn ballast_bytes(&self) -> u64 {
+        (self.reserve() / 2).min(limits::BALLAST_BYTES_MAX)
+    }
+
+    fn ballast(&self) -> MutexGuard<'_, Ballast> {
+        self.ballast.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-/// Whether so little is left that writes are refused, to keep room for marks, seals and the operator.
-fn is_full(space: Space) -> bool {
-    let share = space.total / 100 * limits::LOW_DISK_REFUSE_PERCENT;
-    space.available < share.min(limits::LOW_DISK_REFUSE_BYTES)
+/// The bytes of a disk that take no new records.
+fn reserve(total: u64) -> u64 {
+    let share = total / 100 * limits::LOW_DISK_REFUSE_PERCENT;
+    let floor = limits::LOW_DISK_REFUSE_BYTES_MIN.min(total / 4);
+    share.clamp(floor, limits::LOW_DISK_REFUSE_BYTES)
+}
+
+/// Whether a cache's batch only makes older records obsolete.
+fn only_frees(batch: &Bytes) -> bool {
+    Records::new(batch).is_ok_and(|mut records| {
+        records.all(|record| {
+            matches!(
+                record.ok().and_then(|record| Keyed::read(&record).ok()),
+                Some(Keyed::Delete { .. } | Keyed::DeleteCounter { .. } | Keyed::Checkpoint { .. })
+            )
+        })
+    })
 }
 
 #[cfg(test)]
@@ -85,19 +308,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_refused_at_two_percent_or_one_gibibyte_whichever_is_less() {
-        const GIB: u64 = 1 << 30;
-        for (total, available, full) in [
-            (20_000_000, 400_000, false),
-            (20_000_000, 399_999, true),
-            (10_000 * GIB, GIB, false),
-            (10_000 * GIB, GIB - 1, true),
-        ] {
-            assert_eq!(
-                is_full(Space { total, available }),
-                full,
-                "{available} of {total}"
-            );
-        }
+    fn the_reserve_is_two_percent_within_bounds_that_suit_small_and_large_disks() {
+        const MIB: u64 = 1 << 20;
+        assert_eq!(reserve(48 * MIB), 12 * MIB);
+        assert_eq!(reserve(1_000 * MIB), 64 * MIB);
+        assert_eq!(reserve(10_000 * MIB), 200 * MIB);
+        assert_eq!(reserve(10_000_000 * MIB), 1024 * MIB);
     }
 }

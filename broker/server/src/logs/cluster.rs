@@ -124,7 +124,7 @@ pub(crate) struct Cluster {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) shards: HashMap<ShardKey, Replicated>,
-    by_log: HashMap<LogId, ShardKey>,
+    pub(super) by_log: HashMap<LogId, ShardKey>,
     /// Shards whose replicas were closed since [`Cluster::take_changed`].
     stopped: Vec<ShardKey>,
     /// When requests first and last found a shard without a leader.

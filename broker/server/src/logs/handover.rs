@@ -41,7 +41,12 @@ impl Cluster {
 
     /// Hands over every shard that another broker can lead. Gives up when none has moved for the time of a hold.
     pub(crate) async fn hand_over_all(self: &Arc<Self>) {
-        let keys: Vec<_> = lock(&self.state).shards.keys().cloned().collect();
+        let keys = lock(&self.state).shards.keys().cloned().collect();
+        self.hand_over_each(keys).await;
+    }
+
+    /// Like [`Self::hand_over_all`], for some shards.
+    pub(super) async fn hand_over_each(self: &Arc<Self>, keys: Vec<ShardKey>) {
         let mut shards = JoinSet::new();
         for key in keys {
             let cluster = Arc::clone(self);
@@ -104,6 +109,9 @@ impl Cluster {
             able.retain(|id| catalogue.cluster().is_live(*id) && self.can_hand_to(*id));
             if able.is_empty() {
                 return None;
+            }
+            if able.iter().any(|id| !self.is_peer_full(*id)) {
+                able.retain(|id| !self.is_peer_full(*id));
             }
             able.retain(|id| has_reached(*id, &now, earlier.as_ref().unwrap_or(&now)));
             // By chance, so that the shards spread over the brokers.

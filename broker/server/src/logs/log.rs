@@ -20,6 +20,7 @@ use super::cluster::{Cluster, NotServed, Role};
 use super::commit_wait::CommitWait;
 use super::leadership::Leadership;
 use super::lock;
+use super::space::SpaceGate;
 use crate::metrics::Metrics;
 
 /// Bytes read at a time while a log is replayed.
@@ -137,6 +138,7 @@ impl Store {
             metrics: Arc::clone(&self.metrics),
         });
 
+        let space = SpaceGate::new(self, spec, role, self.metrics.storage_full.clone());
         let directory = spec.directory.display();
         let completions = Arc::clone(&progress) as Arc<dyn Completions>;
         if let (Some(cluster), Some(quorum)) = (self.cluster.get(), &progress.quorum) {
@@ -155,6 +157,7 @@ impl Store {
                     handle: leader.log.clone(),
                     leader: Some(Arc::new(leader)),
                     progress,
+                    space,
                 },
             });
         }
@@ -184,6 +187,7 @@ impl Store {
                 handle,
                 leader: None,
                 progress,
+                space,
             },
             start: recovered.start,
             end: recovered.end,
@@ -237,6 +241,7 @@ pub(crate) struct Log {
     /// Of a replicated log. Writes go through it, and are reported once a majority holds them.
     leader: Option<Arc<Leader>>,
     progress: Arc<Progress>,
+    pub(crate) space: Arc<SpaceGate>,
 }
 
 impl Log {

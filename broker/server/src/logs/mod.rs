@@ -19,6 +19,7 @@ pub(crate) mod mailbox;
 pub(crate) mod open_failed;
 pub(crate) mod position;
 pub(crate) mod registry;
+mod space;
 pub(crate) mod spec;
 mod stalled;
 pub(crate) mod standby;

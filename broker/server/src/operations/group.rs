@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_auth::Principal;
+use felix_engine::AppendRefused;
 use felix_engine::groups::{GroupRequest, Ticket, Totals};
 use felix_wire::error::{Code, Failure};
 use serde::Serialize;
@@ -14,6 +15,7 @@ use serde::Serialize;
 use super::permissions::check_group;
 use super::quotas::User;
 use super::shared::Shared;
+use crate::errors::append_failure;
 use crate::logs::handle::Admission;
 use crate::logs::leadership::Leadership;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
@@ -69,6 +71,11 @@ pub(crate) async fn call(
         actor,
         token: _token,
     } = open_actor(shared, handle, shard).await?;
+    if let GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. } = &ask
+        && actor.group_log().space.refuses(batch.len() as u64)
+    {
+        return Err(append_failure(AppendRefused::StorageFull));
+    }
     let waits =
         matches!(&ask, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0);
     let reply = reply(actor.group_log().leadership());

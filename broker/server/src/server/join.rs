@@ -155,7 +155,13 @@ impl Member {
         let requests = send_requests(&self.cluster, &self.membership, self.requests);
         let comparison = self.cluster.compare_replicas(&shared.metrics.replication);
         let stalled = self.cluster.resign_stalled(self.stalled);
+        let space = async {
+            if let Some(store) = &shared.shards.store {
+                self.cluster.watch_space(store.journal.room()).await;
+            }
+        };
         tokio::join!(
+            space,
             events,
             requests,
             stalled,

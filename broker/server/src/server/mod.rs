@@ -196,12 +196,16 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         address: config.metrics_listen,
         source,
     })?;
+    // What is in flight when the disk becomes full must fit into its reserve.
+    let inflight_bytes = store.as_ref().map_or(config.inflight_bytes, |store| {
+        store.journal.room().limit(config.inflight_bytes)
+    });
     let shards = Streams::new(store.clone(), Arc::clone(&metrics));
     let shared = Arc::new(Shared {
         coordinators: Coordinators::default(),
         caches: Caches::new(store, Arc::clone(&metrics)),
         shards,
-        queue: FairQueue::new(config.inflight_bytes),
+        queue: FairQueue::new(inflight_bytes),
         subscriptions: Subscriptions::default(),
         paths: Arc::default(),
         quotas: Quotas::new(config.publish_quota.clone()),
@@ -272,10 +276,12 @@ fn open_store(
     let disk: Arc<dyn felix_journal::Disk> = Arc::new(RealDisk);
     let data_dir = DataDir::open(disk.as_ref(), directory, cluster, node)?;
     let journal = Journal::start(
-        Arc::clone(&disk),
+        disk,
         directory,
         JournalOptions::for_file_limit(file_limit::raise()),
     )?;
+    journal.room().keep_ballast();
+    let disk = journal.disk();
     Ok((
         data_dir,
         Store::new(journal, disk, directory, Arc::clone(metrics)),

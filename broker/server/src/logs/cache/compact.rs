@@ -22,6 +22,9 @@ const LOG_BYTES_MIN: u64 = 1024 * 1024;
 /// on while it is compacted.
 const WORTH_RATIO: u64 = 2;
 
+/// A generous estimate of one counter's checkpoint.
+const CHECKPOINT_BYTES: u64 = 128;
+
 /// How fast a log is read while it is compacted.
 const BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
@@ -36,11 +39,15 @@ impl Caches {
         let Some(log) = actor.log() else { return };
         let bytes = log.reader().bytes();
         let live = actor.stats().live_bytes;
-        if bytes < LOG_BYTES_MIN.max(live.saturating_mul(WORTH_RATIO)) {
-            return;
-        }
-        // Nothing new to let go since the last time.
-        if log.reader().dirty_bytes() < LOG_BYTES_MIN.max(live / 2) {
+        let dirty = log.reader().dirty_bytes();
+        let is_worth = if log.space.is_any_full() {
+            // A few small deletions may have made much of the log obsolete.
+            dirty > 0 && bytes >= live.saturating_add(LOG_BYTES_MIN)
+        } else {
+            dirty >= LOG_BYTES_MIN.max(live / 2)
+                && bytes >= LOG_BYTES_MIN.max(live.saturating_mul(WORTH_RATIO))
+        };
+        if !is_worth {
             return;
         }
         if let Err(why) = self.compact(handle, shard, actor, &log) {
@@ -55,6 +62,9 @@ impl Caches {
         actor: &Arc<CacheActor>,
         log: &Log,
     ) -> Result<(), String> {
+        if actor.stats().counters * CHECKPOINT_BYTES > log.space.free() / 2 {
+            return Err("the disk has no room for the checkpoints of its counters".into());
+        }
         let mut after: Option<Key> = None;
         let below = actor.marks().committed;
         loop {

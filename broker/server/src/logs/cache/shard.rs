@@ -323,6 +323,11 @@ impl Inner {
         if asked.is_empty() {
             return;
         }
+        let sizes = asked.iter().filter_map(|request| added_bytes(&request.op));
+        if let (Some(log), Some(bytes)) = (&self.log, sizes.reduce(u64::saturating_add)) {
+            let in_flight = self.core.shard().in_flight_bytes();
+            self.core.set_full(log.space.refuses(in_flight + bytes));
+        }
         let ops = asked
             .into_iter()
             .map(|Request { op, done }| {
@@ -436,6 +441,20 @@ impl Inner {
         if let Some(key) = key(reader.0) {
             self.readers.try_remove(key);
         }
+    }
+}
+
+/// The bytes of new data in an op, if it has any.
+fn added_bytes(op: &CacheOp) -> Option<u64> {
+    match op {
+        CacheOp::Put { key, value, .. } => Some((key.len() + value.len()) as u64),
+        CacheOp::Add { key, .. } => Some(key.len() as u64),
+        CacheOp::Get { .. }
+        | CacheOp::List { .. }
+        | CacheOp::Delete { .. }
+        | CacheOp::Sum { .. }
+        | CacheOp::DeleteCounter { .. }
+        | CacheOp::ListCounters { .. } => None,
     }
 }
 

@@ -14,7 +14,7 @@ use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 use super::shard::StreamActor;
 use super::{Kind, Streams};
 use crate::clock::now;
-use crate::limits::COMPACTION_RETRY;
+use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::lock;
 use crate::logs::log::Log;
 use crate::logs::spec::OpenShard;
@@ -46,7 +46,12 @@ impl Streams {
             let (spec, shard) = (handle.spec(), shard.0);
             let Some(log) = actor.log() else { continue };
             let name = (spec.id.clone(), shard);
-            if self.is_stopping() || !is_due(&log.reader()) || self.failed_lately(&name) {
+            let is_urgent =
+                log.space.is_any_full() && log.reader().dirty_bytes() > COMPACT_WHEN_FULL_BYTES;
+            if self.is_stopping()
+                || !(is_urgent || is_due(&log.reader()))
+                || self.failed_lately(&name)
+            {
                 continue;
             }
             match self.compact_stream(&actor, &log) {

@@ -160,6 +160,9 @@ impl StreamActor {
         self.with(|inner| {
             let ticket = Ticket(inner.waiting.insert(settle) as u64);
             let ack = AckWhen::Committed;
+            if let Some(bytes) = batch.data_bytes() {
+                inner.check_space(bytes);
+            }
             inner.turn(
                 self,
                 Input::Append(Append {
@@ -447,6 +450,13 @@ impl Inner {
             start: self.core.start(),
             committed: self.core.committed(),
             end: self.core.end(),
+        }
+    }
+
+    /// Tells the core whether the disks take the append that it gets next.
+    fn check_space(&mut self, bytes: u64) {
+        if let Some(log) = &self.log {
+            self.core.set_full(log.space.refuses(bytes));
         }
     }
 

@@ -8,6 +8,7 @@ use felix_journal::{CompactOptions, Keep};
 use felix_model::{BatchHeader, Record};
 
 use super::shard::QueueActor;
+use crate::limits::COMPACT_WHEN_FULL_BYTES;
 use crate::logs::log::Log;
 use crate::logs::stream::Streams;
 
@@ -39,7 +40,12 @@ impl Streams {
             };
             let group_log = groups.group_log();
             let needed = groups.live_bytes().saturating_mul(COMPACT_FACTOR);
-            if group_log.reader().bytes() <= needed.max(COMPACT_FROM_BYTES) {
+            let from = if group_log.space.is_any_full() {
+                COMPACT_WHEN_FULL_BYTES
+            } else {
+                COMPACT_FROM_BYTES
+            };
+            if group_log.reader().bytes() <= needed.max(from) {
                 continue;
             }
             match compact(&groups, &group_log) {

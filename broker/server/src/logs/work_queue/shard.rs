@@ -31,6 +31,9 @@ const PAGE_BYTES: usize = 256 * 1024;
 /// Records that are less than this part of the page they were found in are copied.
 const COPY_BELOW: usize = 4;
 
+/// How often due schedules check whether a full stream has room again.
+const FULL_RECHECK_MS: u64 = 1_000;
+
 /// The groups of one shard.
 pub(crate) struct QueueActor {
     inbox: Mutex<VecDeque<Event>>,
@@ -247,6 +250,8 @@ impl Inner {
         };
         let mut effects = std::mem::take(&mut self.effects);
         let mut woken = false;
+        let is_full = !self.group_log.space.has_room(0);
+        self.core.pause_schedules(is_full);
         for event in events {
             let input = match event {
                 Event::Ask(ticket, ask, reply) => {
@@ -263,9 +268,11 @@ impl Inner {
             self.perform(actor, &data, effect, &mut answers);
         }
         self.effects = effects;
+        let earliest = is_full.then(|| moment.wall.plus(FULL_RECHECK_MS));
+        let schedule = self.core.next_schedule();
         let due = Due {
             steady: self.core.next_timeout(),
-            wall: self.core.next_schedule(),
+            wall: schedule.map(|due| due.max(earliest.unwrap_or(due))),
         };
         // Who was woken is not in the timers any more; and the clock may have been set back since.
         if woken || due != self.due {

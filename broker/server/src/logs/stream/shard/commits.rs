@@ -66,6 +66,7 @@ impl StreamActor {
     pub(crate) fn commit(self: &Arc<Self>, op: CommitOp, options: StateOptions, done: Done) {
         self.with(|inner| {
             let ticket = Ticket(inner.waiting.insert(Settle::Commit(done)) as u64);
+            inner.check_space(op.size());
             inner.commit(self, (ticket, op), options);
         });
     }

@@ -1,0 +1,91 @@
+//! Keeps some of the disk allocated, so that the broker can still write when another program has taken all the rest.
+
+use std::path::{Path, PathBuf};
+
+use crate::disk::{Disk, DiskError, Doing};
+use crate::durable;
+
+/// The directory of the ballast, inside the data directory.
+const DIRECTORY: &str = "reserve";
+
+/// The ballast is released piece by piece, because a program that is still writing takes whatever is left over.
+const PIECES: u64 = 16;
+
+/// Empty files with space allocated behind their end. They cost nothing to copy, and may be deleted at any time.
+#[derive(Debug, Default)]
+pub(super) struct Ballast {
+    piece_bytes: u64,
+    held: Vec<PathBuf>,
+    released: Vec<PathBuf>,
+}
+
+impl Ballast {
+    /// Takes over the pieces of an earlier run. It needs no space.
+    pub(super) fn open(disk: &dyn Disk, root: &Path, bytes: u64) -> Self {
+        let piece_bytes = (bytes / PIECES).max(1);
+        let paths = (0..PIECES).map(|piece| root.join(DIRECTORY).join(piece.to_string()));
+        let (held, released) = paths.partition(|path| {
+            // A copied piece has no space yet. A failure proves nothing: a full XFS refuses even what is allocated.
+            let opened = disk.open(path);
+            opened.map(|file| drop(file.reserve(piece_bytes))).is_ok()
+        });
+        Self {
+            piece_bytes,
+            held,
+            released,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.piece_bytes * self.held.len() as u64
+    }
+
+    /// Whether no piece is missing.
+    pub(super) fn is_whole(&self) -> bool {
+        self.released.is_empty()
+    }
+
+    /// Frees one piece, and returns whether there was one.
+    pub(super) fn release(&mut self, disk: &dyn Disk) -> bool {
+        let Some(path) = self.held.pop() else {
+            return false;
+        };
+        if let Err(error) = durable::unlink_derived(disk, &path) {
+            tracing::warn!(%error, "reserved disk space could not be released");
+        }
+        self.released.push(path);
+        true
+    }
+
+    /// Allocates the missing pieces that fit into `available` bytes, and leaves the size of one piece free.
+    pub(super) fn refill(&mut self, disk: &dyn Disk, available: u64) {
+        for _ in 1..available.checked_div(self.piece_bytes).unwrap_or(0) {
+            let Some(path) = self.released.pop() else {
+                return;
+            };
+            let Err(error) = allocate(disk, &path, self.piece_bytes) else {
+                self.held.push(path);
+                continue;
+            };
+            // An empty piece would count as held after a restart.
+            let _ = durable::unlink_derived(disk, &path);
+            if error.is_full() {
+                return self.released.push(path);
+            }
+            tracing::warn!(%error, "no disk space is reserved; if another program fills this disk, the broker cannot write at all");
+            return self.released.clear();
+        }
+    }
+}
+
+fn allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<(), DiskError> {
+    let created = match (durable::create_unsynced(disk, path), path.parent()) {
+        (Err(error), Some(dir)) if error.is_missing() => {
+            durable::create_dirs(disk, dir)?;
+            durable::create_unsynced(disk, path)
+        }
+        (created, _) => created,
+    };
+    let (file, durable::Unsynced) = created?;
+    file.reserve(bytes).doing("reserve", path)
+}

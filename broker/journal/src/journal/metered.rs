@@ -1,0 +1,171 @@
+//! A disk that counts what is written to the data directory, and releases ballast when a write finds no space.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+
+use felix_model::TimeMs;
+
+use super::room::Room;
+use crate::disk::{Boot, Disk, DiskFile, Entry, Space, is_full};
+use crate::durable;
+
+/// Passes every call on to another disk. Paths outside the data directory may lie on any disk, and are left alone.
+#[derive(Debug)]
+pub(super) struct MeteredDisk {
+    pub(super) inner: Arc<dyn Disk>,
+    pub(super) room: Arc<Room>,
+}
+
+#[derive(Debug)]
+struct MeteredFile {
+    inner: Arc<dyn DiskFile>,
+    room: Arc<Room>,
+    is_temporary: bool,
+}
+
+/// Repeats a call that found no space, as long as there is ballast to release. Never use it for a sync.
+fn with_ballast<T>(room: &Room, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if is_full(error.kind()) && room.release_ballast() => {}
+            result => return result,
+        }
+    }
+}
+
+impl MeteredDisk {
+    fn change<T>(&self, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        if self.room.covers(path) {
+            with_ballast(&self.room, call)
+        } else {
+            call()
+        }
+    }
+
+    fn meter(&self, path: &Path, inner: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        if !self.room.covers(path) {
+            return inner;
+        }
+        Arc::new(MeteredFile {
+            inner,
+            room: Arc::clone(&self.room),
+            is_temporary: path.to_string_lossy().ends_with(durable::TEMPORARY),
+        })
+    }
+}
+
+impl Disk for MeteredDisk {
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.meter(path, self.inner.open(path)?))
+    }
+
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.inner.open_read_only(path)
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.meter(path, self.change(path, || self.inner.create(path))?))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(to, || self.inner.rename(from, to))
+    }
+
+    fn unlink(&self, path: &Path) -> io::Result<()> {
+        self.change(path, || self.inner.unlink(path))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+        self.inner.list(dir)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.change(path, || self.inner.create_dir(path))
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.change(path, || self.inner.remove_dir(path))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.inner.sync_dir(dir)
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<Space> {
+        let mut space = self.inner.space(dir)?;
+        if self.room.covers(dir) {
+            space.available = space.available.saturating_add(self.room.ballast_held());
+        }
+        Ok(space)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.inner.lock(path)
+    }
+
+    fn boot(&self) -> Option<Boot> {
+        self.inner.boot()
+    }
+
+    fn modified(&self, path: &Path) -> Option<TimeMs> {
+        self.inner.modified(path)
+    }
+}
+
+impl MeteredFile {
+    fn write_if_room(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        let bytes: u64 = buffers.iter().map(|buffer| buffer.len() as u64).sum();
+        if !self.room.can_grow(bytes) {
+            self.room.measure();
+            let growth = (position + bytes).saturating_sub(self.inner.byte_len()?);
+            if !self.room.can_grow(growth.min(bytes)) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
+        with_ballast(&self.room, || self.inner.write_at(buffers, position))?;
+        self.room.note_used(bytes);
+        Ok(())
+    }
+}
+
+impl DiskFile for MeteredFile {
+    fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<usize> {
+        self.inner.read_at(into, position)
+    }
+
+    fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.write_if_room(buffers, position).inspect_err(|error| {
+            // It will never be finished, and would hold the last of the space until the next attempt.
+            if self.is_temporary && is_full(error.kind()) && self.inner.set_len(0).is_ok() {
+                self.room.measure();
+            }
+        })
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.inner.sync_data().inspect_err(|error| {
+            // Some file systems allocate only now. The caller starts over, and then needs the space.
+            if is_full(error.kind()) {
+                self.room.release_ballast();
+            }
+        })
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        with_ballast(&self.room, || self.inner.set_len(bytes))
+    }
+
+    fn byte_len(&self) -> io::Result<u64> {
+        self.inner.byte_len()
+    }
+
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        if !self.room.can_preallocate(bytes) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.inner.reserve(bytes)?;
+        self.room.note_used(bytes);
+        Ok(())
+    }
+}

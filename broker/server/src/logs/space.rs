@@ -1,0 +1,150 @@
+//! Refuses new records when disks are full, and moves leadership away from a disk that alone is full.
+//!
+//! The leader refuses a record before it gets an offset. A write that failed later would close a replica's log.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use felix_journal::{Room, data_dir};
+use felix_meta::{Assignment, BrokerId};
+use felix_replication::MemberId;
+use metrics::Counter;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::cluster::{Cluster, Role, ShardKey};
+use super::lock;
+use super::log::{LogSpec, Store};
+
+/// Equal disks fill together. A leader waits this long for the other replicas to say so, before it hands over.
+const SETTLE: Duration = Duration::from_millis(50);
+
+/// How often a broker with a full disk looks for shards to hand over.
+const HAND_OVER_EVERY: Duration = Duration::from_millis(500);
+
+/// Decides whether the disks of one shard take new records. It never blocks.
+#[derive(Debug)]
+pub(crate) struct SpaceGate {
+    room: Arc<Room>,
+    /// `None` for a single copy.
+    shard: Option<(Weak<Cluster>, ShardKey)>,
+    /// The log holds the positions of Kafka groups, which a full disk does not refuse.
+    is_internal: bool,
+    refusals: Counter,
+}
+
+impl SpaceGate {
+    pub(super) fn new(store: &Store, spec: &LogSpec, role: Role, refusals: Counter) -> Arc<Self> {
+        let cluster = store.cluster.get().filter(|_| role != Role::Alone);
+        let shard = cluster.and_then(|cluster| {
+            let key = lock(&cluster.state).by_log.get(&spec.id)?.clone();
+            Some((Arc::downgrade(cluster), key))
+        });
+        Arc::new(Self {
+            room: Arc::clone(store.journal.room()),
+            shard,
+            is_internal: data_dir::is_internal(&store.root, &spec.directory),
+            refusals,
+        })
+    }
+
+    /// Whether a write of this size is to be refused. The refusal is counted.
+    pub(crate) fn refuses(&self, bytes: u64) -> bool {
+        let refuses = !self.is_internal && !self.has_room(bytes);
+        if refuses {
+            self.refusals.increment(1);
+        }
+        refuses
+    }
+
+    /// Whether the shard takes this many bytes of new records.
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        let majority = self.ask(|cluster, shard| cluster.majority_has_room(shard, &self.room));
+        has_room(&self.room, majority, bytes)
+    }
+
+    /// Whether any copy lies on a full disk, so that compacting is worth it even for a small gain.
+    pub(crate) fn is_any_full(&self) -> bool {
+        let any = |cluster: &Cluster, shard: &Assignment| {
+            shard.members().any(|id| cluster.is_peer_full(id))
+        };
+        self.room.is_full() || self.ask(any) == Some(true)
+    }
+
+    /// The free bytes of this broker's disk.
+    pub(crate) fn free(&self) -> u64 {
+        self.room.free()
+    }
+
+    /// Asks about the current assignment of a replicated shard.
+    fn ask(&self, question: impl FnOnce(&Cluster, &Assignment) -> bool) -> Option<bool> {
+        let (cluster, key) = self.shard.as_ref()?;
+        let cluster = cluster.upgrade()?;
+        let catalogue = cluster.catalogue.current();
+        Some(question(&cluster, key.assignment(&catalogue)?))
+    }
+}
+
+impl Store {
+    /// Whether this broker refuses new records of a shard that it leads.
+    pub(crate) fn refuses_records(&self, shard: &Assignment) -> bool {
+        let (room, cluster) = (self.journal.room(), self.cluster.get());
+        !has_room(
+            room,
+            cluster.map(|cluster| cluster.majority_has_room(shard, room)),
+            0,
+        )
+    }
+}
+
+/// A full leader whose majority has room goes on for as long as its margin lasts, which covers the handover.
+fn has_room(room: &Room, majority: Option<bool>, bytes: u64) -> bool {
+    majority.unwrap_or_else(|| !room.is_full()) && room.has_margin(bytes)
+}
+
+impl Cluster {
+    /// Whether another broker is connected and says that its disk is full.
+    pub(super) fn is_peer_full(&self, broker: BrokerId) -> bool {
+        broker != self.me && self.replicas.is_full(MemberId(broker.0)) && self.reaches(broker)
+    }
+
+    /// Whether a commit would need no full disk.
+    fn majority_has_room(&self, shard: &Assignment, room: &Room) -> bool {
+        let is_full = |id: BrokerId| (id == self.me && room.is_full()) || self.is_peer_full(id);
+        let replicas = || shard.replicas.iter().copied();
+        let is_able = |id: &BrokerId| !is_full(*id) && (*id == self.me || self.reaches(*id));
+        !replicas().any(is_full) || replicas().filter(is_able).count() > shard.replicas.len() / 2
+    }
+
+    /// Tells the other brokers whether this disk is full. While it is, hands over the shards that can go on without it.
+    pub(crate) async fn watch_space(self: &Arc<Self>, room: &Room) {
+        let (wake, mut to_announce) = watch::channel(());
+        let mut to_hand_over = to_announce.clone();
+        room.on_change(move || wake.send_replace(()));
+        let announce = async {
+            to_announce.mark_changed();
+            while to_announce.changed().await.is_ok() {
+                self.replicas.announce_full(room.is_full());
+            }
+        };
+        let hand_over = async {
+            while to_hand_over.wait_for(|()| room.is_full()).await.is_ok() {
+                sleep(SETTLE).await;
+                self.hand_over_each(self.led_with_room_elsewhere(room))
+                    .await;
+                sleep(HAND_OVER_EVERY).await;
+            }
+        };
+        tokio::join!(announce, hand_over);
+    }
+
+    fn led_with_room_elsewhere(&self, room: &Room) -> Vec<ShardKey> {
+        let catalogue = self.catalogue.current();
+        let mut keys: Vec<_> = lock(&self.state).shards.keys().cloned().collect();
+        keys.retain(|key| {
+            key.assignment(&catalogue)
+                .is_some_and(|shard| shard.leader == self.me && self.majority_has_room(shard, room))
+        });
+        keys
+    }
+}

@@ -1,0 +1,250 @@
+"""A full disk refuses new records and nothing else."""
+
+import contextlib
+import errno
+import json
+import os
+
+import confluent_kafka as kafka
+import pytest
+from brokers import until
+from system import System
+
+MIB = 1 << 20
+DISK_MIB = 48
+WRITES = [
+    ["pub", "orders", "new"],
+    ["pub", "orders", "new", "--in", "1h"],
+    ["schedule", "add", "orders", "nightly", "new", "--cron", "@daily"],
+    ["commit", "accounts", "ann", "paid", "--put", "status=paid"],
+    ["cache", "put", "keys", "new", "value"],
+    ["counter", "add", "keys", "hits"],
+]
+
+
+class Standalone(System):
+    """A broker that shares one small disk with its control plane."""
+
+    def __init__(self, programs, home, cleanup):
+        self.felixctl, self.home, self.cleanup = str(programs / "felixctl"), home, cleanup
+        self.environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
+        self.nodes, self.brokers = {"dev": {"data_dir": home / "disk"}}, {}
+        self.data("dev").mkdir()
+        self.mount_disk("dev", DISK_MIB)
+        self.start("dev")
+
+    def start(self, name):
+        ready = self.home / "ready.json"
+        ready.unlink(missing_ok=True)
+        options = ["--data-dir", str(self.data(name) / "felix"), "--port-base", "0", "--ready-file", str(ready)]
+        node = self.brokers[name] = self.spawn(name, ["dev", *options])
+        until(lambda: node.poll() is None and not ready.exists(), "the node to start")
+        assert node.poll() is None, self.log(name)
+        self.ready = json.loads(ready.read_text())
+
+
+def records(count, first=0):
+    return [f"{number}-".ljust(10_000, "x") for number in range(first, first + count)]
+
+
+def eventually(cluster, *command):
+    """Repeats a command until it succeeds, and returns its output."""
+    results = []
+
+    def failed():
+        results.append(cluster.attempt(*command))
+        return results[-1].returncode
+
+    until(failed, " ".join(command[:3]))
+    return results[-1].stdout
+
+
+def fill_with_records(cluster, stream):
+    """Publishes more than a disk holds. Returns the records that were stored."""
+    sent = records(DISK_MIB * 110)
+    result = cluster.attempt("pub", stream, timeout="60s", stdin="\n".join(sent))
+    assert "storage_full" in result.stderr, result.stderr
+    stored = cluster.read(stream)
+    assert len(stored) * 10_000 > DISK_MIB * MIB // 2
+    assert stored == sent[: len(stored)]
+    return stored
+
+
+def fill_to_the_last_byte(directory):
+    """Acts as another program on the same disk. Returns its file."""
+    path = directory / "foreign"
+    with open(path, "ab", buffering=0) as file, pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        while True:
+            file.write(bytes(MIB))
+    return path
+
+
+def stored_bytes(cluster, name, pattern):
+    total = 0
+    for path in cluster.data(name).glob(f"{pattern}@*/0/data/[0-9]*.log"):
+        with contextlib.suppress(FileNotFoundError):
+            total += path.stat().st_size
+    return total
+
+
+def wait_until_full(cluster, *names):
+    def state(name):
+        return [line for line in cluster.log(name).splitlines() if "new records" in line][-1:]
+
+    until(lambda: [name for name in names if "is full" not in "".join(state(name))], "full disks")
+
+
+def kafka_settings(cluster):
+    return {"bootstrap.servers": cluster.ready["kafka_bootstrap"], "log_level": 2}
+
+
+def check_refused(cluster, *command):
+    """Clients wait for room as long as their timeout lets them, so it is short. A busy machine may need several tries."""
+
+    def is_unanswered():
+        result = cluster.attempt(*command, timeout="2s")
+        assert result.returncode, command
+        return "storage_full" not in result.stderr
+
+    until(is_unanswered, f"the refusal of {command}")
+
+
+def check_refusals(cluster, *via):
+    for command in WRITES:
+        check_refused(cluster, *command, *via)
+    errors = []
+    producer = kafka.Producer(kafka_settings(cluster) | {"retries": 0})
+    producer.produce("orders", "new", on_delivery=lambda error, _: errors.append(error and error.code()))
+    producer.flush(60)
+    assert errors == [kafka.KafkaError.KAFKA_STORAGE_ERROR]
+
+
+def check_consumers(cluster, stored, turn):
+    """Reads everything, and moves a native and a Kafka group on to their record number `turn`."""
+    assert eventually(cluster, "read", "orders", "--from", "earliest").splitlines() == stored
+    assert stored[turn] in eventually(cluster, "group", "poll", "orders", "billing", "--ack", "--wait", "5s")
+    consumer = kafka.Consumer(kafka_settings(cluster) | {"group.id": "audit"})
+    consumer.commit(offsets=[kafka.TopicPartition("orders", 0, turn + 1)], asynchronous=False)
+    assert consumer.committed([kafka.TopicPartition("orders", 0)], 60)[0].offset == turn + 1
+    consumer.close()
+    assert eventually(cluster, "cache", "get", "keys", f"old-{turn}").strip() == "value"
+    cluster.run("cache", "rm", "keys", f"old-{turn}")
+
+
+@pytest.fixture
+def small(start):
+    """Three brokers on small disks, with two streams and a cache."""
+    return with_content(start(disk_mib=DISK_MIB))
+
+
+def with_content(cluster):
+    for stream in ("orders", "accounts"):
+        cluster.run("stream", "create", stream)
+    cluster.run("cache", "create", "keys")
+    for turn in range(3):
+        cluster.run("cache", "put", "keys", f"old-{turn}", "value")
+    return cluster
+
+
+def test_full_disks_refuse_only_new_records_until_retention_frees_them(small):
+    stored = fill_with_records(small, "orders")
+    before = small.json("shard", "info", "orders")["generation"]
+    check_refusals(small, *small.via(small.others(small.leader("orders"))[0]))
+    check_refused(small, "pub", "orders", "new", "--idempotent")
+    check_consumers(small, stored, 0)
+    # A leader that fills a moment before the others may hand over once.
+    assert small.json("shard", "info", "orders")["generation"] <= before + 1
+
+    leader = small.leader("orders")
+    small.kill(leader)
+    check_consumers(small, stored, 1)
+    small.kill(*small.others(leader))
+    for name in small.nodes:
+        fill_to_the_last_byte(small.data(name))
+        small.start(name)
+    check_consumers(small, stored, 2)
+    check_refusals(small)
+
+    small.run("stream", "set", "orders", "--retention-size", "8MiB")
+    until(lambda: [n for n in small.nodes if stored_bytes(small, n, "streams/*/*/orders") > 12 * MIB], "retention")
+    for command in WRITES:
+        eventually(small, *command)
+    assert stored[-1] in small.read("orders")
+
+
+def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(programs, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        node = with_content(Standalone(programs, tmp_path, cleanup))
+        stored = fill_with_records(node, "orders")
+        check_refusals(node)
+        check_consumers(node, stored, 0)
+        node.kill("dev")
+        node.start("dev")
+        check_consumers(node, stored, 1)
+        node.run("stream", "set", "orders", "--retention-size", "16MiB")
+        eventually(node, "pub", "orders", "after retention")
+
+        fill_to_the_last_byte(node.data("dev"))
+        wait_until_full(node, "dev")
+        check_refusals(node)
+        node.run("stream", "purge", "orders", "--yes")
+        eventually(node, "pub", "orders", "after the purge")
+        assert node.read("orders") == ["after the purge"]
+
+
+def test_purge_and_deletion_free_disks_that_another_program_filled(small):
+    for free in (["stream", "purge", "orders", "--yes"], ["stream", "rm", "orders", "--yes"]):
+        stored = records(1_000)
+        small.publish("orders", stored)
+        until(lambda: len(set(small.replicas("orders"))) > 1, "equal replicas")
+        for name in small.nodes:
+            fill_to_the_last_byte(small.data(name))
+        wait_until_full(small, *small.nodes)
+        check_refused(small, "pub", "accounts", "refused")
+        assert small.read("orders") == stored
+        small.run(*free)
+        eventually(small, "pub", "accounts", "taken")
+        for name in small.nodes:
+            (small.data(name) / "foreign").unlink()
+        until(lambda: [n for n in small.nodes if "is full" in small.log(n).rpartition("records again")[2]], "room")
+    assert small.read("accounts") == ["taken", "taken"]
+
+
+def test_deleting_keys_frees_disks_that_a_cache_filled(small):
+    keys = []
+    while not (result := small.attempt("cache", "put", "keys", f"key-{len(keys)}", stdin="x" * 1_000_000)).returncode:
+        keys.append(f"key-{len(keys)}")
+    assert "storage_full" in result.stderr, result.stderr
+    for key in keys[::4]:
+        small.run("cache", "rm", "keys", key)
+    eventually(small, "cache", "put", "keys", "new", "value")
+    assert small.run("cache", "get", "keys", keys[1]).strip() == "x" * 1_000_000
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_one_full_broker_stops_no_write_and_catches_up_once_retention_frees_its_disk(small, role):
+    leader = small.leader("orders")
+    full = leader if role == "leader" else small.others(leader)[0]
+    (small.data(full) / "foreign").write_bytes(bytes(20 * MIB))
+    stored = records(3_000)
+    # In small steps, so that the leader hands over before it has used up its margin.
+    for first in range(0, len(stored), 100):
+        small.publish("orders", stored[first : first + 100])
+        if "is full" in small.log(full):
+            until(lambda: small.leader("orders") == full, "another leader")
+    assert stored_bytes(small, full, "streams/*/*/orders") < 10_000 * len(stored)
+    assert small.read("orders") == stored
+
+    small.run("stream", "set", "orders", "--retention-size", "4MiB")
+    small.publish("orders", ["the last record"])
+
+    def is_behind():
+        with contextlib.suppress(FileNotFoundError):
+            return not any(b"the last record" in path.read_bytes() for path in small.segments(full, "orders"))
+        return True
+
+    until(is_behind, f"{full} to catch up")
+    until(lambda: stored_bytes(small, full, "streams/*/*/orders") > 8 * MIB, f"{full} to free its disk")
+    small.kill(small.others(full)[0])
+    eventually(small, "pub", "orders", "after", "--idempotent")
+    assert small.read("orders")[-3:] == [stored[-1], "the last record", "after"]
