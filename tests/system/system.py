@@ -23,7 +23,7 @@ def private_mounts():
 
 
 class System(Cluster):
-    """`felixctl dev` with brokers named dev-1, dev-2 and so on. With `disk_mib`, each has a tmpfs of that size."""
+    """`felixctl dev` with brokers named dev, dev-2, dev-3 and so on. With `disk_mib`, each has a tmpfs of that size."""
 
     def __init__(self, programs, home, cleanup, brokers=3, disk_mib=None):
         super().__init__(programs, home, cleanup, brokers)

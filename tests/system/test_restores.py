@@ -21,17 +21,17 @@ def restore_in_place(backup, directory):
     subprocess.run(["rsync", "-a", "--delete", "--inplace", f"{backup}/", directory], check=True)
 
 
-def orders(cluster, copies=3):
-    cluster.run("stream", "create", "orders", "--sync", "on_commit", "--replication", str(copies))
-    cluster.publish("orders", OLD)
-    leader = cluster.leader("orders")
-    followers = [name for name in cluster.others(leader) if name in cluster.json("shard", "info", "orders")["replicas"]]
+def ledger(cluster, copies=3):
+    cluster.run("stream", "create", "ledger", "--sync", "on_commit", "--replication", str(copies))
+    cluster.publish("ledger", OLD)
+    leader = cluster.leader("ledger")
+    followers = [name for name in cluster.others(leader) if name in cluster.json("shard", "info", "ledger")["replicas"]]
     until(lambda: [name for name in followers if not holds(cluster, name, OLD[-1])], "the followers to catch up")
     return leader, *followers
 
 
 def holds(cluster, name, value):
-    return any(value.encode() in segment.read_bytes() for segment in cluster.segments(name, "orders"))
+    return any(value.encode() in segment.read_bytes() for segment in cluster.segments(name, "ledger"))
 
 
 def back_up(cluster, name):
@@ -43,20 +43,20 @@ def back_up(cluster, name):
 
 
 def is_unreadable(cluster, name):
-    return cluster.attempt("read", "orders", "--from", "earliest", *cluster.via(name), timeout="4s").returncode != 0
+    return cluster.attempt("read", "ledger", "--from", "earliest", *cluster.via(name), timeout="4s").returncode != 0
 
 
 def all_records_return(cluster, records):
-    until(lambda: cluster.attempt("read", "orders", "--from", "earliest").returncode, "the shard to be served")
-    assert cluster.read("orders") == records
+    until(lambda: cluster.attempt("read", "ledger", "--from", "earliest").returncode, "the shard to be served")
+    assert cluster.read("ledger") == records
 
 
 @pytest.mark.parametrize("restore", [restore_with_rsync, restore_in_place])
 def test_a_restored_follower_does_not_outvote_acknowledged_records(cluster, restore):
-    leader, restored, behind = orders(cluster)
+    leader, restored, behind = ledger(cluster)
     backup = back_up(cluster, restored)
     cluster.kill(behind)
-    cluster.publish("orders", NEW, *cluster.via(restored))
+    cluster.publish("ledger", NEW, *cluster.via(restored))
     cluster.kill(leader)
     until(lambda: cluster.run("broker", "ls", "--json").count('"down"') < 2, "the leader to be marked down")
     cluster.kill(restored)
@@ -69,60 +69,60 @@ def test_a_restored_follower_does_not_outvote_acknowledged_records(cluster, rest
 
 
 def test_a_change_of_modes_and_owners_is_no_restore(cluster):
-    _, *followers = orders(cluster)
+    _, *followers = ledger(cluster)
     cluster.kill(*cluster.nodes)
     for name in followers:
         for file in cluster.data(name).rglob("*"):
             file.chmod(file.stat().st_mode)
             os.chown(file, file.stat().st_uid, -1)
         cluster.start(name)
-    cluster.publish("orders", NEW, *cluster.via(followers[0]))
-    assert cluster.read("orders", *cluster.via(followers[1])) == OLD + NEW
+    cluster.publish("ledger", NEW, *cluster.via(followers[0]))
+    assert cluster.read("ledger", *cluster.via(followers[1])) == OLD + NEW
 
 
 def test_going_down_to_one_copy_does_not_choose_a_restored_one(cluster):
-    leader, restored = orders(cluster, copies=2)
+    leader, restored = ledger(cluster, copies=2)
     backup = back_up(cluster, restored)
-    cluster.publish("orders", NEW)
+    cluster.publish("ledger", NEW)
     cluster.kill(leader, restored)
     restore_with_rsync(backup, cluster.data(restored))
     cluster.start(restored)
-    cluster.run("stream", "set", "orders", "--replication", "1")
-    until(lambda: cluster.leader("orders") != restored, "the restored broker to be named leader")
+    cluster.run("stream", "set", "ledger", "--replication", "1")
+    until(lambda: cluster.leader("ledger") != restored, "the restored broker to be named leader")
     assert is_unreadable(cluster, restored)
     cluster.start(leader)
     all_records_return(cluster, OLD + NEW)
 
 
 def test_going_down_to_one_copy_needs_only_one_that_is_complete(cluster):
-    leader, follower = orders(cluster, copies=2)
+    leader, follower = ledger(cluster, copies=2)
     cluster.kill(leader)
-    cluster.run("stream", "set", "orders", "--replication", "1")
-    cluster.publish("orders", NEW, *cluster.via(follower))
-    assert cluster.read("orders", *cluster.via(follower)) == OLD + NEW
+    cluster.run("stream", "set", "ledger", "--replication", "1")
+    cluster.publish("ledger", NEW, *cluster.via(follower))
+    assert cluster.read("ledger", *cluster.via(follower)) == OLD + NEW
 
 
 def test_records_whose_loss_was_accepted_are_kept_when_their_broker_returns(cluster):
-    leader, other, survivor = orders(cluster)
+    leader, other, survivor = ledger(cluster)
     cluster.kill(survivor)
-    cluster.publish("orders", NEW, *cluster.via(leader))
+    cluster.publish("ledger", NEW, *cluster.via(leader))
     cluster.kill(leader, other)
     cluster.start(survivor)
-    until(lambda: cluster.leader("orders") != survivor, "the survivor to be named leader")
+    until(lambda: cluster.leader("ledger") != survivor, "the survivor to be named leader")
     until(lambda: cluster.run("broker", "ls", "--json").count('"down"') != 2, "the others to be marked down")
-    cluster.run("shard", "promote", "orders", "--accept-loss")
-    cluster.publish("orders", ["after"], *cluster.via(survivor))
+    cluster.run("shard", "promote", "ledger", "--accept-loss")
+    cluster.publish("ledger", ["after"], *cluster.via(survivor))
     cluster.start(leader)
     until(lambda: not holds(cluster, leader, "after"), "the former leader to catch up")
-    (kept,) = cluster.data(leader).glob("replication/set-aside/*orders*data*/*.log")
+    (kept,) = cluster.data(leader).glob("replication/set-aside/*ledger*data*/*.log")
     assert all(value.encode() in kept.read_bytes() for value in NEW)
-    assert cluster.read("orders", *cluster.via(survivor)) == [*OLD, "after"]
+    assert cluster.read("ledger", *cluster.via(survivor)) == [*OLD, "after"]
 
 
 def test_a_quiet_cluster_survives_a_power_cut_that_destroys_one_disk(cluster):
-    cluster.run("stream", "create", "orders", "--sync", "periodic")
-    cluster.publish("orders", OLD)
-    destroyed = cluster.leader("orders")
+    cluster.run("stream", "create", "ledger", "--sync", "periodic")
+    cluster.publish("ledger", OLD)
+    destroyed = cluster.leader("ledger")
     # The promise is about a time without writes, and nothing shows from outside that it has been long enough.
     time.sleep(12)
     cluster.kill(*cluster.nodes)
@@ -130,5 +130,5 @@ def test_a_quiet_cluster_survives_a_power_cut_that_destroys_one_disk(cluster):
     shutil.rmtree(cluster.data(destroyed))
     for name in cluster.nodes:
         cluster.start(name)
-    cluster.publish("orders", NEW, *cluster.via(destroyed))
-    assert cluster.read("orders") == OLD + NEW
+    cluster.publish("ledger", NEW, *cluster.via(destroyed))
+    assert cluster.read("ledger") == OLD + NEW

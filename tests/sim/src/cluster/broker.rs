@@ -212,7 +212,8 @@ impl Broker {
                 world.trace(self.id, &effect);
                 self.carry_out(world, effect);
             }
-            self.disk.committed = committed;
+            let end = self.disk.offset(self.disk.log.len());
+            self.disk.committed = self.disk.committed.max(committed).min(end);
             if !has_news && !self.is_refusing {
                 return;
             }

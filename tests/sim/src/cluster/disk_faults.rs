@@ -84,7 +84,10 @@ impl Cluster {
             .get(&id)
             .and_then(|own| own.disk.log.get(index));
         self.brokers.iter().filter(move |(other, peer)| {
-            **other != id && peer.disk.flipped != Some(index) && peer.disk.log.get(index) == wanted
+            **other != id
+                && self.assignment().replicas.contains(other)
+                && peer.disk.flipped != Some(index)
+                && peer.disk.log.get(index) == wanted
         })
     }
 
