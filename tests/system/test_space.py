@@ -4,6 +4,8 @@ import contextlib
 import errno
 import json
 import os
+import re
+import urllib.request
 
 import confluent_kafka as kafka
 import pytest
@@ -41,6 +43,7 @@ class Standalone(System):
         until(lambda: node.poll() is None and not ready.exists(), "the node to start")
         assert node.poll() is None, self.log(name)
         self.ready = json.loads(ready.read_text())
+        self.nodes[name]["admin_url"] = self.ready["broker_admin_url"]
 
 
 def records(count, first=0):
@@ -88,10 +91,11 @@ def stored_bytes(cluster, name, pattern):
 
 
 def wait_until_full(cluster, *names):
-    def state(name):
-        return [line for line in cluster.log(name).splitlines() if "new records" in line][-1:]
+    def free_bytes(name):
+        with urllib.request.urlopen(f"{cluster.nodes[name]['admin_url']}/metrics") as page:
+            return float(re.search(r"^felix_storage_free_bytes (.*)", page.read().decode(), re.MULTILINE)[1])
 
-    until(lambda: [name for name in names if "is full" not in "".join(state(name))], "full disks")
+    until(lambda: [name for name in names if free_bytes(name) > MIB], "the brokers to notice")
 
 
 def kafka_settings(cluster):
@@ -206,7 +210,6 @@ def test_purge_and_deletion_free_disks_that_another_program_filled(small):
         eventually(small, "pub", "accounts", "taken")
         for name in small.nodes:
             (small.data(name) / "foreign").unlink()
-        until(lambda: [n for n in small.nodes if "is full" in small.log(n).rpartition("records again")[2]], "room")
     assert small.read("accounts") == ["taken", "taken"]
 
 

@@ -78,7 +78,7 @@ impl Room {
             unmeasured: AtomicU64::default(),
             claimed: AtomicU64::default(),
             overdraft: AtomicU64::default(),
-            full: (space.available < reserve(space.total)).into(),
+            full: AtomicBool::default(),
             low: AtomicBool::default(),
             on_change: OnceLock::new(),
         })
