@@ -63,7 +63,6 @@ def effectively_once_survives_a_kill_a_frozen_instance_and_a_broker_crash(machin
         third.stop()
     result = tally(kafka.read(copy), set(ALL))
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
-    # A stream that holds commits could not be purged, and would have no retention.
     machine.felixctl("stream", "purge", copy, "--yes")
     assert kafka.read(copy) == []
     # The broker still knows the producers' sequences, though their records are gone.

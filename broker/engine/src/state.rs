@@ -18,6 +18,7 @@
 mod decide;
 mod fold;
 mod packed;
+mod retain;
 
 use std::collections::{HashMap, VecDeque};
 
@@ -31,6 +32,7 @@ use crate::refused::AppendRefused;
 use crate::shard::Shard;
 
 pub use fold::{StateFold, StateSnapshot};
+pub use retain::Sieve;
 
 /// Longest entity key. It is part of every key of the index.
 pub const ENTITY_BYTES_MAX: usize = 4 * 1024;

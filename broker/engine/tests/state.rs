@@ -8,8 +8,8 @@ mod tests {
     use bytes::Bytes;
     use felix_engine::keyed::{OnceBounds, snapshot};
     use felix_engine::state::{
-        CommitOp, CommitRefused, Committed, Precondition, StateAnswer, StateFold, StateOptions,
-        StateView,
+        CommitOp, CommitRefused, Committed, Precondition, Sieve, StateAnswer, StateFold,
+        StateOptions, StateView,
     };
     use felix_engine::{
         AckWhen, Append, AppendRefused, Appended, CommitWhen, Draft, Effect, Input, ProducerTable,
@@ -621,6 +621,27 @@ mod tests {
                     let before = landed_once.insert(id, record.offset.0);
                     prop_assert_eq!(before, None, "a commit with an id lands once");
                 }
+            }
+        }
+
+        #[test]
+        fn a_replay_of_the_commits_that_retention_leaves_reaches_the_same_state(
+            steps in proptest::collection::vec((0_u8..4, 0_usize..3, 0_usize..4, 0_usize..12), 1..80)
+        ) {
+            let (mut world, mut left) = (World::new(), Vec::new());
+            for (number, step) in steps.into_iter().enumerate() {
+                let written = world.log.len();
+                world.now(random_op(step, number)).unwrap();
+                left.extend_from_slice(&world.log[written..]);
+                if step.0 == 0 {
+                    let (start, mut sieve) = (world.log.len().saturating_sub(step.1), Sieve::default());
+                    left.retain(|batch| {
+                        let record = records(batch).remove(0);
+                        record.offset.0 >= start as u64
+                            || sieve.keeps(&world.view, record.offset, &commit_in(&record).unwrap())
+                    });
+                }
+                prop_assert_eq!(model(&left), model(&world.log));
             }
         }
 

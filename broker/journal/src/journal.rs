@@ -14,14 +14,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_model::{Offset, TimeMs};
+use felix_model::Offset;
 
 use crate::backup::{self, Copied, CopyRefused};
 use crate::disk::{Disk, DiskError, Space};
 use crate::limits;
 use crate::log::{
     CompactFailed, CompactOptions, Compacted, Keep, Log, LogOptions, OpenRefused, Recovered,
-    RetentionPolicy, RollFailed, SyncFailed,
+    RollFailed, SyncFailed,
 };
 use crate::reader::LogReader;
 
@@ -32,6 +32,7 @@ mod open;
 mod pool;
 mod queue;
 mod queued_log;
+mod retain;
 mod room;
 
 use pool::Pool;
@@ -251,31 +252,6 @@ impl LogHandle {
     #[must_use]
     pub fn reader(&self) -> LogReader {
         self.reader.clone()
-    }
-
-    /// Applies retention as [`crate::Log::retain`] does; blocking, while writes go on.
-    ///
-    /// # Errors
-    /// See [`crate::Log::retain`].
-    pub fn retain(
-        &self,
-        policy: RetentionPolicy,
-        now: TimeMs,
-        never_past: Offset,
-    ) -> Result<Offset, DiskError> {
-        // A closed log forgets nothing: its directory may have been opened again.
-        let Some(_open) = self.owner.queued_log.stay_open() else {
-            return Ok(self.reader.start());
-        };
-        let queued_log = &self.owner.queued_log;
-        let sweep = queued_log.log().plan_sweep(policy, now, never_past);
-        if sweep.rolls
-            && let Err(error) = queued_log.roll_open()
-        {
-            tracing::warn!(%error, "segment not rolled for retention");
-        }
-        queued_log.log().drop_segments(&sweep);
-        sweep.finish(self.reader.shared())
     }
 
     /// Closes the active segment, so that it can be compacted; blocking, while writes go on. An empty one is left as it is.

@@ -31,7 +31,7 @@ pub use journal::{Completions, Journal, JournalOptions, LogHandle, Room, SyncMod
 pub use log::{
     AppendFailed, CompactFailed, CompactJob, CompactOptions, Compacted, Damage, DamageKind, Keep,
     Log, LogOptions, OpenFiles, OpenRefused, PrepareJob, Recovered, RetainJob, RetentionPolicy,
-    RollFailed, SealJob, SyncFailed, SyncJob, TruncateRefused,
+    RollFailed, SealJob, SyncFailed, SyncJob, TruncateRefused, is_worth_freeing,
 };
 pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint};
 

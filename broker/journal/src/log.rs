@@ -41,7 +41,7 @@ pub use outcome::{
     AppendFailed, Damage, DamageKind, LogOptions, OpenRefused, Recovered, SyncFailed,
 };
 pub use retain::TruncateRefused;
-pub use retention::{RetainJob, RetentionPolicy};
+pub use retention::{RetainJob, RetentionPolicy, is_worth_freeing};
 pub use sync::SyncJob;
 
 pub(crate) use compact::Pace;

@@ -417,6 +417,14 @@ impl LogReader {
         self.shared.bytes()
     }
 
+    /// About how many bytes lie below an offset.
+    #[must_use]
+    pub fn bytes_below(&self, offset: Offset) -> u64 {
+        let segments = self.shared.segments().clone();
+        let below = |segment: &Arc<Segment>| segment.bytes_below(&self.shared, offset.0);
+        segments.iter().map(below).sum()
+    }
+
     /// Largest record time held in unix ms, or -1 when there is none.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {

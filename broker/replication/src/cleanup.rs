@@ -7,15 +7,15 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use felix_journal::replica::Survivors;
-use felix_journal::{LogHandle, RetentionPolicy};
+use felix_journal::{LogHandle, RetentionPolicy, is_worth_freeing};
 use felix_model::Offset;
 use tokio::sync::{RwLock, RwLockReadGuard, Semaphore};
 
 use crate::context::{Context, blocking, lock, wall_clock};
-use crate::limits::DATING;
+use crate::limits::{CLEANUP_RETRY, DATING};
 use crate::store::Store;
 
-type Outcome = Result<(), Box<dyn std::error::Error>>;
+type Outcome = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 /// The cleanup of one log.
 #[derive(Default)]
@@ -31,6 +31,8 @@ struct Jobs {
     running: RwLock<()>,
     /// The newest list of survivors that waits for its turn.
     survivors: Mutex<Option<Bytes>>,
+    /// The highest start that the leader has named.
+    start: Mutex<Offset>,
 }
 
 impl Cleanup {
@@ -47,51 +49,38 @@ impl Cleanup {
         }
     }
 
-    /// Removes the segments below the leader's start.
+    /// Removes the records below the leader's start.
     pub(crate) fn trim(&self, store: &Store, start: Offset) {
-        self.spawn(store, disk_jobs, move |jobs, _, log| {
-            if log.reader().start() < start
-                && let Some(_running) = jobs.enter()
-            {
-                // Rolling whenever the leader drops a segment keeps segments about as small as the leader's.
-                let rolled = log.roll();
-                log.forget_before(start)?;
-                rolled?;
-            }
-            Ok(())
-        });
+        *lock(&self.jobs.start) = start;
+        self.spawn(store, disk_jobs, move |jobs, _, log| jobs.trim(log, start));
     }
 
     /// Lets the log note when it grew, which retention by age needs after a take-over.
     pub(crate) fn date(&mut self, store: &Store) {
         if self.dated.is_none_or(|dated| dated.elapsed() >= DATING) {
             self.dated = Some(Instant::now());
-            self.spawn(store, disk_jobs, |_, _, log| {
-                log.retain(RetentionPolicy::default(), wall_clock(), log.reader().end())?;
-                Ok(())
-            });
+            self.spawn(store, disk_jobs, |_, _, log| date(log));
         }
     }
 
+    /// Repeats a job until it succeeds or is cancelled, because the leader asks only once.
     fn spawn(
         &self,
         store: &Store,
         turns: fn(&Context) -> &Semaphore,
-        work: impl FnOnce(&Jobs, &Store, &LogHandle) -> Outcome + Send + 'static,
+        work: impl Fn(&Jobs, &Store, &LogHandle) -> Outcome + Copy + Send + 'static,
     ) {
-        let (jobs, context, store) = (
-            Arc::clone(&self.jobs),
-            Arc::clone(&store.context),
-            store.clone(),
-        );
+        let (jobs, store) = (Arc::clone(&self.jobs), store.clone());
         tokio::spawn(async move {
-            let _turn = turns(&context).acquire().await;
-            blocking(move || {
-                if let Some(Err(error)) = store.log.as_ref().map(|log| work(&jobs, &store, log)) {
-                    tracing::warn!(log = &*store.id, %error, "a follower could not free disk space");
-                }
-            })
-            .await;
+            while !jobs.is_cancelled.load(Ordering::SeqCst) {
+                let turn = turns(&store.context).acquire().await;
+                let (jobs, copy) = (Arc::clone(&jobs), store.clone());
+                let working = blocking(move || work(&jobs, &copy, copy.log.as_ref()?).err());
+                let Some(error) = working.await else { return };
+                drop(turn);
+                tracing::warn!(log = &*store.id, %error, "a follower could not free disk space, and tries again");
+                tokio::time::sleep(CLEANUP_RETRY).await;
+            }
         });
     }
 }
@@ -102,8 +91,37 @@ impl Jobs {
         running.filter(|_| !self.is_cancelled.load(Ordering::SeqCst))
     }
 
+    fn trim(&self, log: &LogHandle, start: Offset) -> Outcome {
+        let reader = log.reader();
+        let is_needed = reader.start() < start && *lock(&self.start) == start;
+        let Some(_running) = self.enter().filter(|_| is_needed) else {
+            return Ok(());
+        };
+        // The copy of a segment is a new file, so its records would look new.
+        date(log)?;
+        // Rolling whenever the leader drops a segment keeps segments about as small as the leader's.
+        let rolled = log.roll();
+        log.forget_before(start)?;
+        rolled?;
+        if is_worth_freeing(reader.bytes_below(start), reader.bytes())
+            && reader.cleaned_to() <= reader.start()
+        {
+            return Err("the oldest segment is in use".into());
+        }
+        Ok(())
+    }
+
     fn compact(&self, store: &Store, log: &LogHandle) -> Outcome {
-        let survivors = lock(&self.survivors).take().and_then(Survivors::parse);
+        let Some(list) = lock(&self.survivors).take() else {
+            return Ok(());
+        };
+        self.compact_to(store, log, list.clone()).inspect_err(|_| {
+            lock(&self.survivors).get_or_insert(list);
+        })
+    }
+
+    fn compact_to(&self, store: &Store, log: &LogHandle, list: Bytes) -> Outcome {
+        let survivors = Survivors::parse(list);
         let survivors = survivors.filter(|survivors| survivors.below() > log.cleaned_to());
         let Some((survivors, running)) = survivors.zip(self.enter()) else {
             return Ok(());
@@ -129,6 +147,11 @@ impl Jobs {
         })?;
         Ok(())
     }
+}
+
+fn date(log: &LogHandle) -> Outcome {
+    log.first_retained(RetentionPolicy::default(), wall_clock(), log.reader().end())?;
+    Ok(())
 }
 
 fn disk_jobs(context: &Context) -> &Semaphore {

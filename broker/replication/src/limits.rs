@@ -51,6 +51,8 @@ pub(crate) const SWEEP: Duration = Duration::from_secs(1);
 pub(crate) const IDLE_SWEEPS: u64 = 10;
 /// How often a follower notes the time at which its log has grown.
 pub(crate) const DATING: Duration = Duration::from_secs(5);
+/// The wait before a follower tries again to free disk space.
+pub(crate) const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 
 /// The usual pause between two rounds of [`crate::Replicas::compare`].
 pub const COMPARE_EVERY: Duration = Duration::from_secs(300);

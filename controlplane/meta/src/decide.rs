@@ -6,7 +6,7 @@ use felix_model::{CacheName, Namespace, NodeId, StreamName, TenantId, TimeMs};
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
-use crate::cluster::ClusterConflict;
+use crate::cluster::{ClusterConflict, DISK_RECOVERY};
 use crate::command::Command;
 use crate::event::Event;
 use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX, SHARDS_MAX};
@@ -369,6 +369,15 @@ impl Catalogue {
         set(&mut now.cleanup, patch.cleanup);
         set(&mut now.timestamps, patch.timestamps);
         set(&mut now.max_record_bytes, patch.max_record_bytes);
+        if let Some(covers) = patch.retention_covers_commits {
+            let cluster = self.cluster();
+            if cluster.brokers().next().is_some()
+                && !cluster.enabled_features().contains(DISK_RECOVERY)
+            {
+                return Err(ClusterConflict::NotFinalized(DISK_RECOVERY).into());
+            }
+            now.retention_covers_commits = covers;
+        }
         for (name, value) in &patch.kafka_configs {
             match value {
                 Some(value) => now.kafka_configs.insert(name.clone(), value.clone()),

@@ -196,6 +196,9 @@ pub struct StreamRecord {
     /// Topic settings as Kafka clients wrote them. They are only read back; the other fields take effect.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
+    /// Retention may also remove the events of shards that an older release exempted for their commits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retention_covers_commits: bool,
     /// Tells this stream from earlier ones of the same name. It is the revision that created it.
     #[schema(value_type = u64)]
     pub incarnation: Incarnation,
@@ -316,6 +319,9 @@ pub struct StreamPatch {
     /// state stays behind, and only brokers know which streams have some.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grow_shards_to: Option<u32>,
+    /// Confirms that retention may remove the events of shards that an older release exempted for their commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_covers_commits: Option<bool>,
 }
 
 /// A cache.

@@ -7,7 +7,7 @@ import time
 import felix
 from browser import Browser, b64, unb64
 
-from .front import assert_alive, check, Gateway, gateway, publish, World
+from .front import assert_alive, check, Gateway, gateway, publish, wait_until, World
 
 
 @check
@@ -181,3 +181,26 @@ def a_session_goes_on_with_a_newer_sign_in_and_ends_when_it_is_signed_out(world:
         assert_alive(browser)
         browser.say("sign_out")
         assert browser.closed().code == 4001
+
+
+@check
+def retention_removes_a_numbered_publish_and_its_repeat_is_still_recognised(world: World) -> None:
+    board = world.board()
+    stream = f"/v1/tenants/{world.node.tenant}/namespaces/default/streams/board-{board}-edits"
+    with Browser(world.gateway.address) as browser:
+        browser.say("join", board=board, token=world.token(), features=["idempotent_publish"], session="page-0123456789abcdef")
+        browser.expect("hello")
+
+        def publish_once() -> int:
+            browser.say("publish", stream="edits", payload=b64(b"stroke"), ack=True, id=1, seq=1)
+            return browser.expect("ack", id=1)["offset"]
+
+        def is_removed() -> int:
+            with world.join(board) as reader:
+                reader.say("subscribe", stream="edits", **{"from": 0})
+                return reader.hear().get("code") == "trimmed"
+
+        assert publish_once() == 0
+        world.node.request("PATCH", stream, {"retention": {"max_age_seconds": 1}})
+        assert any(wait_until(is_removed, 1) for _ in range(3))
+        assert publish_once() == 0

@@ -25,9 +25,11 @@
 //! 19 cancelled
 //! 20 recurring    due ms, record batch v2 of one record, cron expression, time zone, choice for missed runs
 //! 21 advanced     due ms                the next run of a recurring schedule
+//! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
 //! 34 schedule     the state of a schedule
+//! 35 retention    as 22, but it replaces what earlier records said
 //!
 //! runs = count, (gap since the end of the run before, length)*
 //! ```
@@ -43,7 +45,7 @@ use felix_model::{
 
 use super::io::Effect;
 use super::ranges::Run;
-use super::{Cron, ShardSettings};
+use super::{Cron, Retained, ShardSettings};
 
 const VERSION: u8 = 1;
 
@@ -125,6 +127,8 @@ pub(super) enum Entry {
     Checkpoint,
     GroupState(Bytes, Fields),
     ScheduleState(Bytes, Fields),
+    Retained(Retained),
+    RetentionState(Retained),
 }
 
 /// Why a record of the group log cannot be understood.
@@ -201,6 +205,11 @@ impl GroupLogWriter {
         let mut value = Writer::new();
         planned.encode(&mut value);
         self.push(now, Some(key), &value.0, effects)
+    }
+
+    /// Writes a record that is about the shard.
+    pub(super) fn push_shard(&mut self, now: TimeMs, value: &Writer, effects: &mut Vec<Effect>) {
+        self.push(now, None, &value.0, effects);
     }
 
     /// Writes everything into one batch, whatever its size, so that it is there as a whole or not at all.
@@ -325,7 +334,9 @@ pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
         | Entry::Schedule(..)
         | Entry::Checkpoint
         | Entry::GroupState(..)
-        | Entry::ScheduleState(..) => None,
+        | Entry::ScheduleState(..)
+        | Entry::Retained(_)
+        | Entry::RetentionState(_) => None,
     }
 }
 
@@ -351,9 +362,11 @@ pub(super) mod kind {
     pub(in super::super) const CANCELLED: u8 = 19;
     pub(in super::super) const RECURRING: u8 = 20;
     pub(in super::super) const ADVANCED: u8 = 21;
+    pub(in super::super) const RETAINED: u8 = 22;
     pub(in super::super) const CHECKPOINT: u8 = 32;
     pub(in super::super) const GROUP: u8 = 33;
     pub(in super::super) const SCHEDULE: u8 = 34;
+    pub(in super::super) const RETENTION: u8 = 35;
 }
 
 impl Change {
@@ -544,6 +557,12 @@ impl Entry {
             kind::CHECKPOINT => Ok(Self::Checkpoint),
             kind::GROUP => Ok(Self::GroupState(key()?, fields)),
             kind::SCHEDULE => Ok(Self::ScheduleState(key()?, fields)),
+            kind::RETAINED => Retained::decode(fields)
+                .map(Self::Retained)
+                .ok_or_else(malformed),
+            kind::RETENTION => Retained::decode(fields)
+                .map(Self::RetentionState)
+                .ok_or_else(malformed),
             _ => Err(newer),
         }
     }
@@ -808,6 +827,18 @@ mod tests {
             for change in changes() {
                 group_log.push_change(TimeMs(1), b"g", &change, effects);
             }
+            let known = crate::keyed::Remembered {
+                digest: u64::MAX,
+                offset: Offset(3),
+                at: TimeMs(4),
+                result: 0,
+            };
+            let retained = Retained {
+                times: vec![(Offset(300), TimeMs(1 << 40))],
+                keys: vec![(b"key".as_slice().into(), known)],
+                ..Retained::default()
+            };
+            group_log.push_shard(TimeMs(1), &retained.encode(kind::RETAINED), effects);
         });
         for record in records {
             let whole = record.value.clone().unwrap();

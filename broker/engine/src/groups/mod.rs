@@ -30,6 +30,7 @@ mod log;
 mod ranges;
 mod replay;
 mod request;
+mod retained;
 mod retry;
 mod schedule;
 mod select;
@@ -51,6 +52,7 @@ pub use request::{
     GroupRequest, Holder, Item, Outcome, Poll, ScheduleId, ScheduleView, SeekTo, Settle,
     SettleRefused, Ticket, Verb, Which,
 };
+pub use retained::{RETAINED_KEYS_MAX, Retained};
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
@@ -58,7 +60,7 @@ pub use settings::ShardSettings;
 use self::core::{Core, GroupId, Mode, Reading, Timer, Waiting};
 use self::fold::Fold;
 use self::group::Group;
-use self::log::Change;
+use self::log::{Change, kind};
 use self::schedule::Schedules;
 use crate::options::CommitWhen;
 use crate::refused::WriteFailure;
@@ -120,6 +122,7 @@ pub struct Groups {
     groups: BTreeMap<GroupId, Group>,
     names: BTreeMap<GroupName, GroupId>,
     schedules: Schedules,
+    retained: Retained,
     /// Where the newest checkpoint is in the group log.
     checkpoint: u64,
     /// When cursors that nobody uses are looked for next.
@@ -179,6 +182,11 @@ impl Groups {
     /// The end of what the group log has, or is about to have. Exclusive.
     pub fn group_log_end(&self) -> Offset {
         Offset(self.core.group_log.end())
+    }
+
+    /// What the group log says about the shard's retention, including changes that are not committed yet.
+    pub fn retained(&self) -> &Retained {
+        &self.retained
     }
 
     /// Sums over all groups.
@@ -422,6 +430,7 @@ impl Groups {
                     .answer(ticket, answer.unwrap_or_else(Answer::Refused));
             }
             GroupRequest::Recurrences => self.core.answer(ticket, self.schedules.recurrences()),
+            GroupRequest::Retain(change) => self.retain(ticket, *change),
             GroupRequest::Cancel { id } => self.schedules.cancel(&mut self.core, ticket, &id),
             GroupRequest::Schedules {
                 after,
@@ -432,6 +441,16 @@ impl Groups {
                     .list(&mut self.core, ticket, after, limit, records);
             }
         }
+    }
+
+    fn retain(&mut self, ticket: Ticket, change: Retained) {
+        let (core, before) = (&mut self.core, self.retained.start);
+        let (now, record) = (core.now(), change.encode(kind::RETAINED));
+        core.group_log.push_shard(now, &record, &mut core.effects);
+        self.retained.merge(change);
+        let offset = self.retained.start;
+        let moved = offset > before;
+        core.answer(ticket, Answer::Position { offset, moved });
     }
 
     fn refuse(&mut self, ticket: Ticket, refused: GroupRefused) {

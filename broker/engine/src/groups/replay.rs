@@ -9,10 +9,10 @@ use super::core::{Core, GroupId};
 use super::fold::Fold;
 use super::group::Group;
 use super::io::Moment;
-use super::log::{self, Change, Entry, GroupLogRefused, Writer};
+use super::log::{self, Change, Entry, GroupLogRefused, Writer, kind};
 use super::request::{GroupName, ScheduleId};
 use super::schedule::{InDoubt, Schedules};
-use super::{GroupOptions, Groups};
+use super::{GroupOptions, Groups, Retained};
 
 /// Reads a group log from its beginning to its end.
 #[derive(Debug)]
@@ -20,6 +20,7 @@ pub struct Replay {
     options: GroupOptions,
     folds: BTreeMap<GroupName, Fold>,
     schedules: Schedules,
+    retained: Retained,
     checkpoint: u64,
     cut: Option<Offset>,
 }
@@ -31,6 +32,7 @@ impl Replay {
             options,
             folds: BTreeMap::new(),
             schedules: Schedules::default(),
+            retained: Retained::default(),
             checkpoint: 0,
             cut: None,
         }
@@ -76,6 +78,7 @@ impl Replay {
             Entry::Checkpoint => {
                 self.folds.clear();
                 self.schedules = Schedules::default();
+                self.retained = Retained::default();
                 self.checkpoint = at.0;
             }
             Entry::GroupState(name, fields) => {
@@ -87,6 +90,8 @@ impl Replay {
                 let id = ScheduleId::new(&id).map_err(|_| malformed())?;
                 self.schedules.decode(id, fields).ok_or_else(malformed)?;
             }
+            Entry::Retained(change) => self.retained.merge(change),
+            Entry::RetentionState(retained) => self.retained = retained,
         }
         Ok(())
     }
@@ -107,12 +112,18 @@ impl Replay {
             groups: BTreeMap::new(),
             names: BTreeMap::new(),
             schedules: self.schedules,
+            retained: self.retained,
             checkpoint: self.checkpoint,
             idle_at: moment.now,
             stopped: None,
         };
         let end = self.cut.map_or(moment.tail, |cut| cut.min(moment.tail)).0;
         let core = &mut groups.core;
+        if groups.retained.cut(moment.tail) {
+            let state = groups.retained.encode(kind::RETENTION);
+            core.group_log
+                .push_shard(moment.now, &state, &mut core.effects);
+        }
         for doubt in groups.schedules.in_doubt() {
             if appended.contains(&doubt.id) {
                 groups.schedules.appended(core, doubt.id, Ok(()));
@@ -202,7 +213,10 @@ impl Groups {
                 GROUP + fold.dead_letter_bytes + letters * ENTRY + open * OPEN
             })
             .sum();
-        groups + self.schedules.bytes() + self.schedules.len() as u64 * ENTRY
+        groups
+            + self.schedules.bytes()
+            + self.schedules.len() as u64 * ENTRY
+            + self.retained.bytes()
     }
 
     pub(super) fn write_checkpoint(&mut self) {
@@ -212,6 +226,10 @@ impl Groups {
             states.push((name, group.fold.encode()));
         }
         self.schedules.encode(&mut states);
+        // Older releases cannot read this kind, and may still lead a shard that has never used it.
+        if self.retained != Retained::default() {
+            states.push((Bytes::new(), self.retained.encode(kind::RETENTION)));
+        }
         let now = self.core.now();
         let core = &mut self.core;
         // One too large for a batch is left out; the group log grows until there is less to say.

@@ -203,6 +203,8 @@ pub enum GroupRequest {
     },
     /// Lists the recurring schedules. Answered by [`Answer::Recurrences`].
     Recurrences,
+    /// Adds to what the shard knows about its retention. Answered by [`Answer::Position`], with the shard's start.
+    Retain(Box<super::Retained>),
     /// Takes a scheduled record back. Answered by [`Answer::Cancelled`].
     Cancel {
         /// Which.

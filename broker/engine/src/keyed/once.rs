@@ -122,6 +122,16 @@ impl<R: Copy> Once<R> {
         self.by_key.insert(key, what);
     }
 
+    /// Remembers keys whose records are no longer in the log. They may be older than those that it knows.
+    pub fn recall(&mut self, keys: &[(Key, Remembered<R>)]) {
+        for (key, known) in keys {
+            self.remember(key, *known);
+        }
+        self.order
+            .make_contiguous()
+            .sort_by_key(|(offset, _)| *offset);
+    }
+
     /// Takes back everything from `from` on: it did not make it into the log.
     pub fn roll_back(&mut self, from: Offset) {
         while let Some((_, key)) = self.order.pop_back_if(|(offset, _)| *offset >= from) {

@@ -9,5 +9,6 @@
 
 mod bounds;
 mod random;
+mod retained;
 mod scripts;
 mod world;

@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
-use felix_model::TimeMs;
+use felix_model::{Offset, TimeMs};
 
 use super::{durable, names};
 use crate::disk::{Disk, DiskError, DiskFile, Doing, read_full};
+use crate::limits::RETAINED_SEGMENTS;
+use crate::reader::LogReader;
 
 const ENTRY_BYTES: u64 = 20;
 
@@ -26,6 +28,41 @@ const PRUNED_MIN: u64 = 200;
 pub(super) struct AppendTime {
     pub(super) next: u64,
     pub(super) time: TimeMs,
+}
+
+impl LogReader {
+    /// The offset below which every record is known to have been appended before `time`.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn appended_before(&self, time: TimeMs) -> Result<Offset, DiskError> {
+        let shared = self.shared();
+        let times = AppendTimes::open(shared.files.disk().as_ref(), &shared.dir)?;
+        times.before(time).map(Offset)
+    }
+
+    /// When the log reached offsets above `above`, oldest first. Each time is exact to an eighth of its age, so
+    /// about a hundred describe a year.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn append_times(
+        &self,
+        above: Offset,
+        now: TimeMs,
+    ) -> Result<Vec<(Offset, TimeMs)>, DiskError> {
+        let shared = self.shared();
+        let times = AppendTimes::open(shared.files.disk().as_ref(), &shared.dir)?;
+        let (mut samples, mut entry) = (Vec::new(), times.last()?);
+        while entry.next > above.0 {
+            samples.push((Offset(entry.next), entry.time));
+            let step = now.since(entry.time) / RETAINED_SEGMENTS;
+            let earlier = TimeMs(entry.time.0.saturating_sub(step));
+            entry = times.search(|entry| entry.time < earlier)?.1;
+        }
+        samples.reverse();
+        Ok(samples)
+    }
 }
 
 /// The append times of one log. They are searched on disk, so an old log needs no more memory than a new one.

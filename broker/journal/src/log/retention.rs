@@ -9,7 +9,7 @@ use std::sync::Arc;
 use felix_model::{Offset, TimeMs};
 
 use super::append_times::{AppendTime, AppendTimes};
-use super::{Log, Segment, Shared, durable, names, trim};
+use super::{Log, SearchFailed, Segment, Shared, Stop, durable, names, trim};
 use crate::disk::DiskError;
 use crate::limits::{RETAINED_SEGMENT_BYTES_MIN, RETAINED_SEGMENTS};
 
@@ -51,17 +51,60 @@ impl Sweep {
 
     /// Whether enough of the oldest segment of a log of `bytes` may go to pay for copying the rest of it.
     pub(super) fn is_worth_trimming(&self, shared: &Shared, oldest: &Segment, bytes: u64) -> bool {
-        let bytes_below = |offset: u64| match offset {
-            _ if offset <= oldest.base => 0,
-            _ if offset >= oldest.next() => oldest.bytes(),
-            _ => {
-                let point = oldest.point_before(shared, offset).ok().flatten();
-                point.map_or(0, |point| point.position.into())
+        let bytes_below = |offset: u64| oldest.bytes_below(shared, offset);
+        is_worth_freeing(self.excess(bytes).max(bytes_below(self.expired)), bytes)
+            && is_worth_freeing(bytes_below(self.never_past), bytes)
+    }
+
+    /// The first offset that stays, without removing anything.
+    pub(crate) fn first_kept(&self, shared: &Shared) -> Result<Offset, DiskError> {
+        let segments = shared.segments().clone();
+        let mut bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();
+        let mut start = shared.start();
+        for segment in &segments {
+            let (excess, length) = (self.excess(bytes), segment.bytes());
+            let is_unwanted = (excess > 0 && excess >= length) || segment.next() <= self.expired;
+            if is_unwanted && segment.next() <= self.never_past {
+                (start, bytes) = (segment.next(), bytes.saturating_sub(length));
+                continue;
             }
+            if is_worth_freeing(excess, bytes) {
+                start = self.last_boundary(shared, segment, excess)?;
+            }
+            break;
+        }
+        Ok(Offset(start.max(self.expired)))
+    }
+
+    /// The end of the last batch that may go and lies within the first `excess` bytes of a segment.
+    fn last_boundary(
+        &self,
+        shared: &Shared,
+        segment: &Segment,
+        excess: u64,
+    ) -> Result<u64, DiskError> {
+        let mut boundary = segment.base;
+        let file = match segment.file(shared) {
+            Ok(file) => file,
+            Err(SearchFailed::Gone) => return Ok(boundary),
+            Err(SearchFailed::Io(error)) => return Err(error),
         };
-        let pays = |freed: u64| freed > bytes.saturating_sub(freed) / RETAINED_SEGMENTS;
-        pays(self.excess(bytes).max(bytes_below(self.expired)))
-            && pays(bytes_below(self.never_past))
+        let mut scan = segment.scan(file.as_ref(), 0, segment.base);
+        loop {
+            match scan.next() {
+                Ok(Some(found)) if scan.position <= excess && found.next() <= self.never_past => {
+                    boundary = found.next();
+                }
+                Ok(_) => return Ok(boundary),
+                Err(Stop::Bad(kind)) => {
+                    shared.note_damage(segment.damage(shared, scan.position, scan.expected, kind));
+                    return Ok(boundary);
+                }
+                Err(Stop::Io(error)) => {
+                    return Err(DiskError::new("read", &segment.path(shared), &error));
+                }
+            }
+        }
     }
 
     /// Does the slow part, which needs no hold on the log. Returns the first offset that readers should see.
@@ -70,6 +113,12 @@ impl Sweep {
         trim::oldest_segment(shared, self)?;
         Ok(Offset(shared.start().max(self.expired)))
     }
+}
+
+/// Whether freeing so many bytes of a log of `bytes` pays for copying the rest.
+#[must_use]
+pub fn is_worth_freeing(freed: u64, bytes: u64) -> bool {
+    freed > bytes.saturating_sub(freed) / RETAINED_SEGMENTS
 }
 
 /// Removes the files of segments that no reader sees any more.
@@ -187,6 +236,17 @@ impl Log {
             || sweep.is_worth_trimming(&self.shared, active, active.bytes());
         Sweep {
             rolls: is_due && !self.is_poisoned(),
+            ..sweep
+        }
+    }
+
+    /// Plans to remove everything below an offset, also from the active segment.
+    pub(crate) fn plan_removal(&self, before: Offset) -> Sweep {
+        let sweep = Sweep::before(before.min(self.end()));
+        let active = &self.active;
+        Sweep {
+            rolls: sweep.is_worth_trimming(&self.shared, active, active.bytes())
+                && !self.is_poisoned(),
             ..sweep
         }
     }

@@ -206,6 +206,18 @@ impl Segment {
         self.with_index(shared, |index| index.before(relative))
     }
 
+    /// About how many of its bytes lie below an offset, by the index.
+    pub(crate) fn bytes_below(&self, shared: &Shared, offset: u64) -> u64 {
+        match offset {
+            _ if offset <= self.base => 0,
+            _ if offset >= self.next() => self.bytes(),
+            _ => {
+                let point = self.point_before(shared, offset).ok().flatten();
+                point.map_or(0, |point| point.position.into())
+            }
+        }
+    }
+
     /// Reads the indexes from their files, or makes them again from the segment.
     pub(crate) fn load_index(&self, shared: &Shared) -> Result<Index, SearchFailed> {
         let file = self.file(shared)?;

@@ -324,13 +324,17 @@ impl Log {
         self.handle.roll()
     }
 
-    pub(crate) fn retain(
+    pub(crate) fn first_retained(
         &self,
         policy: RetentionPolicy,
         now: TimeMs,
         never_past: Offset,
     ) -> Result<Offset, DiskError> {
-        self.handle.retain(policy, now, never_past)
+        self.handle.first_retained(policy, now, never_past)
+    }
+
+    pub(crate) fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
+        self.handle.forget_before(offset)
     }
 
     pub(crate) fn compact(

@@ -78,6 +78,8 @@ impl<T> Standby<T> {
         if floor > from.max(log.cleaned_to()) {
             return Ok(());
         }
+        // So could retention.
+        let start = log.start();
         replay_all(&log, from..committed, |batch| {
             let header = BatchHeader::parse(batch)?;
             built.end = header.next_offset();
@@ -87,7 +89,10 @@ impl<T> Standby<T> {
             }
             apply(&mut built.state, batch)
         })?;
-        if replica().is_some_and(|(log, _)| log.tombstone_floor() <= from.max(floor)) {
+        let missed_nothing = |log: &LogReader| {
+            log.tombstone_floor() <= from.max(floor) && log.start() <= from.max(start)
+        };
+        if replica().is_some_and(|(log, _)| missed_nothing(&log)) {
             *slot = Some(built);
         }
         Ok(())

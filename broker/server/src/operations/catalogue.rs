@@ -218,6 +218,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue) -> StreamSpec {
             .max_record_bytes
             .min(crate::limits::STREAM_RECORD_BYTES_MAX),
         timestamps: record.timestamps,
+        retention_covers_commits: record.retention_covers_commits,
         kind,
     }
 }

@@ -240,6 +240,8 @@ pub(crate) async fn submit(
         .map_err(|exceeded| shared.exceeded(exceeded))?;
     let grant = reserve(shared, &id.tenant, bytes).await?;
     shared.shards.mark(&handle, shard, Marker::Commits).await?;
+    let actor = &admission.actor;
+    shared.shards.cover_commits(&handle, shard, actor).await;
     let metrics = Arc::clone(&shared.metrics);
     let leadership = admission.actor.leadership();
     let counted = move |outcome: Result<Committed, CommitRefused>| {
@@ -254,7 +256,7 @@ pub(crate) async fn submit(
         done(outcome.map_err(|refused| refusal(&refused, &leadership)));
         drop(grant);
     };
-    admission.actor.commit(op, options, Box::new(counted));
+    actor.commit(op, options, Box::new(counted));
     Ok(())
 }
 

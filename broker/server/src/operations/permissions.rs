@@ -73,6 +73,7 @@ pub(crate) fn check_group(
         | GroupRequest::SetPolicy { group, .. }
         | GroupRequest::Delete { group } => (Action::GroupManage, Some(group)),
         GroupRequest::List { .. } => (Action::GroupConsume, None),
+        GroupRequest::Retain(_) => (Action::StreamManage, None),
         GroupRequest::Schedule { .. }
         | GroupRequest::Recur { .. }
         | GroupRequest::Recurrences

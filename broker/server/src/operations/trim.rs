@@ -1,12 +1,10 @@
 //! Deletes the oldest records of a shard, for `trim_before` and for Kafka's DeleteRecords.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
 use felix_engine::AppendRefused;
-use felix_journal::Disk;
 use felix_meta::Cleanup;
 use felix_model::{Offset, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
@@ -19,16 +17,17 @@ use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{Kind, StreamSpec, log_start};
+use crate::logs::stream::{Kind, StreamHandle, Streams, log_start};
 
 /// Every reader that comes too late is sent a trim's headers.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
 
 /// A shard that the caller may trim.
 pub(crate) struct Trim {
+    streams: Arc<Streams>,
+    handle: Arc<StreamHandle>,
+    shard: ShardIndex,
     actor: Arc<StreamActor>,
-    disk: Arc<dyn Disk>,
-    directory: PathBuf,
 }
 
 impl Trim {
@@ -43,9 +42,7 @@ impl Trim {
         }
         let handle = shared.stream(id, principal).await?;
         let (spec, shard) = (handle.spec(), handle.index(shard)?);
-        let (Kind::Durable { cleanup, .. }, Some((disk, directory))) =
-            (&spec.kind, location(shared, &spec, shard))
-        else {
+        let Kind::Durable { cleanup, .. } = &spec.kind else {
             return Err(invalid(
                 "not_durable",
                 "an in-memory stream has no log to trim",
@@ -58,15 +55,15 @@ impl Trim {
             ));
         }
         let actor = shared.shards.open(&handle, shard).await?;
-        if actor.has_commits() {
-            let message =
-                "the stream holds commits, and the state of their entities needs them all";
+        if actor.has_commits() && !shared.shards.records_retention() {
+            let message = "the stream holds commits; upgrade every broker, then run `felixctl cluster finalize`";
             return Err(Failure::new(Code::StreamHasCommits, message));
         }
         Ok(Self {
+            streams: Arc::clone(&shared.shards),
+            handle,
+            shard,
             actor,
-            disk,
-            directory,
         })
     }
 
@@ -80,7 +77,8 @@ impl Trim {
             .actor
             .log()
             .is_some_and(|log| log.role() != Role::Alone);
-        if is_replicated && before > self.marks().start {
+        // Older releases learn of a deletion only from this record.
+        if is_replicated && before > self.marks().start && !self.streams.records_retention() {
             self.append_record(before, None, &[])
                 .await
                 .map_err(NotPublished::into_failure)?;
@@ -90,13 +88,9 @@ impl Trim {
 
     async fn raise_start(self, before: Offset, headers: Option<Bytes>) -> Result<Offset, Failure> {
         let raising = tokio::task::spawn_blocking(move || {
-            log_start::raise_start(
-                self.disk.as_ref(),
-                &self.directory,
-                &self.actor,
-                before,
-                headers.as_deref(),
-            )
+            let served = (self.handle, self.shard, self.actor);
+            let headers = headers.unwrap_or_default();
+            self.streams.remove_before(&served, before, &headers)
         });
         let raised = raising.await.unwrap_or_else(|error| Err(error.into()));
         raised.map_err(|error| {
@@ -112,6 +106,12 @@ impl Trim {
         expected: Offset,
         headers: Option<Bytes>,
     ) -> Result<(Option<Offset>, Offset), NotPublished> {
+        // The published protocol promises this refusal.
+        if self.actor.has_state() {
+            let message =
+                "the stream holds commits with state; use retention or `felixctl stream purge`";
+            return Err(Failure::new(Code::StreamHasCommits, message).into());
+        }
         if before > expected {
             let message =
                 format!("before ({before}) must not be above expected_offset ({expected})");
@@ -173,20 +173,13 @@ pub(crate) async fn headers(
     shard: ShardIndex,
     start: Offset,
 ) -> Option<Bytes> {
-    let (disk, directory) = location(shared, &shared.find(id).await?.spec(), shard)?;
+    let spec = shared.find(id).await?.spec();
+    let directory = shared.shards.log_spec(&spec, shard).ok()?.directory;
+    let disk = Arc::clone(&shared.shards.store.as_ref()?.disk);
     let reading = tokio::task::spawn_blocking(move || {
         log_start::trim_headers(disk.as_ref(), &directory, start)
     });
     reading.await.ok()?
-}
-
-fn location(
-    shared: &Shared,
-    spec: &StreamSpec,
-    shard: ShardIndex,
-) -> Option<(Arc<dyn Disk>, PathBuf)> {
-    let directory = shared.shards.log_spec(spec, shard).ok()?.directory;
-    Some((Arc::clone(&shared.shards.store.as_ref()?.disk), directory))
 }
 
 fn invalid(reason: &str, message: &str) -> Failure {

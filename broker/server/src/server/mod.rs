@@ -401,6 +401,7 @@ impl Running {
             shared.caches.report_shards();
         });
         self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
+        self.every(RETENTION_INTERVAL, |shared| shared.shards.sift());
         self.every(RETENTION_INTERVAL, |shared| {
             shared.coordinators.sweep(&shared.names.catalogue())
         });

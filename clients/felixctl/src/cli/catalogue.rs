@@ -23,7 +23,7 @@ pub enum StreamCommand {
     Create(StreamCreate),
     /// Change a stream
     Set(StreamSet),
-    /// Delete all records of a stream; its settings and groups stay, and offsets continue
+    /// Delete all records of a stream; its settings, groups and state stay, and offsets continue
     Purge {
         /// The stream
         stream: String,
@@ -112,6 +112,9 @@ pub struct StreamSet {
     /// How many bytes a shard may keep; "default" removes the bound
     #[arg(long, value_name = "SIZE|default")]
     pub retention_size: Option<String>,
+    /// Let retention remove old events that an older release kept because the stream has commits; state stays
+    #[arg(long)]
+    pub retention_covers_commits: bool,
     /// Copies of each shard; new ones are filled while the stream is in use
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,

@@ -1,5 +1,7 @@
 //! `doctor`: checks an installation from this machine, and says what to do about each problem.
 
+mod retention;
+
 use std::collections::BTreeMap;
 
 use felix_controlplane_client::routes;
@@ -83,15 +85,10 @@ pub(super) async fn run(app: &App) -> Result<(), Failure> {
         );
     }
     let advice = "check that the broker runs and that its UDP port is open";
-    if findings
-        .expect(
-            "clients",
-            super::connect::connect(app, &settings).await,
-            advice,
-        )
-        .is_some()
-    {
+    let connected = super::connect::connect(app, &settings).await;
+    if let Some(client) = findings.expect("clients", connected, advice) {
         findings.add(Status::Ok, "clients", "a broker accepts this context", "");
+        retention::check(&client, &mut findings).await;
     }
     show(app, &findings.0)?;
     match findings

@@ -211,6 +211,8 @@ fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     put(&mut body, "timestamps", set.timestamps.clone());
     put(&mut body, "max_record_bytes", set.max_record_size);
     put(&mut body, "durable", set.durable);
+    let covers = set.retention_covers_commits.then_some(true);
+    put(&mut body, "retention_covers_commits", covers);
     if body.is_empty() {
         return Err(Failure::usage("there is nothing to change")
             .with_hint("`felixctl stream set --help` lists the settings"));
@@ -302,7 +304,7 @@ fn acknowledged_means(stream: &Map<String, Value>) -> String {
 
 fn show_exempt(value: &Value) -> String {
     match value.as_bool() {
-        Some(true) => "yes: retention does not apply to shards that hold commits",
+        Some(true) => "yes: it has commits from an older release; see `felixctl doctor`",
         Some(false) => "no",
         None => "-",
     }
@@ -382,6 +384,7 @@ mod tests {
             stream: "orders".into(),
             retention_age: Some("1h".into()),
             retention_size: None,
+            retention_covers_commits: false,
             replication_factor: None,
             consistency: None,
             delivery: None,

@@ -71,7 +71,8 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         .describe(describe(namespace, &name)?)
         .await
         .ok()?;
-    let mut described = described.streams.iter().find(|it| it.error == 0)?;
+    let described = described.streams.iter().find(|it| it.error == 0)?;
+    let mut exempt = is_exempt(&described);
     let mut shards: Vec<_> = described.shards.iter().collect();
     if shards.iter().any(|it| it.error != 0) {
         // In a cluster, each broker describes only the shards that it leads.
@@ -89,7 +90,7 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
                 .streams
                 .iter()
                 .next()?;
-            described.flags |= theirs.flags;
+            exempt |= is_exempt(&theirs);
             for (shard, led) in shards.iter_mut().zip(theirs.shards.iter()) {
                 if led.error == 0 {
                     *shard = led;
@@ -105,10 +106,7 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         .map(|it| it.high_watermark.saturating_sub(it.start))
         .sum();
     stream.insert("records".into(), records.into());
-    stream.insert(
-        "retention_exempt".into(),
-        described.is(DescribedStream::HAS_COMMITS).into(),
-    );
+    stream.insert("retention_exempt".into(), exempt.into());
     if !described.is(DescribedStream::DURABLE) {
         return None;
     }
@@ -143,6 +141,10 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
     stream.insert("records".into(), Value::from(records));
     stream.insert("newest".into(), newest.map(show_time).into());
     Some(())
+}
+
+fn is_exempt(stream: &DescribedStream) -> bool {
+    stream.is(DescribedStream::HAS_COMMITS) && !stream.is(DescribedStream::RETENTION_COVERS_COMMITS)
 }
 
 fn describe(namespace: &str, stream: &str) -> Option<RawDescribe> {

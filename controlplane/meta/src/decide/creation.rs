@@ -75,6 +75,7 @@ impl Creation<'_> {
             cleanup: spec.cleanup.unwrap_or_default(),
             timestamps: spec.timestamps.unwrap_or_default(),
             kafka_configs: spec.kafka_configs.clone(),
+            retention_covers_commits: false,
             max_record_bytes: spec.max_record_bytes.unwrap_or(RECORD_BYTES_DEFAULT as u32),
             incarnation: self.incarnation,
         }
@@ -145,5 +146,6 @@ fn is_as_asked(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) ->
     if spec.kafka_configs.is_empty() {
         wanted.kafka_configs.clone_from(&held.kafka_configs);
     }
+    wanted.retention_covers_commits = held.retention_covers_commits;
     wanted == *held
 }

@@ -56,6 +56,7 @@ pub(crate) fn spec() -> StreamSpec {
         routing: Routing::Modulo,
         max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
         timestamps: felix_meta::Timestamps::default(),
+        retention_covers_commits: false,
         kind: Kind::Durable {
             sync: SyncMode::OnCommit,
             retention: RetentionPolicy::default(),

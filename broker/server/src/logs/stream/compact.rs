@@ -12,6 +12,7 @@ use felix_model::forms::Commit;
 use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 
 use super::shard::StreamActor;
+use super::sift::NeededByState;
 use super::{Kind, Streams};
 use crate::clock::now;
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
@@ -76,7 +77,11 @@ impl Streams {
         failed.contains_key(name)
     }
 
-    fn compact_stream(&self, actor: &StreamActor, log: &Log) -> Result<Compacted, NotCompacted> {
+    pub(super) fn compact_stream(
+        &self,
+        actor: &StreamActor,
+        log: &Log,
+    ) -> Result<Compacted, NotCompacted> {
         log.roll()?;
         let reader = log.reader();
         let options = CompactOptions {
@@ -94,6 +99,7 @@ impl Streams {
         if actor.has_commits() {
             let mut keep = CommitsToo {
                 newest: keep,
+                removed: NeededByState::of(actor),
                 actor,
             };
             return Ok(self.compact_log(log, options, &mut keep)?);
@@ -130,11 +136,15 @@ impl Streams {
 /// Lets commits go whose changes and idempotency keys are of no use any more, as records of their keys go.
 struct CommitsToo<'a> {
     newest: NewestByKey,
+    removed: NeededByState<'a>,
     actor: &'a StreamActor,
 }
 
 impl Keep for CommitsToo<'_> {
     fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
+        if batch.next_offset() <= self.removed.start {
+            return self.removed.keep(batch, records, stay);
+        }
         self.newest.keep(batch, records, stay);
         if !batch.is_internal() {
             return;
@@ -150,7 +160,8 @@ impl Keep for CommitsToo<'_> {
     }
 
     fn deletions_below(&self) -> Offset {
-        self.newest.deletions_below()
+        let removed = self.removed.deletions_below();
+        self.newest.deletions_below().max(removed)
     }
 }
 

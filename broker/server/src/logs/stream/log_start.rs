@@ -1,23 +1,21 @@
-//! Deletes records below an offset.
+//! Stores the offset below which a shard's records are deleted.
 //!
-//! The journal removes only whole segments, so the exact start offset is stored in a small file beside the log. A second
-//! file holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian. Replicas learn of
-//! a deletion from a control record, whose value is `version u16 (0) | offset u64 | headers`.
+//! Some deleted records stay in the log, so the exact start offset is stored in a small file beside it. A second file
+//! holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian. A trim's control record
+//! has the value `version u16 (0) | offset u64 | headers`.
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use bytes::{Buf, Bytes};
 use felix_engine::Draft;
-use felix_journal::{Disk, DiskError, LogReader, RetentionPolicy, durable};
+use felix_journal::{Disk, DiskError, LogReader, durable};
 use felix_model::batch::{checksum, control_batch};
 use felix_model::{BatchHeader, Offset, Records};
 
-use super::shard::StreamActor;
 use crate::clock::now;
 use crate::logs::log::{RecoveryError, replay_all};
-use crate::logs::spec::OpenShard;
 
 const START: &str = "start";
 const HEADERS: &str = "trim-headers";
@@ -89,35 +87,8 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Durably raises the start of a shard to `before`, and returns its start. Blocking.
-pub(crate) fn raise_start(
-    disk: &dyn Disk,
-    log_directory: &Path,
-    actor: &Arc<StreamActor>,
-    before: Offset,
-    headers: Option<&[u8]>,
-) -> Result<Offset, RecoveryError> {
-    let log = actor.log().ok_or("the shard has no log")?;
-    let start = actor.marks().start;
-    if before <= start {
-        return Ok(start);
-    }
-    // A caller may delete because a later record replaces these. A power cut must not keep the deletion and lose that.
-    log.flush()?;
-    store(disk, log_directory, before, headers.unwrap_or_default())?;
-    actor.trimmed(before);
-    let everything = RetentionPolicy {
-        max_bytes: Some(0),
-        max_age_ms: None,
-    };
-    if let Err(error) = log.retain(everything, now(), before) {
-        tracing::warn!(%error, "segments of deleted records stay until the next sweep");
-    }
-    Ok(actor.marks().start)
-}
-
-/// Raises the stored start, and never lowers it.
-fn store(
+/// Raises the stored start, and never lowers it. Blocking.
+pub(super) fn store(
     disk: &dyn Disk,
     log_directory: &Path,
     start: Offset,

@@ -7,8 +7,10 @@ pub(crate) mod marker;
 mod open;
 mod producer_snapshot;
 pub(crate) mod producers;
+mod retained;
 mod retention;
 pub(crate) mod shard;
+mod sift;
 pub(crate) mod state_snapshot;
 
 use std::collections::HashMap;
@@ -25,7 +27,7 @@ use felix_model::{Incarnation, Offset, Routing, ShardIndex, StreamId};
 use metrics::Gauge;
 
 use self::marker::{Marked, Marker};
-use self::retention::{RETENTION_SUSPENDED, has_bounds};
+use self::retention::{RETENTION_SUSPENDED, has_uncovered_commits};
 use self::shard::StreamActor;
 use super::handle::Handle;
 use super::log::{LogSpec, RecoveryError, Store};
@@ -47,6 +49,8 @@ pub(crate) struct StreamSpec {
     pub(crate) max_record_bytes: u32,
     /// Whose time records of the Kafka protocol have.
     pub(crate) timestamps: felix_meta::Timestamps,
+    /// An operator has confirmed that retention may remove commits from an older release.
+    pub(crate) retention_covers_commits: bool,
     pub(crate) kind: Kind,
 }
 
@@ -174,7 +178,8 @@ impl Spec for StreamSpec {
     }
 
     fn remark(&self, actor: &StreamActor) -> Option<String> {
-        (has_bounds(self) && actor.has_commits()).then(|| RETENTION_SUSPENDED.to_owned())
+        (self.has_bounds() && has_uncovered_commits(self, actor))
+            .then(|| RETENTION_SUSPENDED.to_owned())
     }
 }
 
@@ -185,6 +190,8 @@ pub(crate) struct SideFiles {
     saving: Mutex<()>,
     /// How far the producer snapshot reaches. Held while that is read or written.
     producers_saved: Mutex<Offset>,
+    /// How far a log that is compacted by key was sifted.
+    sifted_to: Mutex<Offset>,
     marked: Marked,
     standby: Standby<StateFold>,
 }

@@ -64,6 +64,9 @@ impl Streams {
         );
         log.report_to(&actor);
         self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
+        if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {
+            tracing::warn!(stream = %spec.id, shard = shard.0, %error, "append times are not recorded; the next sweep tries again");
+        }
         Ok(actor)
     }
 

@@ -1,49 +1,139 @@
-//! Applies a stream's retention limits.
+//! Removes a shard's oldest records, by its retention limits or on request.
+//!
+//! The new start is first committed, then shown to readers, and only then is the disk freed. Followers free theirs
+//! when they see the leader's log shrink.
+
+use std::sync::Arc;
 
 use felix_journal::RetentionPolicy;
 use felix_meta::Cleanup;
+use felix_model::{Offset, TimeMs};
 
-use super::{Kind, StreamHandle, StreamSpec, Streams};
+use super::retained::Recording;
+use super::shard::StreamActor;
+use super::{Kind, StreamHandle, StreamSpec, Streams, log_start};
 use crate::clock::now;
-use crate::logs::spec::OpenShard;
+use crate::logs::cluster::Role;
+use crate::logs::log::{Log, RecoveryError};
+use crate::logs::registry::Served;
+use crate::logs::spec::{OpenShard, Spec};
+
+/// Said of a shard whose limits are not applied.
+pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because the shard has commits \
+    from an older release; after `felixctl cluster finalize`, confirm with `felixctl stream set \
+    STREAM --retention-covers-commits`";
+
+/// The record of a new start, if one is needed.
+type Begun = Result<Option<Recording>, RecoveryError>;
 
 impl Streams {
     /// Applies retention to every open durable shard that is not compacted instead. A log without bounds only notes
     /// when its records were appended, in case it gets some. Blocking.
-    pub(crate) fn retain(&self) {
-        for (handle, shard, actor) in self.open_shards() {
-            let (spec, shard) = (handle.spec(), shard.0);
-            let Kind::Durable {
-                retention,
-                cleanup: Cleanup::Delete | Cleanup::CompactDelete,
-                ..
-            } = spec.kind
-            else {
-                continue;
-            };
-            let Some(log) = actor.log() else { continue };
-            // Taken first, so that a commit that arrives meanwhile lies above it.
-            let marks = actor.marks();
-            // The state of entities is what their commits left: forgetting the oldest would change it.
-            if actor.has_commits() {
-                if has_bounds(&spec) && actor.tells_of_commits() {
-                    tracing::warn!(stream = %spec.id, shard, "{}", RETENTION_SUSPENDED);
-                }
-                continue;
-            }
-            match log.retain(retention, now(), marks.committed) {
-                Ok(start) if start > marks.start => actor.trimmed(start),
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::warn!(stream = %spec.id, shard, %error, "retention could not be applied");
-                }
+    pub(crate) fn retain(self: &Arc<Self>) {
+        let warn = |(handle, shard, _): &Served<StreamSpec>, error: RecoveryError| {
+            tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
+        };
+        // Every record is begun before any is awaited, so a shard without a majority does not delay the others.
+        let mut begun = Vec::new();
+        for served in self.open_shards_of(|spec| spec.retention().is_some()) {
+            match self.first_retained(&served) {
+                Ok(start) => begun.push((self.record_start(&served, start), start, served)),
+                Err(error) => warn(&served, error),
             }
         }
+        for (recording, start, served) in begun {
+            let (_, _, actor) = &served;
+            // A full disk may be why the record failed, and only removing records mends that.
+            let is_full = self.store.as_ref().is_some_and(|it| it.journal.is_full());
+            let applied = await_record(actor, recording)
+                .or_else(|error| if is_full { Ok(()) } else { Err(error) })
+                .and_then(|()| match start > actor.marks().start {
+                    true => self.raise_start(&served, start, &[]),
+                    false => free(actor),
+                });
+            if let Err(error) = applied {
+                warn(&served, error);
+            }
+        }
+    }
+
+    /// Removes the records below `before` for good, and returns the shard's start. Blocking.
+    pub(crate) fn remove_before(
+        self: &Arc<Self>,
+        served: &Served<StreamSpec>,
+        before: Offset,
+        headers: &[u8],
+    ) -> Result<Offset, RecoveryError> {
+        let (_, _, actor) = served;
+        // A caller may delete because a later record replaces these. A power cut must not keep the deletion and lose that.
+        log_of(actor)?.flush()?;
+        await_record(actor, self.record_start(served, before))?;
+        // Another request may have begun the same record.
+        if let Some(log) = actor.group_log().filter(|log| log.role() != Role::Alone) {
+            log.flush()?;
+        }
+        self.raise_start(served, before, headers)?;
+        Ok(actor.marks().start)
+    }
+
+    /// Whether commits from an older release keep retention from a shard.
+    pub(crate) fn is_exempt(&self, spec: &StreamSpec, actor: &StreamActor) -> bool {
+        actor.has_commits() && (!self.records_retention() || has_uncovered_commits(spec, actor))
+    }
+
+    /// Whether that holds for an open shard of a stream.
+    pub(crate) fn has_exempt_shard(&self, handle: &StreamHandle) -> bool {
+        let (spec, open) = (handle.spec(), handle.open_actors());
+        open.iter().any(|(_, actor)| self.is_exempt(&spec, actor))
+    }
+
+    /// Where a shard should start by its limits. Blocking.
+    fn first_retained(
+        &self,
+        (handle, shard, actor): &Served<StreamSpec>,
+    ) -> Result<Offset, RecoveryError> {
+        // Taken first, so that a commit that arrives meanwhile lies above it.
+        let (marks, spec, now) = (actor.marks(), handle.spec(), now());
+        let mut policy = spec.retention().unwrap_or_default();
+        if spec.has_bounds() && self.is_exempt(&spec, actor) {
+            if actor.tells_of_commits() {
+                tracing::warn!(stream = %spec.id, shard = shard.0, "{}", RETENTION_SUSPENDED);
+            }
+            policy = RetentionPolicy::default();
+        }
+        let by_log = log_of(actor)?.first_retained(policy, now, marks.committed)?;
+        // An earlier leader may have dated records that this broker copied much later.
+        let by_record = policy.max_age_ms.map_or(Offset::ZERO, |age| {
+            let oldest = TimeMs(now.0.saturating_sub(age));
+            actor.retained(|retained| retained.appended_before(oldest))
+        });
+        Ok(by_log.max(by_record.min(marks.committed)).max(marks.start))
+    }
+
+    fn raise_start(
+        &self,
+        (handle, shard, actor): &Served<StreamSpec>,
+        start: Offset,
+        headers: &[u8],
+    ) -> Result<(), RecoveryError> {
+        let store = self.store()?;
+        let directory = handle.spec().directory(&store.root, *shard);
+        let save = || log_start::store(store.disk.as_ref(), &directory, start, headers);
+        let saved = match save() {
+            Err(error) if !error.is_full() => return Err(error.into()),
+            saved => saved,
+        };
+        actor.trimmed(start);
+        if let Err(error) = free(actor) {
+            tracing::warn!(%error, "removed records stay on disk until the next sweep");
+        }
+        // A full disk may have room now.
+        Ok(saved.or_else(|_| save())?)
     }
 }
 
 impl StreamHandle {
-    /// Whether commits exempt one of its open shards from retention.
+    /// Whether one of its open shards has commits.
     pub(crate) fn has_commits(&self) -> bool {
         self.open_actors()
             .iter()
@@ -51,18 +141,56 @@ impl StreamHandle {
     }
 }
 
-/// Said of a shard whose log grows beyond what its stream should keep.
-pub(crate) const RETENTION_SUSPENDED: &str =
-    "retention is suspended: the log has commits, and the state of their entities needs them all";
-
-/// Whether retention would forget records of a stream.
-pub(crate) fn has_bounds(spec: &StreamSpec) -> bool {
-    match spec.kind {
-        Kind::Durable {
-            retention,
-            cleanup: Cleanup::Delete | Cleanup::CompactDelete,
-            ..
-        } => retention != RetentionPolicy::default(),
-        Kind::Durable { .. } | Kind::Memory { .. } => false,
+impl StreamSpec {
+    /// Its limits, unless it is in memory or only compacted.
+    pub(super) fn retention(&self) -> Option<RetentionPolicy> {
+        match self.kind {
+            Kind::Durable {
+                retention,
+                cleanup: Cleanup::Delete | Cleanup::CompactDelete,
+                ..
+            } => Some(retention),
+            Kind::Durable { .. } | Kind::Memory { .. } => None,
+        }
     }
+
+    /// Whether retention would remove records.
+    pub(crate) fn has_bounds(&self) -> bool {
+        self.retention().unwrap_or_default() != RetentionPolicy::default()
+    }
+}
+
+/// Whether a shard has commits from an older release, and nobody has confirmed that retention may remove them.
+pub(super) fn has_uncovered_commits(spec: &StreamSpec, actor: &StreamActor) -> bool {
+    actor.has_commits()
+        && !spec.retention_covers_commits
+        && !actor.retained(|retained| retained.covers_commits)
+}
+
+/// Waits for the record of a new start. A single copy can do without it, because its own file has the start too.
+fn await_record(actor: &StreamActor, begun: Begun) -> Result<(), RecoveryError> {
+    match begun.and_then(|recording| recording.map_or(Ok(()), Recording::wait)) {
+        Err(error) if log_of(actor)?.role() == Role::Alone => {
+            tracing::warn!(%error, "a shard's start is not in its group log; the next sweep tries again");
+            Ok(())
+        }
+        recorded => recorded,
+    }
+}
+
+/// Frees the disk below a shard's start. If state may need commits there, `sift` does it instead.
+fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
+    let (start, log) = (actor.marks().start, log_of(actor)?);
+    if log.reader().start() >= start || actor.has_state() {
+        return Ok(());
+    }
+    if actor.has_commits() {
+        // The commit that deleted the last value must not be lost after that value is.
+        log.flush()?;
+    }
+    Ok(log.forget_before(start)?)
+}
+
+fn log_of(actor: &StreamActor) -> Result<Log, RecoveryError> {
+    Ok(actor.log().ok_or("the shard has no log")?)
 }

@@ -48,7 +48,11 @@ pub(super) fn load(
         saved.bytes_since = reader.bytes();
         ready
     } else {
-        let fold = from_snapshot(store.disk.as_ref(), &path(directory), opened.end);
+        let mut fold = from_snapshot(store.disk.as_ref(), &path(directory), opened.end);
+        // Retention may have removed deletions that the snapshot does not know.
+        if fold.covered() < reader.start().max(reader.tombstone_floor()) {
+            fold = StateFold::new(options.once);
+        }
         saved.covered = fold.covered();
         (fold, saved.covered)
     };

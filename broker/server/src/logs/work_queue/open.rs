@@ -20,7 +20,7 @@ use crate::logs::open_failed::OpenFailed;
 use crate::logs::position::kept_by_takeover;
 use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
+use crate::logs::stream::{StreamHandle, StreamSpec, Streams, state_snapshot};
 
 /// A segment of a group log. Small, so that what compaction may touch is never far behind.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
@@ -177,6 +177,7 @@ impl Streams {
         actor: &Arc<StreamActor>,
     ) -> Result<Arc<QueueActor>, RecoveryError> {
         let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
+        let state_options = state_snapshot::options(&handle.spec());
         let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
@@ -214,6 +215,7 @@ impl Streams {
             replay.cut(end);
         }
         let core = replay.finish(moment, opened.end, &appended);
+        actor.adopt(core.retained(), state_options);
         // A second power cut must not keep the records that follow a cut and lose the cut itself.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);

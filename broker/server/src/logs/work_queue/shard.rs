@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 
 use felix_engine::groups::{
     Answer, Description, Effect, FeedEnd, FeedId, Found, GroupRequest, Groups, Input, Keeping,
-    LogKind, Moment, ReadId, ScheduleId, Ticket, Totals, Want, carried_bytes,
+    LogKind, Moment, ReadId, Retained, ScheduleId, Ticket, Totals, Want, carried_bytes,
 };
 use felix_engine::{AppendRefused, Appended, Draft, ReaderEnd, ReaderId, Start, SubscribeRefused};
 use felix_journal::{LogReader, ReadRefused};
@@ -128,6 +128,11 @@ impl QueueActor {
     /// Sums for metrics.
     pub(crate) fn totals(self: &Arc<Self>) -> Totals {
         self.look(|inner| inner.core.totals())
+    }
+
+    /// Looks at what the group log says about the shard's retention.
+    pub(crate) fn retained<T>(self: &Arc<Self>, look: impl FnOnce(&Retained) -> T) -> T {
+        self.look(|inner| look(inner.core.retained()))
     }
 
     /// Every group.

@@ -29,11 +29,15 @@ pub(crate) async fn offset_for_time(
 ) -> Result<Message, Failure> {
     let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let (actor, log) = durable_shard(state, &id, ask.shard).await?;
-    let committed = actor.marks().committed;
+    let marks = actor.marks();
     // A record counts from the millisecond it was appended in.
     let time_ms = i64::try_from(ask.at_micros.div_ceil(1000)).unwrap_or(i64::MAX);
-    let found = blocking(move || log.reader().offset_for_time(time_ms, committed)).await?;
-    let offset = found.map_err(unreadable)?.map(|point| point.offset.0);
+    let found = blocking(move || log.reader().offset_for_time(time_ms, marks.committed)).await?;
+    // The log may still hold records below the start.
+    let offset = found.map_err(unreadable)?.and_then(|point| {
+        let offset = point.offset.max(marks.start);
+        (offset < actor.visible_end()).then_some(offset.0)
+    });
     Ok(OffsetValue {
         offset,
         request_id: ask.request_id,

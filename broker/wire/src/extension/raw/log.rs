@@ -204,7 +204,7 @@ impl DescribedStream {
     pub const COMPACTED: u32 = 0x0002;
     /// Records get the broker's time.
     pub const APPEND_TIME: u32 = 0x0004;
-    /// A shard holds commits, which exempt it from retention. Set only when the shards were asked for.
+    /// A shard holds commits. Set only when the shards were asked for.
     pub const HAS_COMMITS: u32 = 0x0008;
     /// The caller may publish.
     pub const MAY_PUBLISH: u32 = 0x0010;
@@ -214,6 +214,10 @@ impl DescribedStream {
     pub const MAY_MANAGE: u32 = 0x0040;
     /// This broker can add shards to the stream, and leads none with commits. Set only when the shards were asked for.
     pub const CAN_GROW: u32 = 0x0080;
+    /// Set with [`Self::HAS_COMMITS`] unless those commits exempt a shard from retention.
+    pub const RETENTION_COVERS_COMMITS: u32 = 0x0100;
+    /// The stream has retention limits, and commits from an older release exempt a shard that this broker leads.
+    pub const RETENTION_SUSPENDED: u32 = 0x0200;
 
     /// Whether every bit is set.
     pub const fn is(&self, bits: u32) -> bool {

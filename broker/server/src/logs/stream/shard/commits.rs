@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use felix_engine::groups::Retained;
 use felix_engine::state::{
-    CommitOp, CommitRefused, Committed, StateFold, StateFound, StateOptions, StateSnapshot,
+    CommitOp, CommitRefused, Committed, Sieve, StateFold, StateFound, StateOptions, StateSnapshot,
     StateView,
 };
 use felix_engine::{AppendRefused, Appended, Ticket};
@@ -111,6 +112,36 @@ impl StreamActor {
     pub(crate) fn has_commits(&self) -> bool {
         let inner = self.lock();
         inner.view.as_ref().is_some_and(|view| view.has_commits())
+    }
+
+    /// Whether any entity holds a value.
+    pub(crate) fn has_state(&self) -> bool {
+        let inner = self.lock();
+        inner.view.as_ref().is_some_and(|view| !view.is_empty())
+    }
+
+    /// Whether the state needs a commit below the start; see [`Sieve::keeps`].
+    pub(crate) fn sift(&self, sieve: &mut Sieve, offset: Offset, commit: &Commit) -> bool {
+        let inner = self.lock();
+        let view = inner.view.as_ref();
+        view.is_none_or(|view| sieve.keeps(view, offset, commit))
+    }
+
+    /// See [`StateView::carry_keys`].
+    pub(crate) fn carry_keys(&self, from: Offset, change: &mut Retained) {
+        if let Some(view) = &self.lock().view {
+            view.carry_keys(from, change);
+        }
+    }
+
+    /// Takes over the start and the idempotency keys that the group log has.
+    pub(crate) fn adopt(self: &Arc<Self>, retained: &Retained, options: StateOptions) {
+        self.trimmed(retained.start);
+        if !retained.keys.is_empty() {
+            let empty = || Box::new(StateView::new(options, StateFold::new(options.once)));
+            let mut inner = self.lock();
+            inner.view.get_or_insert_with(empty).recall_keys(retained);
+        }
     }
 
     /// Whether the record of a commit is still needed for the state; see [`StateView::keeps`].

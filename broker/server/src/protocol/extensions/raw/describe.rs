@@ -53,6 +53,7 @@ pub(super) async fn describe(
                 Ok(spec) => of_spec(&principal, spec),
                 Err(error) => nothing(*error),
             };
+            let id = spec.as_ref().ok().map(|spec| spec.id.clone());
             if let Ok(spec) = spec
                 && want_shards
             {
@@ -63,6 +64,17 @@ pub(super) async fn describe(
                 } else {
                     described.flags |= DescribedStream::CAN_GROW;
                 }
+            }
+            match id.and_then(|id| shared.shards.get(&id)) {
+                Some(handle) if shared.shards.has_exempt_shard(&handle) => {
+                    if handle.spec().has_bounds() {
+                        described.flags |= DescribedStream::RETENTION_SUSPENDED;
+                    }
+                }
+                Some(_) if described.is(DescribedStream::HAS_COMMITS) => {
+                    described.flags |= DescribedStream::RETENTION_COVERS_COMMITS;
+                }
+                Some(_) | None => {}
             }
             streams.push(DescribedStream {
                 namespace,

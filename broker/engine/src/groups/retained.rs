@@ -1,0 +1,138 @@
+//! What a shard's next leader must know about retention.
+//!
+//! The group log carries it, because that log is replicated like the stream's, and its records use up none of the
+//! stream's offsets.
+
+use felix_model::{Offset, TimeMs};
+
+use super::log::{Fields, Writer};
+use crate::keyed::{Key, Remembered};
+
+/// Idempotency keys of removed commits that are kept. So many of the longest fit a checkpoint four times.
+pub const RETAINED_KEYS_MAX: usize = 50_000;
+
+/// An append time may be late by this fraction of its age.
+const TIME_PRECISION: u64 = 8;
+
+/// The retention of one shard, or a change to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retained {
+    /// The records below it are removed for good.
+    pub start: Offset,
+    /// Retention applies although the shard has commits. Older releases exempted such shards.
+    pub covers_commits: bool,
+    /// Every record below an offset was appended at or before its time. The offsets rise.
+    pub times: Vec<(Offset, TimeMs)>,
+    /// The shard has forgotten the idempotency keys below this offset.
+    pub keys_from: Offset,
+    /// The idempotency keys of commits below `start`. The offsets rise.
+    pub keys: Vec<(Key, Remembered<i64>)>,
+}
+
+impl Retained {
+    /// The offset below which every record is known to have been appended before `time`.
+    #[must_use]
+    pub fn appended_before(&self, time: TimeMs) -> Offset {
+        let older = self.times.iter().rfind(|(_, at)| *at < time);
+        older.map_or(Offset::ZERO, |(next, _)| *next)
+    }
+
+    /// The offset below which every record has an append time or is removed.
+    #[must_use]
+    pub fn dated_to(&self) -> Offset {
+        let dated = self.times.last().map(|(next, _)| *next);
+        dated.unwrap_or_default().max(self.start)
+    }
+
+    /// Adds a change. Nothing moves back, so concurrent changes may come in any order.
+    pub(super) fn merge(&mut self, change: Self) {
+        self.start = self.start.max(change.start);
+        self.covers_commits |= change.covers_commits;
+        self.keys_from = self.keys_from.max(change.keys_from);
+
+        let dated_to = self.dated_to();
+        let newer = change.times.into_iter();
+        self.times
+            .extend(newer.filter(|(next, _)| *next > dated_to));
+        self.thin_times();
+
+        let last = self.keys.last().map(|(_, known)| known.offset);
+        let newer = change.keys.into_iter();
+        self.keys
+            .extend(newer.filter(|(_, known)| Some(known.offset) > last));
+        let forgotten = self
+            .keys
+            .partition_point(|(_, known)| known.offset < self.keys_from);
+        let excess = self.keys.len().saturating_sub(RETAINED_KEYS_MAX);
+        self.keys.drain(..forgotten.max(excess));
+    }
+
+    /// Drops the times of removed records, and those whose neighbours are close for their age.
+    fn thin_times(&mut self) {
+        let now = self.times.last().map_or(TimeMs::ZERO, |(_, at)| *at);
+        let mut kept: Vec<(Offset, TimeMs)> = Vec::new();
+        for &(next, at) in self.times.iter().filter(|(next, _)| *next > self.start) {
+            if let [.., (_, before), _] = kept.as_slice()
+                && at.since(*before) <= now.since(at) / TIME_PRECISION
+            {
+                kept.pop();
+            }
+            kept.push((next, at));
+        }
+        self.times = kept;
+    }
+
+    /// Forgets what lies beyond the end of the stream's log, because new records take those offsets. Returns whether
+    /// there was anything.
+    pub(super) fn cut(&mut self, end: Offset) -> bool {
+        let is_beyond = self.dated_to() > end;
+        self.start = self.start.min(end);
+        self.keys_from = self.keys_from.min(end);
+        self.times.retain(|(next, _)| *next <= end);
+        self.keys.retain(|(_, known)| known.offset < end);
+        is_beyond
+    }
+
+    /// About how many bytes it takes in a checkpoint.
+    pub(super) fn bytes(&self) -> u64 {
+        let keys: usize = self.keys.iter().map(|(key, _)| key.len() + 24).sum();
+        (keys + self.times.len() * 12) as u64
+    }
+
+    pub(super) fn encode(&self, kind: u8) -> Writer {
+        let mut out = Writer::of(kind);
+        out.number(self.start.0);
+        out.number(self.covers_commits.into());
+        out.number_pairs(self.times.iter().map(|(next, at)| (next.0, at.0)));
+        out.number(self.keys_from.0);
+        out.number(self.keys.len() as u64);
+        for (key, known) in &self.keys {
+            out.bytes(key);
+            out.number(known.digest);
+            out.number(known.offset.0);
+            out.number(known.at.0);
+        }
+        out
+    }
+
+    /// `None` when it is malformed.
+    pub(super) fn decode(mut fields: Fields) -> Option<Self> {
+        Some(Self {
+            start: Offset(fields.number()?),
+            covers_commits: fields.number()? != 0,
+            times: fields
+                .pairs(|fields| Some((Offset(fields.number()?), TimeMs(fields.number()?))))?,
+            keys_from: Offset(fields.number()?),
+            keys: fields.pairs(|fields| {
+                let key = Key::from(fields.bytes()?.as_ref());
+                let known = Remembered {
+                    digest: fields.number()?,
+                    offset: Offset(fields.number()?),
+                    at: TimeMs(fields.number()?),
+                    result: 0,
+                };
+                Some((key, known))
+            })?,
+        })
+    }
+}

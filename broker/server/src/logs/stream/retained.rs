@@ -1,0 +1,177 @@
+//! Records a shard's retention in its group log, so that it holds on whichever broker opens the shard next.
+
+use std::sync::Arc;
+
+use felix_engine::groups::{Answer, GroupRequest, Retained};
+use felix_meta::DISK_RECOVERY;
+use felix_model::{Offset, ShardIndex, TimeMs};
+use tokio::sync::oneshot;
+
+use super::shard::StreamActor;
+use super::{StreamHandle, StreamSpec, Streams};
+use crate::clock::now;
+use crate::logs::cluster::Role;
+use crate::logs::log::{Log, RecoveryError};
+use crate::logs::registry::Served;
+use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::work_queue::shard::QueueActor;
+
+/// Append times are recorded this often at least. A copy that was catching up may date records late by as much.
+const DATING_MS_MAX: u64 = 10 * 60 * 1000;
+
+/// With an age limit, they are recorded so many times within it.
+const DATINGS_PER_AGE: u64 = 8;
+
+/// A change on its way to the group log.
+pub(super) struct Recording(Log, oneshot::Receiver<Answer>);
+
+impl Recording {
+    fn begin(groups: &Arc<QueueActor>, change: Retained) -> Self {
+        let (done, answer) = oneshot::channel();
+        // Nobody waits for a change that has only append times.
+        let reply = Box::new(move |answer| drop(done.send(answer)));
+        groups.ask(GroupRequest::Retain(Box::new(change)), reply);
+        Self(groups.group_log(), answer)
+    }
+
+    /// Waits until the change is committed and on this disk. Blocking.
+    pub(super) fn wait(self) -> Result<(), RecoveryError> {
+        if let Answer::Refused(refused) = self.1.blocking_recv()? {
+            return Err(refused.into());
+        }
+        self.0.flush()?;
+        Ok(())
+    }
+}
+
+impl Streams {
+    /// Whether every broker that may lead a shard can read these records.
+    pub(crate) fn records_retention(&self) -> bool {
+        self.cluster().is_none_or(|cluster| {
+            let catalogue = cluster.catalogue.current();
+            let features = catalogue.cluster().enabled_features();
+            features.contains(DISK_RECOVERY)
+        })
+    }
+
+    /// Begins to record that a shard starts at `start`, and its append times if they are due. Returns nothing if the
+    /// start needs no record. Blocking.
+    pub(super) fn record_start(
+        self: &Arc<Self>,
+        (handle, shard, actor): &Served<StreamSpec>,
+        start: Offset,
+    ) -> Result<Option<Recording>, RecoveryError> {
+        let (age, log) = (
+            handle.spec().retention().and_then(|it| it.max_age_ms),
+            actor.log(),
+        );
+        let is_replicated = log.is_some_and(|log| log.role() != Role::Alone);
+        let every = age.map_or(DATING_MS_MAX, |age| {
+            DATING_MS_MAX.min(age / DATINGS_PER_AGE)
+        });
+        let due_below = (is_replicated || age.is_some()).then(|| now().0.saturating_sub(every));
+        let Some(change) = self.change(actor, start, due_below.map(TimeMs))? else {
+            return Ok(None);
+        };
+        let moves_start = start > actor.retained(|retained| retained.start);
+        let groups = match actor.groups() {
+            Some(groups) => groups,
+            None => self.runtime.block_on(self.open_groups(handle, *shard))?,
+        };
+        let recording = Recording::begin(&groups, change);
+        Ok(moves_start.then_some(recording))
+    }
+
+    /// Records all append times of a shard that is opened while brokers join its set. Their own times for the records
+    /// are those of the copying. Blocking.
+    pub(super) fn record_for_newcomers(
+        &self,
+        spec: &StreamSpec,
+        shard: ShardIndex,
+        actor: &StreamActor,
+    ) -> Result<(), RecoveryError> {
+        let has_newcomers = self.cluster().is_some_and(|cluster| {
+            let catalogue = cluster.catalogue.current();
+            let assignment = spec.key(shard).assignment(&catalogue);
+            assignment.is_some_and(|assignment| !assignment.joining.is_empty())
+        });
+        if let (true, Some(log), Some(groups)) = (has_newcomers, actor.log(), actor.groups()) {
+            let marks = actor.marks();
+            // The call dates the newest records, and its answer is left to the next sweep.
+            log.first_retained(spec.retention().unwrap_or_default(), now(), marks.committed)?;
+            if let Some(change) = self.change(actor, marks.start, Some(now().plus(1)))? {
+                Recording::begin(&groups, change).wait()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records, before a shard's first commit, that retention applies to its commits. Without that they count as those
+    /// of an older release.
+    pub(crate) async fn cover_commits(
+        self: &Arc<Self>,
+        handle: &Arc<StreamHandle>,
+        shard: ShardIndex,
+        actor: &StreamActor,
+    ) {
+        if actor.has_commits()
+            || actor.retained(|retained| retained.covers_commits)
+            || !self.records_retention()
+        {
+            return;
+        }
+        let change = Retained {
+            covers_commits: true,
+            ..Retained::default()
+        };
+        let recorded = async {
+            let recording = Recording::begin(&self.open_groups(handle, shard).await?, change);
+            tokio::task::spawn_blocking(move || recording.wait()).await?
+        };
+        if let Err(error) = Box::pin(recorded).await {
+            tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "a shard's first commit may exempt it from retention; see `felixctl doctor`");
+        }
+    }
+
+    /// What the group log lacks, if it is worth a record: a higher start, or the time of a record that was appended
+    /// before `due_below`. Blocking.
+    fn change(
+        &self,
+        actor: &StreamActor,
+        start: Offset,
+        due_below: Option<TimeMs>,
+    ) -> Result<Option<Retained>, RecoveryError> {
+        // The only copy of a standalone broker has its own files for everything but idempotency keys.
+        let is_clustered = self.cluster().is_some();
+        let is_needed = (is_clustered || actor.has_commits()) && self.records_retention();
+        let Some(log) = actor.log().filter(|_| is_needed).map(|log| log.reader()) else {
+            return Ok(None);
+        };
+        let (recorded, dated_to) = actor.retained(|it| (it.start, it.dated_to().max(start)));
+        let has_undated = is_clustered && actor.visible_end() > dated_to;
+        let is_due = match due_below {
+            Some(time) if has_undated => log.appended_before(time)? > dated_to,
+            Some(_) | None => false,
+        };
+        if start <= recorded && !is_due {
+            return Ok(None);
+        }
+        let mut change = Retained {
+            start,
+            ..Retained::default()
+        };
+        if has_undated {
+            change.times = log.append_times(dated_to, now())?;
+        }
+        actor.carry_keys(recorded, &mut change);
+        Ok(Some(change))
+    }
+}
+
+impl StreamActor {
+    /// Looks at what the group log says about retention. A shard without open groups knows nothing.
+    pub(super) fn retained<T: Default>(&self, look: impl FnOnce(&Retained) -> T) -> T {
+        self.groups()
+            .map_or_else(T::default, |groups| groups.retained(look))
+    }
+}

@@ -1,0 +1,157 @@
+"""Retention and purges hold on every copy, wherever a shard goes, and leave the state of commits alone."""
+
+import contextlib
+import json
+import os
+import subprocess
+import time
+from pathlib import Path
+
+from brokers import until
+from test_backup import Node
+
+MIB = 1 << 20
+DAY = 24 * 3600
+RELEASED = Path(__file__).parents[1] / "compat/released/c56c73d/data.tar.gz"
+
+
+def lines(megabytes):
+    return [f"{number:06}" + "x" * 9_994 for number in range(megabytes * 100)]
+
+
+def offsets(cluster, stream):
+    return cluster.read(stream, "--format", "%o\\n")
+
+
+def larger_than(limit, cluster, *streams):
+    """The copies whose segments take more than `limit` bytes."""
+
+    def size(name, stream):
+        try:
+            return sum(segment.stat().st_size for segment in cluster.segments(name, stream))
+        except FileNotFoundError:
+            return limit + 1
+
+    return [(name, stream) for name in cluster.nodes for stream in streams if size(name, stream) > limit]
+
+
+def move(cluster, stream, to):
+    cluster.run("shard", "move", stream, "--to", to, "--wait")
+
+
+def test_removed_records_never_return_and_every_copy_frees_its_disk(cluster):
+    streams = "purged", "sized"
+    for stream in streams:
+        cluster.run("stream", "create", stream, "--replication", "3")
+        move(cluster, stream, "dev")
+        cluster.publish(stream, lines(12))
+    # The follower that misses the removal holds every record, so it may lead without copying anything.
+    until(lambda: len(larger_than(12_000_000, cluster, *streams)) < 6, "every copy to hold the records")
+    cluster.kill("dev-3")
+    cluster.run("stream", "set", "sized", "--retention-size", "2MiB")
+    until(lambda: cluster.json("stream", "info", "sized")["size_bytes"] > 4 * MIB, "the leader to apply the limit")
+    cluster.run("stream", "set", "sized", "--retention-size", "default")
+    kept = offsets(cluster, "sized")
+    cluster.run("stream", "purge", "purged", "--yes", *cluster.via("dev-2"))
+    cluster.kill("dev")
+    cluster.start("dev-3")
+
+    assert 200 <= len(kept) < 400
+    for leader in "dev-3", "dev-2":
+        for stream, expected in zip(streams, ([], kept), strict=True):
+            until(lambda stream=stream: cluster.leader(stream) == "dev", "a failover")
+            move(cluster, stream, leader)
+            assert offsets(cluster, stream) == expected
+    cluster.start("dev")
+    until(lambda: larger_than(4 * MIB, cluster, "sized") + larger_than(0.1 * MIB, cluster, "purged"), "free disks")
+
+
+def test_records_keep_their_age_on_a_broker_that_copied_them_later(cluster):
+    cluster.run("stream", "create", "aged", "--replication", "1")
+    cluster.publish("aged", ["old"])
+    first = cluster.leader("aged")
+    cluster.stop(first)
+    (segment,) = cluster.segments(first, "aged")
+    times = segment.with_name("append.times")
+    times.unlink(missing_ok=True)
+    os.utime(segment, (time.time() - DAY,) * 2)
+    cluster.start(first)
+    until(lambda: not times.exists(), "the record to be dated")
+    cluster.publish("aged", ["new"])
+
+    move(cluster, "aged", cluster.others(first)[0])
+    cluster.run("stream", "set", "aged", "--retention-age", "1h")
+    until(lambda: cluster.attempt("read", "aged").stdout != "new\n", "only the old record to expire")
+
+
+def test_state_and_idempotency_keys_outlive_the_events_on_every_broker(start):
+    cluster = start(brokers=4)
+    cluster.run("stream", "create", "ledger", "--replication", "3", "--retention-size", "1MiB")
+
+    def commit(line):
+        return cluster.json("commit", "ledger", *line.split())["offset"]
+
+    placed = "order-7 placed --put status=placed --once request-1"
+    stroke = "page stroke --once request-2"
+    first = {line: commit(line) for line in (placed, stroke)}
+    paid = commit("order-7 paid --put status=paid --put hold=yes")
+    commit("order-7 released --delete hold")
+    commit("order-8 placed --put status=placed")
+    commit("order-8 cancelled --delete status")
+    last = commit("order-9 placed --put status=placed")
+    cluster.publish("ledger", lines(12))
+    until(lambda: larger_than(3 * MIB, cluster, "ledger"), "every copy to apply the limit")
+    kept = offsets(cluster, "ledger")
+    assert int(kept[0]) > last
+
+    def check(expected):
+        assert offsets(cluster, "ledger") == expected
+        status = cluster.json("state", "get", "ledger", "order-7", "status")
+        assert (status["value"], status["version"]) == ("paid", paid)
+        for entity, key in ("order-7", "hold"), ("order-8", "status"):
+            assert "no_entry" in cluster.attempt("state", "get", "ledger", entity, key, "--json").stderr
+        assert {line: commit(line) for line in first} == first
+
+    check(kept)
+    leader = cluster.leader("ledger")
+    cluster.kill(leader)
+    until(lambda: cluster.leader("ledger") == leader, "a failover")
+    check(kept)
+    cluster.start(leader)
+
+    cluster.run("stream", "purge", "ledger", "--yes")
+    (newcomer,) = (name for name in cluster.nodes if not cluster.segments(name, "ledger"))
+    move(cluster, "ledger", newcomer)
+    check([])
+    until(lambda: larger_than(0.1 * MIB, cluster, "ledger"), "every copy to free the purged records")
+
+    cluster.stop(*cluster.nodes)
+    for name in cluster.nodes:
+        for snapshot in cluster.data(name).glob("streams/*/*/ledger@*/0/state"):
+            snapshot.unlink()
+        cluster.start(name)
+    check([])
+
+
+def test_an_upgrade_removes_nothing_until_confirmed_and_a_backup_then_has_the_state(programs, tmp_path):
+    (tmp_path / "data").mkdir()
+    subprocess.run(["tar", "-xzf", RELEASED, "-C", tmp_path / "data"], check=True)
+    with contextlib.ExitStack() as cleanup:
+        node = Node(programs, tmp_path, cleanup)
+        records, state = node.run("read slow"), node.run("state ls slow order-42 --json")
+        node.run("stream set slow --retention-age 1s")
+        # This stream gets its first commit after the upgrade, so it needs no confirmation.
+        node.run("commit events page stroke --once request-1")
+        node.run("stream set events --retention-age 1s")
+        until(lambda: node.run("read events"), "retention to pass")
+        assert node.run("read slow") == records
+        (finding,) = (row for row in json.loads(node.run("doctor --json"))["items"] if row["check"] == "retention")
+        assert "default/slow" in finding["detail"]
+
+        node.run(finding["advice"].split("`")[-2].removeprefix("felixctl"))
+        until(lambda: node.run("read slow"), "the old events to go")
+        assert "retention" not in node.run("doctor")
+        node.run(f"backup {node.backup}")
+        node.restart_from_backup()
+        assert (node.run("read slow"), node.run("state ls slow order-42 --json")) == ("", state)
+        assert json.loads(node.run("commit events page stroke --once request-1 --json"))["repeated"]
