@@ -36,7 +36,8 @@ def larger_than(limit, cluster, *streams):
 
 
 def move(cluster, stream, to):
-    cluster.run("shard", "move", stream, "--to", to, "--wait")
+    moved = cluster.attempt("shard", "move", stream, "--to", to, "--wait", timeout="60s")
+    assert moved.returncode == 0 or "already_leader" in moved.stderr, moved.stderr
 
 
 def test_removed_records_never_return_and_every_copy_frees_its_disk(cluster):
