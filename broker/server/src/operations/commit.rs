@@ -241,7 +241,7 @@ pub(crate) async fn submit(
     let grant = reserve(shared, &id.tenant, bytes).await?;
     shared.shards.mark(&handle, shard, Marker::Commits).await?;
     let actor = &admission.actor;
-    shared.shards.cover_commits(&handle, shard, actor).await;
+    shared.shards.cover_commits(&handle, shard, actor).await?;
     let metrics = Arc::clone(&shared.metrics);
     let leadership = admission.actor.leadership();
     let counted = move |outcome: Result<Committed, CommitRefused>| {

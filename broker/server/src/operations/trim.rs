@@ -87,6 +87,8 @@ impl Trim {
     }
 
     async fn raise_start(self, before: Offset, headers: Option<Bytes>) -> Result<Offset, Failure> {
+        let leadership = (self.actor.group_log())
+            .map_or_else(|| self.actor.leadership(), |log| log.leadership());
         let raising = tokio::task::spawn_blocking(move || {
             let served = (self.handle, self.shard, self.actor);
             let headers = headers.unwrap_or_default();
@@ -94,7 +96,8 @@ impl Trim {
         });
         let raised = raising.await.unwrap_or_else(|error| Err(error.into()));
         raised.map_err(|error| {
-            Failure::new(Code::Storage, error.to_string()).with_retry(Retry::OutcomeUnknown)
+            let failure = Failure::new(Code::Storage, error.to_string());
+            leadership.explain(failure.with_retry(Retry::OutcomeUnknown))
         })
     }
 

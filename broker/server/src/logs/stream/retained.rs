@@ -5,12 +5,14 @@ use std::sync::Arc;
 use felix_engine::groups::{Answer, GroupRequest, Retained};
 use felix_meta::DISK_RECOVERY;
 use felix_model::{Offset, ShardIndex, TimeMs};
+use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::oneshot;
 
 use super::shard::StreamActor;
 use super::{StreamHandle, StreamSpec, Streams};
 use crate::clock::now;
 use crate::logs::cluster::Role;
+use crate::logs::leadership::Leadership;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
 use crate::logs::spec::{OpenShard, Spec};
@@ -108,17 +110,20 @@ impl Streams {
 
     /// Records, before a shard's first commit, that retention applies to its commits. Without that they count as those
     /// of an older release.
+    ///
+    /// # Errors
+    /// When the leader lost its majority. A fault of the group log alone does not stop commits.
     pub(crate) async fn cover_commits(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
         actor: &StreamActor,
-    ) {
+    ) -> Result<(), Failure> {
         if actor.has_commits()
             || actor.retained(|retained| retained.covers_commits)
             || !self.records_retention()
         {
-            return;
+            return Ok(());
         }
         let change = Retained {
             covers_commits: true,
@@ -128,9 +133,16 @@ impl Streams {
             let recording = Recording::begin(&self.open_groups(handle, shard).await?, change);
             tokio::task::spawn_blocking(move || recording.wait()).await?
         };
-        if let Err(error) = Box::pin(recorded).await {
-            tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "a shard's first commit may exempt it from retention; see `felixctl doctor`");
+        let leadership = actor.group_log().map(|log| log.leadership());
+        let Err(error) = Box::pin(recorded).await else {
+            return Ok(());
+        };
+        if let Some(leadership) = leadership.filter(Leadership::is_replicated) {
+            let failure = Failure::new(Code::Storage, error.to_string());
+            return Err(leadership.explain(failure.with_retry(Retry::OutcomeUnknown)));
         }
+        tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "a shard's first commit may exempt it from retention; see `felixctl doctor`");
+        Ok(())
     }
 
     /// What the group log lacks, if it is worth a record: a higher start, or the time of a record that was appended
