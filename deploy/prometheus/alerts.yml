@@ -92,7 +92,26 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} shards cannot serve"
-          action: "Run `felixctl doctor` and start the brokers that it names. Use `shard promote` only if their disks are lost."
+          action: "Run `felixctl doctor`, which gives the reason and the command. Use `shard promote` only if disks are lost."
+      - alert: FelixShardsRefuseWrites
+        expr: max(felix_cluster_shards_full) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} shards refuse writes for lack of space"
+          action: "Grow the disks that `felixctl doctor` names, or run `felixctl stream set STREAM --retention-size SIZE`."
+      - alert: FelixShardsNotReported
+        expr: max(felix_cluster_shards_unknown) > 0
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "the leaders of {{ $value }} shards do not report on them"
+          action: "Run `felixctl doctor`. Finish the upgrade, or read the log of the broker that it names."
+      - alert: FelixRecordsSetAside
+        expr: max(felix_cluster_brokers_with_records_set_aside) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} brokers cut acknowledged records from a log and kept them"
+          action: "`felixctl doctor` names the directories. Publish again what you need, then delete them."
       - alert: FelixReplicasDiverged
         expr: felix_broker_logs_diverged > 0
         labels: { severity: page }
@@ -107,12 +126,12 @@ groups:
           summary: "{{ $value }} brokers are down"
           action: "Start them. If one is lost for good, run `felixctl cluster invite --replace NAME`."
       - alert: FelixShardsUnderReplicated
-        expr: felix_broker_shards_under_replicated > 0
+        expr: max(felix_cluster_shards_under_replicated) > 0 or max(felix_broker_shards_under_replicated) > 0
         for: 15m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $value }} shards led by {{ $labels.instance }} lack a copy"
-          action: "Run `felixctl shard ls`. Start the broker that is down, or wait for a new copy to catch up."
+          summary: "{{ $value }} shards lack a current copy"
+          action: "Run `felixctl doctor`, which gives the reason and the command."
       - alert: FelixReplicaLags
         expr: felix_broker_replication_lag_records > 100000
         for: 10m
@@ -127,6 +146,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach brokers that are live"
           action: "Open the peer port, TCP 5001 on a host, between all brokers."
+      - alert: FelixMovesStuck
+        expr: max(felix_cluster_moves_stuck) > 0
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} moves make no progress"
+          action: "Run `felixctl doctor` for the reason. Mend it, or run `felixctl shard cancel`."
       - alert: FelixMovesTakeLong
         expr: max(felix_cluster_moves) > 0
         for: 6h

@@ -15,6 +15,7 @@ mod anonymous;
 mod api;
 mod config;
 mod conn;
+mod lagging;
 mod limits;
 mod listener;
 mod metrics;

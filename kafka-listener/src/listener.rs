@@ -21,6 +21,7 @@ use crate::anonymous::{Anonymous, Nameless};
 use crate::api::fetch::FetchSessions;
 use crate::config::{Config, ConfigRefused};
 use crate::conn::{self, Rooms};
+use crate::lagging::Lagging;
 use crate::limits::{AUTHENTICATION_TIMEOUT, CONNECTIONS_MAX, DRAIN_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::names::Names;
@@ -46,6 +47,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) names: Names,
+    pub(crate) lagging: Lagging,
     pub(crate) upstream: Upstream,
     pub(crate) logins: Logins,
     pub(crate) fetch_sessions: FetchSessions,
@@ -146,7 +148,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     };
     let upstream = Upstream::read(&config, embedding.near)?;
     let metrics = Metrics::new();
-    let (follower, credential) = follow(&config, &upstream, embedding.token, &metrics).await?;
+    let (follower, lagging, credential) =
+        follow(&config, &upstream, embedding.token, &metrics).await?;
     let names = Names::new(follower);
     let (clients, address) = bind(config.listen).await?;
     let (operators, metrics_address) = bind(config.metrics_listen).await?;
@@ -168,6 +171,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         secure: tls.is_some(),
         serving: AtomicBool::new(true),
         names,
+        lagging,
         upstream,
         logins,
         anonymous,
@@ -289,7 +293,7 @@ async fn follow(
     upstream: &Upstream,
     token: Option<Held>,
     metrics: &Metrics,
-) -> Result<(Follower, Option<Credential>), StartRefused> {
+) -> Result<(Follower, Lagging, Option<Credential>), StartRefused> {
     let given = Given {
         token,
         token_file: config.node_token_file.clone(),
@@ -300,8 +304,9 @@ async fn follow(
         .try_control(source)
         .map_err(|error| StartRefused::Endpoint(error.to_string()))?;
     let tell = |event| metrics.credential(event);
+    let lagging = Lagging::new(api.clone());
     let follower = Follower::start_with(api, credential.as_ref(), tell).await?;
-    Ok((follower, credential))
+    Ok((follower, lagging, credential))
 }
 
 async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartRefused> {

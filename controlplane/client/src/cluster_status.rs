@@ -1,5 +1,6 @@
-//! Reads the state of the cluster as JSON, for programs that only show it.
+//! Reads the state of the cluster, for programs that only show it.
 
+use felix_meta::health::LaggingCopies;
 use serde_json::Value;
 
 use crate::api::Api;
@@ -20,6 +21,11 @@ impl Api {
     /// The answer of `/v1/shard-moves`. Needs `node.view` over the cluster.
     pub async fn list_moves(&self) -> Result<Value, CallFailed> {
         self.caller.read(routes::moves()).await
+    }
+
+    /// The copies on live brokers that are not current. Needs `node.view` over the cluster.
+    pub async fn lagging_copies(&self) -> Result<LaggingCopies, CallFailed> {
+        self.caller.read(routes::lagging_copies()).await
     }
 
     /// The answer of `/v1/system/info`.

@@ -35,7 +35,7 @@ pub use credential::{Credential, CredentialEvent, CredentialFiles, Given, NoCred
 pub use exchange::Exchanger;
 pub use follower::{Follower, FollowerState};
 pub use held::Held;
-pub use membership::Membership;
+pub use membership::{DiskState, Membership};
 pub use renew::{Renewal, Renewed};
 pub use token::TokenSource;
 pub use trust::Trust;

@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
+use felix_meta::health::BrokerReport;
 use felix_meta::http::{DiskSpace, Heartbeat, Registered, ShardRequests};
 use felix_meta::limits::SHARD_REQUESTS_MAX;
 use felix_meta::{BrokerId, BrokerSpec, BrokerState, Registration, Revision, ShardRequest};
@@ -21,6 +22,15 @@ use crate::limits::{
     HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY, STUCK_AFTER,
 };
 use crate::routes;
+
+/// What a heartbeat says about the broker's disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskState {
+    /// Its free and total space.
+    pub space: Option<DiskSpace>,
+    /// A counter that rises while the disk changes, or 0.
+    pub progress: u64,
+}
 
 /// Keeps a broker registered and live. Heartbeats stop when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -38,7 +48,7 @@ impl Membership {
     /// [`CallFailed`] at once for a bad registration or missing rights. An unreachable control plane, or a name still
     /// in use with another disk, is tried for about half a minute first.
     pub async fn join(api: Api, spec: BrokerSpec) -> Result<Self, CallFailed> {
-        Self::start(api, spec.into(), None, || None).await
+        Self::start(api, spec.into(), None, DiskState::default).await
     }
 
     /// As [`Membership::join`], for a broker that helps a restored control plane to recover. It claims the id that it
@@ -52,6 +62,24 @@ impl Membership {
         broker_id: Option<BrokerId>,
         follower: Follower,
         disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
+    ) -> Result<Self, CallFailed> {
+        let disk = move || DiskState {
+            space: disk(),
+            progress: 0,
+        };
+        Self::rejoin_with(api, spec, broker_id, follower, disk).await
+    }
+
+    /// As [`Membership::rejoin`], with heartbeats that also carry the disk's progress.
+    ///
+    /// # Errors
+    /// As [`Membership::join`].
+    pub async fn rejoin_with(
+        api: Api,
+        spec: BrokerSpec,
+        broker_id: Option<BrokerId>,
+        follower: Follower,
+        disk: impl Fn() -> DiskState + Send + 'static,
     ) -> Result<Self, CallFailed> {
         Self::start(
             api,
@@ -69,7 +97,7 @@ impl Membership {
         api: Api,
         mut registration: Registration,
         follower: Option<Follower>,
-        disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
+        disk: impl Fn() -> DiskState + Send + 'static,
     ) -> Result<Self, CallFailed> {
         let mut attempts = 1..REGISTER_ATTEMPTS;
         let registered = loop {
@@ -105,6 +133,21 @@ impl Membership {
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.registered.revision
+    }
+
+    /// The highest progress that the control plane had heard of this disk before the registration, or 0.
+    #[must_use]
+    pub const fn remembered_progress(&self) -> u64 {
+        self.registered.progress
+    }
+
+    /// Tells the control plane the state of the shards that this broker leads.
+    ///
+    /// # Errors
+    /// [`CallFailed`]. The next report replaces this one, so it need not be repeated.
+    pub async fn report(&self, report: &BrokerReport) -> Result<(), CallFailed> {
+        let route = routes::report_shards(&self.node_id, report);
+        self.api.caller.send_only(route).await
     }
 
     /// Asks for changes to shards that this broker leads. The catalogue shows the outcome from the returned revision
@@ -143,7 +186,7 @@ async fn spawn_heartbeats(
     api: &Api,
     registration: Registration,
     follower: Option<Follower>,
-    disk: impl Fn() -> Option<DiskSpace> + Send + 'static,
+    disk: impl Fn() -> DiskState + Send + 'static,
 ) -> Result<oneshot::Sender<()>, Box<dyn Error + Send + Sync>> {
     let caller = api.caller.with_own_connections()?;
     let sending = send_heartbeats(
@@ -174,7 +217,7 @@ async fn send_heartbeats(
     api: Api,
     registration: Registration,
     follower: Option<Follower>,
-    disk: impl Fn() -> Option<DiskSpace>,
+    disk: impl Fn() -> DiskState,
     broker: Handle,
 ) {
     let mut failing = false;
@@ -186,8 +229,8 @@ async fn send_heartbeats(
             }
             (probe, probed_at) = (broker.spawn(async {}), Instant::now());
         }
-        let space = disk();
-        let outcome = heartbeat(&api, &registration, follower.as_ref(), space).await;
+        let state = disk();
+        let outcome = heartbeat(&api, &registration, follower.as_ref(), state).await;
         if let Err(error) = &outcome {
             if !failing {
                 tracing::warn!(%error, "a heartbeat failed; other brokers may take over this broker's shards");
@@ -207,14 +250,15 @@ async fn heartbeat(
     api: &Api,
     registration: &Registration,
     follower: Option<&Follower>,
-    disk: Option<DiskSpace>,
+    disk: DiskState,
 ) -> Result<(), CallFailed> {
     let spec = &registration.spec;
     let (disk_id, seen) = (spec.disk_id.clone(), follower.map(Follower::furthest));
     let beat = Heartbeat {
         disk_id,
         seen,
-        disk,
+        disk: disk.space,
+        progress: disk.progress,
     };
     let mut route = routes::heartbeat(&spec.node_id, &beat);
     route.request.timeout = HEARTBEAT_TIMEOUT;

@@ -3,6 +3,7 @@
 //! [`crate::Api`] and `felixctl` both send these. Names are taken as text and some bodies as `impl Serialize`, so that
 //! `felixctl` can pass on what the user typed for the server to judge. `Value` stands where `felix-meta` has no type.
 
+use felix_meta::health::{BrokerReport, LaggingCopies};
 use felix_meta::http::{
     AuditPage, CatalogueSnapshot, DelegateAnswer, DelegateSpec, DevTokenSpec, ExchangeSpec,
     Heartbeat, HeartbeatAnswer, InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem,
@@ -60,6 +61,8 @@ table! {
     adopt_broker(node): POST "/v1/nodes/{node}/adopt" => ShardsAnswer;
     node_credential(node): POST "/v1/nodes/{node}/credential" => TokenAnswer;
     heartbeat(node): POST "/v1/nodes/{node}/heartbeat" with beat: Heartbeat => HeartbeatAnswer;
+    report_shards(node): POST "/v1/nodes/{node}/report" with report: BrokerReport => ();
+    can_stop(node): GET "/v1/nodes/{node}/can-stop" => Value;
     change_shards(node): POST "/v1/nodes/{node}/shards" with requests: ShardRequests => ShardsAnswer;
 
     assignments(): GET "/v1/shard-assignments" => Page<Value>;
@@ -69,6 +72,7 @@ table! {
     cancel_move(kind, tenant, namespace, name, shard):
         DELETE "/v1/shard-moves/{tenant}/{namespace}/{name}/{shard}?kind={kind}" => Value;
     placement_plan(): GET "/v1/placement/plan" => Value;
+    lagging_copies(): GET "/v1/placement/lagging" => LaggingCopies;
     pause_moves(): POST "/v1/placement/pause" => PlacementStatus;
     resume_moves(): POST "/v1/placement/resume" => PlacementStatus;
     rebalance(): POST "/v1/placement/rebalance" => PlacementStatus;

@@ -392,6 +392,9 @@ pub enum Event {
     BrokerDown {
         /// The broker.
         node_id: NodeId,
+        /// The highest progress counter in its heartbeats; 0 if there is no new one.
+        #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
+        progress: u64,
         /// The assignments that follow from it.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,

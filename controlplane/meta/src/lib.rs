@@ -18,6 +18,7 @@ mod cluster;
 mod command;
 mod decide;
 mod event;
+pub mod health;
 pub mod http;
 pub mod identity;
 pub mod limits;
@@ -34,8 +35,8 @@ pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
     Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
-    ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, Load, Move, MoveReason, Placement,
-    PlacementStatus, Position, Registration, ResourceId, ShardChange, ShardRequest,
+    ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, Load, Move, MoveReason, Observed,
+    Placement, PlacementStatus, Position, Registration, ResourceId, ShardChange, ShardRequest,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

@@ -45,6 +45,9 @@ pub const ASSIGNMENTS_PER_EVENT: usize = 16_384;
 /// Requests about shards in one call. With the longest names they still fit a request body.
 pub const SHARD_REQUESTS_MAX: usize = 1_500;
 
+/// Shards in one report of a broker. With the longest names and details they still fit a request body.
+pub const SHARDS_REPORTED_MAX: usize = 1_000;
+
 /// Bytes of a display name. It is shown in a column of a listing.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 256;
 

@@ -6,6 +6,7 @@
     reason = "a test that cannot go on has failed"
 )]
 
+mod health;
 mod moves;
 mod recent;
 mod restore;

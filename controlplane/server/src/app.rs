@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 
 use felix_auth::fetch::HttpFetch;
 use felix_auth::oidc::{Fetch, Verifier};
-use felix_meta::Command;
+use felix_meta::health::ClusterHealth;
+use felix_meta::{Command, Observed};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -100,6 +101,18 @@ impl App {
             }
         }
         command
+    }
+
+    /// See [`Heartbeats::observed`].
+    pub(crate) fn observed(&self) -> Observed {
+        self.heartbeats.observed(&self.authority)
+    }
+
+    /// The catalogue with everything that the brokers have reported.
+    pub(crate) fn health(&self) -> ClusterHealth {
+        let mut health = self.heartbeats.reports.health(&self.authority);
+        health.observe(&self.observed());
+        health
     }
 
     /// Lets go of everything else.

@@ -16,7 +16,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::history::History;
 use crate::ledger::{
-    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure, ReadFailed,
+    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure, PooledReport,
+    ReadFailed, ReportExchange,
 };
 use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX};
 use crate::request;
@@ -177,6 +178,13 @@ impl Authority {
     pub(crate) async fn pool_disks(&self, reports: DiskReports) -> Option<DiskReports> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Disks(reports, answer)).await.ok()?;
+        answered.await.ok()?
+    }
+
+    /// See [`Ledger::pool_reports`].
+    pub(crate) async fn pool_reports(&self, exchange: ReportExchange) -> Option<Vec<PooledReport>> {
+        let (answer, answered) = oneshot::channel();
+        self.asks.send(Ask::Reports(exchange, answer)).await.ok()?;
         answered.await.ok()?
     }
 

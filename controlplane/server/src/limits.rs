@@ -200,6 +200,18 @@ pub const LIVENESS_ROUND: Duration = Duration::from_millis(100);
 /// How often the brokers' disk space is pooled.
 pub const DISK_ROUND: Duration = Duration::from_secs(2);
 
+/// How often the brokers' reports are pooled.
+pub const REPORT_ROUND: Duration = Duration::from_millis(250);
+
+/// The age at which a broker's report is no longer believed. Brokers send one every few seconds at least.
+pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
+
+/// How long a listing of shards waits, if asked to, for leaders that have just been assigned.
+pub const SETTLING_WAIT: Duration = Duration::from_secs(3);
+
+/// How long the question whether a broker can be stopped waits for new reports.
+pub const FRESH_REPORTS_WAIT: Duration = Duration::from_secs(7);
+
 /// Silence after which a broker is down: five heartbeats.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
 

@@ -2,6 +2,7 @@
 //!
 //! Every instance runs this. The commands are decided on the newest state, so two instances cannot disagree.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub(crate) async fn run(app: App) {
             return;
         }
         let mut timers = Timers::new(Duration::from_millis(app.config.shard_restore_after_ms));
-        let (mut checked, mut began) = (Position::default(), Instant::now());
+        let (mut checked, mut began) = (Checked::default(), Instant::now());
         loop {
             drop(timeout(REPAIR_PAUSE, app.placement_changed.notified()).await);
             let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
@@ -36,17 +37,27 @@ pub(crate) async fn run(app: App) {
     app.stopping.run_until_cancelled(work).await;
 }
 
+/// The catalogue and the room on each disk when the assignments were last checked.
+type Checked = (Position, BTreeMap<BrokerId, u64>);
+
 async fn step(
     app: &App,
     due: Vec<ClusterCommand>,
-    checked: &mut Position,
+    checked: &mut Checked,
 ) -> Result<(), WriteFailed> {
-    let submit = |command| app.authority.submit(Command::Cluster(command));
+    let observed = app.observed();
+    let submit = |command: ClusterCommand| {
+        let command = command.observing(observed.clone());
+        app.authority.submit(Command::Cluster(command))
+    };
     for command in due {
         submit(command).await?;
     }
-    let position = app.authority.catalogue().position();
-    if position != *checked {
+    let now = (
+        app.authority.catalogue().position(),
+        observed.room_mib.clone(),
+    );
+    if now != *checked {
         let copies_max = app.config.shard_moves_max_concurrent.max(1);
         let repaired = submit(ClusterCommand::Repair).await?;
         if submit(ClusterCommand::StartMoves { copies_max })
@@ -56,7 +67,7 @@ async fn step(
         {
             app.placement_changed.notify_one();
         }
-        *checked = position;
+        *checked = now;
     }
     Ok(())
 }
@@ -66,7 +77,7 @@ async fn step(
 struct Timers {
     restore_after: Duration,
     /// Each broker's state and mode, and for how long it has had them.
-    brokers: std::collections::BTreeMap<BrokerId, (BrokerState, BrokerMode, Duration)>,
+    brokers: BTreeMap<BrokerId, (BrokerState, BrokerMode, Duration)>,
     recovering: Duration,
     since_rebalance: Duration,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
+use felix_model::ShardIndex;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -15,6 +16,7 @@ use super::admin::{self, NewTopic};
 use super::once::once;
 use super::shards::{self, Described};
 use super::{Ctx, Head, cluster_id, text};
+use crate::lagging::Copies;
 use crate::limits::ANSWER_PARTITIONS_MAX;
 use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
@@ -207,6 +209,12 @@ async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<Metada
         .iter()
         .filter(|topic| takes(&mut room, topic.stream.shards));
     let fitting: Vec<_> = fitting.cloned().collect();
+    let is_replicated = |topic: &Arc<Topic>| topic.stream.replication_factor > 1;
+    let lagging = if fitting.iter().any(is_replicated) {
+        ctx.shared.lagging.copies().await
+    } else {
+        Arc::default()
+    };
     let routes = ctx.routes();
     let described = shards::describe(ctx, &routes, &fitting).await;
     let mut described = fitting.iter().zip(described).peekable();
@@ -215,7 +223,7 @@ async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<Metada
             .with_name(Some(TopicName(text(&topic.name))))
             .with_topic_id(Uuid::from_bytes(topic.id));
         match described.next_if(|(next, _)| next.id == topic.id) {
-            Some((_, shards)) => answer.partitions = partitions(&routes, topic, shards),
+            Some((_, shards)) => answer.partitions = partitions(&routes, &lagging, topic, shards),
             None => answer.error_code = POLICY_VIOLATION,
         }
         if operations {
@@ -237,6 +245,7 @@ fn takes(room: &mut usize, shards: u32) -> bool {
 
 fn partitions(
     routes: &Routes<'_>,
+    lagging: &Copies,
     topic: &Topic,
     shards: Vec<Described>,
 ) -> Vec<MetadataResponsePartition> {
@@ -249,12 +258,23 @@ fn partitions(
             .filter(|broker| routes.is_live(**broker))
             .map(node)
             .collect();
+        let leader = routes.leader(topic, index);
+        // The report may be older than the leader.
+        let lags = |broker: Target| {
+            let copy = |id| (topic.resource.clone(), ShardIndex(index), id);
+            broker != leader && broker.is_some_and(|id| lagging.contains(&copy(id)))
+        };
+        let in_sync: BTreeSet<_> = replicas
+            .iter()
+            .filter(|broker| routes.is_live(**broker) && !lags(**broker))
+            .map(node)
+            .collect();
         let partition = MetadataResponsePartition::default()
             .with_partition_index(u32::cast_signed(index))
-            .with_leader_id(node(&routes.leader(topic, index)))
+            .with_leader_id(node(&leader))
             .with_offline_replicas(all.difference(&live).copied().collect())
             .with_replica_nodes(all.into_iter().collect())
-            .with_isr_nodes(live.into_iter().collect());
+            .with_isr_nodes(in_sync.into_iter().collect());
         match shard {
             Ok(shard) => {
                 partition.with_leader_epoch(shard.generation.try_into().unwrap_or(i32::MAX))

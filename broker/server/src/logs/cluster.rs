@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
 use super::lock;
+use super::report::Followers;
 
 /// How often a held request looks at the links to other brokers, which announce no change.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
@@ -118,6 +119,7 @@ pub(crate) struct Cluster {
     /// Take-overs to give up. Each replica adds at most a few per generation.
     stalled: mpsc::UnboundedSender<Stalled>,
     pub(super) state: Mutex<State>,
+    pub(super) followers: Mutex<Followers>,
     started_leading: Notify,
 }
 
@@ -178,6 +180,7 @@ impl Cluster {
             requests,
             stalled,
             state: Mutex::default(),
+            followers: Mutex::default(),
             started_leading: Notify::new(),
         }
     }

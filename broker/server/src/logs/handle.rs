@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use felix_model::{Generation, ShardIndex};
 use felix_wire::error::{Code, Failure};
@@ -33,6 +33,7 @@ impl<S: Spec> Slots<S> {
         let slot = |_| Slot {
             actor: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
+            open_failure: Mutex::default(),
             admitted: super::tracker(),
             generation: AtomicU32::default(),
             revision: AtomicU64::default(),
@@ -63,6 +64,8 @@ impl<S: Spec> Slots<S> {
 struct Slot<S: Spec> {
     actor: RwLock<Option<Arc<S::Shard>>>,
     opening: tokio::sync::Mutex<()>,
+    /// The error of the last attempt to open it, if that failed.
+    open_failure: Mutex<Option<String>>,
     admitted: TaskTracker,
     /// The [`Tenure`] of an in-memory shard in a cluster.
     generation: AtomicU32,
@@ -138,6 +141,16 @@ impl<S: Spec> Handle<S> {
     pub(super) async fn admitted(&self, shard: ShardIndex) {
         if let Some(slot) = self.slot(shard) {
             slot.admitted.wait().await;
+        }
+    }
+
+    pub(super) fn open_failure(&self, shard: ShardIndex) -> Option<String> {
+        super::lock(&self.slot(shard)?.open_failure).clone()
+    }
+
+    pub(super) fn set_open_failure(&self, shard: ShardIndex, error: Option<String>) {
+        if let Some(slot) = self.slot(shard) {
+            *super::lock(&slot.open_failure) = error;
         }
     }
 

@@ -2,18 +2,20 @@
 
 use std::sync::atomic::Ordering;
 
+use felix_meta::health::{Fault, ShardReport};
 use felix_meta::{BrokerId, ShardChange};
-use felix_model::ShardIndex;
-use felix_replication::{COMPARE_EVERY, Compared, FollowerState, MemberId};
+use felix_replication::{COMPARE_EVERY, Compared, MemberId};
 
-use super::cluster::{Cluster, ShardKey};
+use super::cluster::Cluster;
 use super::lock;
 use super::registry::Registry;
+use super::report::Survey;
 use super::spec::{OpenShard, Spec};
 use crate::metrics::{ReplicationMetrics, as_gauge};
 
-/// A size is reported again when it has changed by a quarter, and by at least this.
-const SIZE_STEP_MIB: u32 = 16;
+/// A size is reported again when it has changed by a quarter. It must fall by more than this too, so that retention
+/// causes no reports on small shards.
+const SHRINK_STEP_MIB: u32 = 16;
 
 impl<S: Spec> Registry<S> {
     /// Tells the control plane how large the shards are and how far their moves have come.
@@ -31,7 +33,12 @@ impl<S: Spec> Registry<S> {
                 continue;
             };
             let mib = u32::try_from(log.reader().bytes() >> 20).unwrap_or(u32::MAX);
-            if mib.abs_diff(assignment.mib) > SIZE_STEP_MIB.max(assignment.mib / 4) {
+            let step = if mib < assignment.mib {
+                SHRINK_STEP_MIB
+            } else {
+                0
+            };
+            if mib.abs_diff(assignment.mib) > step.max(assignment.mib / 4) {
                 cluster.ask(&key, assignment.generation, ShardChange::Measured { mib });
             }
             if assignment.moving.is_some()
@@ -61,6 +68,8 @@ impl Cluster {
                 followers,
             } => {
                 metrics.diverged.increment(1.0);
+                let noted = (log.clone(), followers.clone());
+                lock(&self.followers).diverged.extend([noted]);
                 let catalogue = self.catalogue.current();
                 let name = |id: &MemberId| {
                     let broker = catalogue.cluster().broker(BrokerId(id.0))?;
@@ -74,50 +83,31 @@ impl Cluster {
             }
             Compared::Resolved(log) => {
                 metrics.diverged.decrement(1.0);
+                lock(&self.followers).diverged.remove(&log);
                 tracing::info!(%log, "the replicas agree again, or this broker no longer leads them");
             }
         };
         self.replicas.compare(COMPARE_EVERY, report).await;
     }
 
-    pub(crate) fn measure(&self, metrics: &ReplicationMetrics) {
+    pub(crate) fn measure(&self, survey: &Survey, metrics: &ReplicationMetrics) {
         let catalogue = self.catalogue.current();
         let cluster = catalogue.cluster();
-        let (mut under_replicated, mut unavailable, mut worst_lag) = (0, 0, 0);
-        for (resource, placement) in cluster.placements() {
-            for (shard, assignment) in (0..).map(ShardIndex).zip(&placement.shards) {
-                if assignment.leader != self.me {
-                    let is_member = assignment.members().any(|id| id == self.me);
-                    unavailable += u64::from(is_member && !cluster.is_live(assignment.leader));
-                    continue;
-                }
-                let key = ShardKey {
-                    resource: resource.clone(),
-                    incarnation: placement.incarnation,
-                    shard,
-                };
-                unavailable += u64::from(self.role(&key).is_err());
-                let mut others = assignment.members().filter(|id| *id != self.me);
-                let mut is_short = others.any(|id| !self.reaches(id));
-                if let Some(replicated) = lock(&self.state).shards.get(&key) {
-                    let logs = replicated.logs.keys();
-                    let logs = logs.filter_map(|log| self.replicas.health(log));
-                    for follower in logs.flat_map(|health| health.followers) {
-                        is_short |= follower.state != FollowerState::Current;
-                        worst_lag = follower.lag.max(worst_lag);
-                    }
-                }
-                under_replicated += u64::from(is_short);
-            }
-        }
+        let count = |wanted: fn(&ShardReport) -> bool| {
+            survey.exceptions.iter().filter(|it| wanted(it)).count() as u64
+        };
+        let under_replicated = count(|shard| !shard.copies.is_empty());
+        let not_served = count(|shard| shard.fault.is_some_and(|fault| fault != Fault::Full));
         let load = cluster.load(self.me);
         metrics.led.set(load.leaders);
         metrics
             .followed
             .set(load.replicas.saturating_sub(load.leaders));
         metrics.under_replicated.set(as_gauge(under_replicated));
-        metrics.unavailable.set(as_gauge(unavailable));
-        metrics.lag.set(as_gauge(worst_lag));
+        metrics
+            .unavailable
+            .set(as_gauge(not_served + survey.leaderless));
+        metrics.lag.set(as_gauge(survey.worst_lag));
 
         let peers = || cluster.brokers().filter(|broker| broker.id != self.me);
         let connected = peers().filter(|broker| self.reaches(broker.id));

@@ -19,6 +19,7 @@ pub(crate) mod mailbox;
 pub(crate) mod open_failed;
 pub(crate) mod position;
 pub(crate) mod registry;
+pub(crate) mod report;
 mod space;
 pub(crate) mod spec;
 mod stalled;

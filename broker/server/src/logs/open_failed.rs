@@ -48,6 +48,14 @@ impl OpenFailed {
         }
     }
 
+    /// The error that stopped the recovery of the shard's log, if there was one.
+    pub(super) fn cause(&self) -> Option<String> {
+        let Self::Recovery { source, .. } = self else {
+            return None;
+        };
+        Some(source.to_string())
+    }
+
     /// Whether another attempt may succeed.
     pub(crate) fn may_pass(&self) -> bool {
         match self {

@@ -185,8 +185,9 @@ impl<S: Spec> Registry<S> {
         let (registry, of) = (Arc::clone(&self), Arc::clone(&handle));
         let recovery = tokio::task::spawn_blocking(move || S::recover(&registry, &of, shard));
         let recovered = recovery.await.map_err(|_| OpenFailed::Interrupted)?;
-        let actor =
-            recovered.map_err(|error| OpenFailed::recovery(&*handle.spec(), shard, error))?;
+        let actor = recovered.map_err(|error| OpenFailed::recovery(&*handle.spec(), shard, error));
+        handle.set_open_failure(shard, actor.as_ref().err().and_then(OpenFailed::cause));
+        let actor = actor?;
         handle.replace(shard, Some(Arc::clone(&actor)));
         S::open_gauge(&self.metrics).increment(1.0);
         Ok(actor)

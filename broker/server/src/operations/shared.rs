@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
+use felix_meta::ResourceId;
 use felix_model::{CacheId, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
 use tokio_util::sync::CancellationToken;
@@ -16,7 +17,9 @@ use super::quotas::{Exceeded, Quotas, TenantUse};
 use super::subscriptions::Subscriptions;
 use crate::config::Config;
 use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
+use crate::logs::cluster::Cluster;
 use crate::logs::coordinator::Coordinators;
+use crate::logs::report::Survey;
 use crate::logs::stream::{StreamHandle, Streams};
 use crate::metrics::{Metrics, as_gauge};
 use crate::path_stats::Paths;
@@ -180,13 +183,27 @@ impl Shared {
         Failure::new(Code::NotFound, message)
     }
 
+    /// The state of the streams' and caches' shards that this broker leads.
+    pub(crate) fn survey(&self, cluster: &Cluster) -> Survey {
+        cluster.survey(|key| match &key.resource {
+            ResourceId::Stream(id) => self.shards.outage(id, key),
+            ResourceId::Cache(id) => self.caches.outage(id, key),
+        })
+    }
+
+    /// Whether this broker's disk takes no new records.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        let store = self.shards.store.as_ref();
+        store.is_some_and(|store| store.journal.is_full())
+    }
+
     /// Sets the gauges that are read and not counted.
     pub(crate) fn refresh_gauges(&self) {
         self.caches.refresh_gauges();
         self.shards.count_drops();
         let metrics = &self.metrics;
         if let Some(cluster) = self.shards.cluster() {
-            cluster.measure(&metrics.replication);
+            cluster.measure(&self.survey(cluster), &metrics.replication);
         }
         let paths = self.paths.measure();
         metrics.path_mtu.set(as_gauge(paths.mtu_bytes));

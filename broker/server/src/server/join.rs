@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use felix_controlplane_client::{Api, Membership};
+use felix_controlplane_client::{Api, DiskState, Membership};
 use felix_journal::{Disk, DiskError, data_dir, durable};
 use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest};
@@ -14,6 +14,7 @@ use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
 
 use super::StartRefused;
+use super::report::send_reports;
 use super::requests::send_requests;
 use crate::config::ConfigRefused;
 use crate::logs::cluster::{Cluster, Stalled};
@@ -72,17 +73,12 @@ pub(super) async fn join(
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
     // Weak, so that the heartbeats do not keep the journal of a stopped broker open.
-    let journal = Arc::downgrade(&store.journal);
-    let disk_space = move || {
-        let space = journal.upgrade()?.space();
-        Some(DiskSpace {
-            free_bytes: space.available,
-            total_bytes: space.total,
-        })
-    };
-    let membership = Membership::rejoin(api, spec, id, follower.clone(), disk_space)
+    let weak_store = Arc::downgrade(store);
+    let disk_state = move || disk_state(&weak_store).unwrap_or_default();
+    let membership = Membership::rejoin_with(api, spec, id, follower.clone(), disk_state)
         .await
         .map_err(StartRefused::Register)?;
+    replicas.check_progress(membership.remembered_progress());
     if id != Some(membership.id()) {
         let line = format!("{} {}", replicas.fingerprint(), membership.id());
         if let Err(error) = durable::replace(disk, &id_file, line.as_bytes()) {
@@ -109,6 +105,19 @@ pub(super) async fn join(
         requests,
         stalled,
     }))
+}
+
+/// The progress is 0 until the broker has joined, so that it cannot replace the remembered one before the check.
+fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
+    let store = store.upgrade()?;
+    let (space, cluster) = (store.journal.space(), store.cluster.get());
+    Some(DiskState {
+        space: Some(DiskSpace {
+            free_bytes: space.available,
+            total_bytes: space.total,
+        }),
+        progress: cluster.map_or(0, |cluster| cluster.replicas.progress()),
+    })
 }
 
 /// The id that this broker had with this key. With another key it is a new member, and must not claim that id.
@@ -164,6 +173,7 @@ impl Member {
             space,
             events,
             requests,
+            send_reports(&self.cluster, &self.membership, &shared),
             stalled,
             comparison,
             self.cluster.keep_lease()

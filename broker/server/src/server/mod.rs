@@ -7,6 +7,7 @@ mod follow;
 mod isolation;
 mod join;
 mod linger;
+mod report;
 mod requests;
 pub(crate) mod shard_copy;
 

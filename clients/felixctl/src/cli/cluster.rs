@@ -14,6 +14,14 @@ pub enum BrokerCommand {
         /// The broker
         name: String,
     },
+    /// Say whether every durable shard stays served if a broker stops now
+    #[command(after_help = "\
+It fails, with the reasons, while a shard needs this broker: it has fewer than three copies, or too
+few of the others are current.
+
+Examples:
+  felixctl broker can-stop dev-2 --wait")]
+    CanStop(CanStop),
     /// Move a broker's shards to other brokers, so that it can be stopped
     #[command(after_help = "\
 Followers stay if there is no spare broker for them. In-memory streams and caches restart empty
@@ -56,10 +64,23 @@ is no such broker: the streams and caches start empty.")]
     },
 }
 
+/// Asks whether a broker can be stopped.
+#[derive(Clone, Debug, Args)]
+pub struct CanStop {
+    /// The broker
+    pub name: String,
+    /// Wait until the other copies have caught up
+    #[arg(long)]
+    pub wait: bool,
+    /// Accept that shards with one or two copies are unavailable while it is stopped
+    #[arg(long)]
+    pub accept_downtime: bool,
+}
+
 /// Commands on shards.
 #[derive(Debug, Subcommand)]
 pub enum ShardCommand {
-    /// List shards: leaders and replicas in a cluster, offsets on a standalone broker
+    /// List shards: health, leaders and replicas in a cluster, offsets on a standalone broker
     #[command(visible_alias = "list")]
     Ls {
         /// Only shards of this stream
@@ -68,7 +89,7 @@ pub enum ShardCommand {
         #[arg(long)]
         local: bool,
     },
-    /// Show the leader and replicas of one shard in a cluster
+    /// Show the health, leader and replicas of one shard in a cluster
     #[command(visible_alias = "describe")]
     Info(ShardName),
     /// Make another broker a shard's leader, copying the shard to it if needed

@@ -22,7 +22,7 @@ pub use catalogue::{
     CacheCommand, CacheCreate, NamespaceCommand, NamespaceCreate, StreamCommand, StreamCreate,
     StreamSet, TenantCommand, TenantCreate,
 };
-pub use cluster::{BrokerCommand, Replication, ShardCommand, ShardName};
+pub use cluster::{BrokerCommand, CanStop, Replication, ShardCommand, ShardName};
 pub use data::{AckWord, Presentation, Pub, Read, Source, Sub};
 pub use group::{
     AckMode, DeadLettersCommand, GroupClaims, GroupCommand, GroupConsume, GroupOf, GroupPolicy,

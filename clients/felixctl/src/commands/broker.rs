@@ -1,12 +1,12 @@
 //! Lists, drains and removes the brokers of a cluster.
 
+mod stop;
+
 use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 
 use super::App;
-use super::shard::wait_until;
 use super::stream::show_bytes;
-use crate::api::Api;
 use crate::cli::BrokerCommand;
 use crate::confirm;
 use crate::exit::Failure;
@@ -61,7 +61,8 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
                 &row(&broker),
             ))?;
         }
-        BrokerCommand::Drain { name, wait } => drain(app, &api, &name, wait).await?,
+        BrokerCommand::CanStop(ask) => stop::can_stop(app, &api, &ask).await?,
+        BrokerCommand::Drain { name, wait } => stop::drain(app, &api, &name, wait).await?,
         BrokerCommand::Restore { name } => {
             let patch = json!({ "lifecycle": "live" });
             api.call(routes::update_broker(&name, &patch)).await?;
@@ -89,41 +90,6 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
                 "Broker {name} now holds the existing streams and caches."
             ))?;
         }
-    }
-    Ok(())
-}
-
-async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failure> {
-    api.call(routes::drain_broker(name)).await?;
-    if !wait {
-        return Ok(app.output.say(&format!(
-            "Broker {name} is draining. `felixctl shard moves` shows the progress."
-        ))?);
-    }
-    let number =
-        |broker: &Value, pointer| broker.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
-    wait_until(app, api, async |_| {
-        let broker = api.call(routes::broker(name).linearizable()).await?;
-        if broker
-            .pointer("/node/status/lifecycle")
-            .is_some_and(|state| state == "live")
-        {
-            return Err(Failure::failed(format!(
-                "the drain of broker {name} was ended by `felixctl broker restore`"
-            )));
-        }
-        let left = number(&broker, "/placement/moves_left");
-        Ok((left > 0).then(|| format!("Shards left on {name}: {left}")))
-    })
-    .await?;
-    app.output
-        .say(&format!("Broker {name} is drained and can be stopped."))?;
-    let broker = api.call(routes::broker(name)).await?;
-    let kept = number(&broker, "/placement/load/replicas");
-    if kept > 0 {
-        app.output.say(&format!(
-            "There is no spare broker for {kept} of its replicas. Those shards have one copy fewer while it is stopped."
-        ))?;
     }
     Ok(())
 }

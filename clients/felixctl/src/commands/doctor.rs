@@ -1,6 +1,7 @@
 //! `doctor`: checks an installation from this machine, and says what to do about each problem.
 
 mod retention;
+mod shards;
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,12 @@ use super::cluster::host_api;
 use crate::api::Api;
 use crate::exit::Failure;
 use crate::output::{Field, Report, counted, escape_line};
-use crate::parse::show_size;
 use crate::settings::Settings;
 
 /// Tokens tolerate about a minute.
 const CLOCK_SKEW_MS_MAX: i64 = 20_000;
 /// A certificate lasts 90 days and is renewed daily.
 const CERTIFICATE_DAYS_MIN: u64 = 80;
-const DISK_FREE_PERCENT_MIN: u64 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -114,6 +113,7 @@ async fn check_cluster(
     let brokers = api.all(routes::brokers()).await?;
     if brokers.is_empty() {
         findings.add(Status::Ok, "cluster", "this is a single node", "");
+        shards::check_single_node(app, settings, findings).await;
         return Ok(());
     }
     // A `felix-host` always has an https control plane and a broker on port 5000.
@@ -126,6 +126,7 @@ async fn check_cluster(
         );
         let check = format!("broker {name}");
         if text(broker, "/node/status/lifecycle") == "left" {
+            shards::check_broker(&check, broker, findings);
             continue;
         }
         if broker.pointer("/placement/routable") != Some(&Value::Bool(true)) {
@@ -141,6 +142,7 @@ async fn check_cluster(
             continue;
         }
         findings.add(Status::Ok, &check, format!("it is live at {endpoint}"), "");
+        shards::check_broker(&check, broker, findings);
         let Some(host) = endpoint.strip_suffix(":5000").filter(|_| has_hosts) else {
             continue;
         };
@@ -172,8 +174,8 @@ async fn check_cluster(
     if !hosts.is_empty() {
         check_members(&api.items(routes::members()).await?, &hosts, findings);
     }
-    let shards = api.all(routes::assignments()).await?;
-    check_shards(&shards, brokers.len(), findings);
+    let assignments = super::shard::settled(routes::assignments());
+    shards::check_shards(&api.all(assignments).await?, brokers.len(), findings);
     Ok(())
 }
 
@@ -197,16 +199,6 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
             Status::Problem,
             check,
             format!("its certificate expires in {days} days"),
-            advice,
-        );
-    }
-    let free = number("disk_free_bytes");
-    if free < number("disk_bytes") / 100 * DISK_FREE_PERCENT_MIN {
-        let advice = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
-        findings.add(
-            Status::Warning,
-            check,
-            format!("its disk has {} free", show_size(free)),
             advice,
         );
     }
@@ -240,88 +232,6 @@ fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mu
         format!("{voters} of {} run and vote", members.len()),
         advice,
     );
-}
-
-fn check_shards(shards: &[Value], brokers: usize, findings: &mut Findings) {
-    let (mut unavailable, mut degraded, mut changing, mut single) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for shard in shards {
-        let list = |name: &str| {
-            shard
-                .get(name)
-                .and_then(Value::as_array)
-                .map(Vec::as_slice)
-                .unwrap_or_default()
-        };
-        let replicas: Vec<&Value> = shard
-            .get("leader")
-            .into_iter()
-            .chain(list("replicas"))
-            .collect();
-        let live = replicas
-            .iter()
-            .filter(|replica| !list("unavailable").contains(replica))
-            .count();
-        let group = match () {
-            () if live * 2 <= replicas.len() => &mut unavailable,
-            () if !list("joining").is_empty() => &mut changing,
-            () if live < replicas.len() => &mut degraded,
-            () if replicas.len() == 1 && brokers >= 3 => &mut single,
-            () => continue,
-        };
-        group.push(text(shard, "/stream"));
-    }
-    let before = findings.0.len();
-    for (status, mut names, state, advice) in [
-        (
-            Status::Problem,
-            unavailable,
-            "without a majority",
-            "start their brokers; if the disks are lost, see `felixctl shard promote --help`",
-        ),
-        (
-            Status::Problem,
-            degraded,
-            "with a copy down",
-            "start or replace the broker that is down",
-        ),
-        (
-            Status::Warning,
-            changing,
-            "being copied",
-            "wait; `felixctl shard ls` shows them",
-        ),
-        (
-            Status::Warning,
-            single,
-            "with one copy",
-            "if they are durable, run `felixctl stream set NAME --replication 3`, or `cache set`",
-        ),
-    ] {
-        let count = names.len() as u64;
-        names.dedup();
-        names.truncate(5);
-        if count > 0 {
-            findings.add(
-                status,
-                "shards",
-                format!(
-                    "{} {state}, of {}",
-                    counted(count, "shard"),
-                    names.join(", ")
-                ),
-                advice,
-            );
-        }
-    }
-    if findings.0.len() == before {
-        findings.add(
-            Status::Ok,
-            "shards",
-            format!("all {} have their copies", shards.len()),
-            "",
-        );
-    }
 }
 
 fn show(app: &App, findings: &[Finding]) -> Result<(), Failure> {

@@ -36,7 +36,15 @@ const ASSIGNMENT_FIELDS: &[Field] = &[
     Field::plain("replicas"),
     Field::plain("joining"),
     Field::plain("down"),
+    Field::plain("wanted"),
+    Field::plain("current"),
+    Field::shown("lagging", show_lagging),
+    Field::plain("reason"),
+    Field::plain("advice"),
+    Field::plain("code"),
 ];
+/// A table leaves the advice to `shard info` and `doctor`.
+const TABLE_FIELDS: &[Field] = ASSIGNMENT_FIELDS.split_at(13).0;
 
 pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure> {
     let settings = app.settings()?;
@@ -65,7 +73,11 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             } else {
                 Report::list(
                     "felixctl.shard.assignments/1",
-                    ASSIGNMENT_FIELDS,
+                    if app.output.is_json() {
+                        ASSIGNMENT_FIELDS
+                    } else {
+                        TABLE_FIELDS
+                    },
                     assigned.iter().map(row).filter(wanted),
                 )
             }
@@ -118,18 +130,24 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
 
 async fn assignments(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
     let api = app.controlplane(settings).await?;
-    api.all(routes::assignments()).await
+    api.all(settled(routes::assignments())).await
 }
 
 async fn logs(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
-    let api = Api::new(
-        settings.broker_admin_url()?,
-        None,
-        &Tls::default(),
-        app.timeout(),
-        "the broker",
-    )?;
-    Ok(list(&api.call(routes::broker_logs()).await?, "shards").to_vec())
+    let listing = admin_api(app, settings)?
+        .call(routes::broker_logs())
+        .await?;
+    Ok(list(&listing, "shards").to_vec())
+}
+
+pub(super) fn admin_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
+    let url = settings.broker_admin_url()?;
+    Api::new(url, None, &Tls::default(), app.timeout(), "the broker")
+}
+
+/// Has the control plane wait a moment for leaders that are taking over.
+pub(super) fn settled<T>(assignments: routes::Route<T>) -> routes::Route<T> {
+    assignments.query("settle", "true")
 }
 
 async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Report, Failure> {
@@ -159,7 +177,7 @@ async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result
 /// The assignments of one stream or cache, by shard.
 async fn shards_of(api: &Api, resource: &str) -> Result<Vec<Value>, Failure> {
     let route = routes::assignments_of(resource, &felix_meta::limits::SHARDS_MAX);
-    api.items(route).await
+    api.items(settled(route)).await
 }
 
 fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
@@ -175,34 +193,70 @@ fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
     ))
 }
 
-fn row(assignment: &Value) -> Value {
-    let (leader, down) = (assignment.get("leader"), list(assignment, "unavailable"));
-    let replicas: Vec<&Value> = leader
-        .into_iter()
-        .chain(list(assignment, "replicas"))
-        .collect();
+/// A shard's health. A control plane of an older release sends none, and says only which brokers are down.
+pub(super) fn health_of(assignment: &Value) -> Value {
+    if let Some(health) = assignment.get("health") {
+        return health.clone();
+    }
+    let (replicas, down) = (replicas(assignment), list(assignment, "unavailable"));
     let live = replicas.iter().filter(|name| !down.contains(name)).count();
-    let joining = list(assignment, "joining").iter();
-    let state = if live * 2 <= replicas.len() {
-        "unavailable"
-    } else if live < replicas.len() {
-        "degraded"
-    } else if joining.len() > 0 || assignment.get("successor").is_some() {
-        "changing"
+    let (state, code) = match () {
+        () if live * 2 <= replicas.len() => ("unavailable", "no_majority"),
+        () if live < replicas.len() => ("degraded", "copy_down"),
+        () => ("unknown", "old_release"),
+    };
+    let (reason, advice) = if live < replicas.len() {
+        ("a broker is down", "start or replace it")
     } else {
-        "ok"
+        ("the control plane's release takes no reports", "upgrade it")
+    };
+    json!({ "state": state, "problem": { "code": code, "reason": reason, "advice": advice } })
+}
+
+/// The replica set, with the leader first.
+fn replicas(assignment: &Value) -> Vec<&Value> {
+    let leader = assignment.get("leader").into_iter();
+    leader.chain(list(assignment, "replicas")).collect()
+}
+
+fn row(assignment: &Value) -> Value {
+    let (replicas, health) = (replicas(assignment), health_of(assignment));
+    let joining = list(assignment, "joining").iter();
+    let copies = list(&health, "copies").iter();
+    let lagging = copies.filter(|copy| !matches!(text(copy, "state"), "current" | "unknown"));
+    let problem = |field: &str| {
+        let of = |kind: &str| health.get(kind)?.get(field);
+        of("problem").or_else(|| of("stuck"))
     };
     json!({
         "stream": full_name(assignment),
         "kind": assignment.get("kind"),
         "shard": assignment.get("shard"),
-        "state": state,
-        "leader": leader,
+        "state": health.get("state"),
+        "leader": assignment.get("leader"),
         "generation": assignment.get("generation"),
         "replicas": replicas,
         "joining": joining.filter(|name| !replicas.contains(name)).collect::<Vec<_>>(),
-        "down": down,
+        "down": list(assignment, "unavailable"),
+        "wanted": health.get("wanted"),
+        "current": health.get("current"),
+        "lagging": lagging.collect::<Vec<_>>(),
+        "reason": problem("reason"),
+        "advice": problem("advice"),
+        "code": problem("code"),
     })
+}
+
+fn show_lagging(copies: &Value) -> String {
+    let copies = copies.as_array().into_iter().flatten().map(|copy| {
+        let (broker, state) = (text(copy, "broker"), text(copy, "state"));
+        match copy.get("lag_records").and_then(Value::as_u64) {
+            Some(lag) => format!("{broker} ({state}, lacks {lag})"),
+            None => format!("{broker} ({state})"),
+        }
+    });
+    let shown = copies.collect::<Vec<_>>().join(", ");
+    if shown.is_empty() { "-".into() } else { shown }
 }
 
 fn full_name(shard: &Value) -> String {
@@ -211,14 +265,14 @@ fn full_name(shard: &Value) -> String {
         .join("/")
 }
 
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+pub(super) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object
         .get(field)
         .and_then(Value::as_str)
         .unwrap_or_default()
 }
 
-fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
+pub(super) fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
     object
         .get(field)
         .and_then(Value::as_array)

@@ -104,11 +104,7 @@ impl<'a> Balancer<'a> {
     /// Shards in memory stay, because they would lose their content.
     fn balance(&mut self) {
         let catalogue = self.catalogue;
-        let is_durable = |resource: &ResourceId| {
-            catalogue
-                .demand(resource)
-                .is_some_and(|demand| demand.durable)
-        };
+        let is_durable = |resource: &ResourceId| catalogue.is_durable(resource);
         self.choose(is_durable, Self::better_holder);
         self.choose(is_durable, Self::better_leader);
     }
@@ -143,7 +139,7 @@ impl<'a> Balancer<'a> {
             for (index, shard) in
                 shards().filter(|(index, shard)| !busy.contains(index) && cluster.can_move(shard))
             {
-                if let Some(step) = rule(self, shard).filter(|step| self.has_room(*step)) {
+                if let Some(step) = rule(self, shard).filter(|step| self.is_within_limits(*step)) {
                     self.count(shard, step);
                     self.moves.push((resource, index, step));
                 }
@@ -151,7 +147,7 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    const fn has_room(&self, step: Move) -> bool {
+    const fn is_within_limits(&self, step: Move) -> bool {
         0 < if step.replaces.is_some() {
             self.copies_left
         } else {
@@ -250,6 +246,7 @@ impl<'a> Balancer<'a> {
     fn best_spare(&self, shard: &Assignment, from: BrokerId) -> Option<BrokerId> {
         self.cluster
             .spares(shard)
+            .filter(|id| self.cluster.has_room(*id, shard, &self.loads))
             .min_by_key(|id| (self.zone_mates(shard, from, *id), self.weight(*id)))
     }
 

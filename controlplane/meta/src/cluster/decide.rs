@@ -4,7 +4,7 @@ use felix_model::{NodeId, ShardIndex, TimeMs};
 
 use super::planner::{Demand, plan};
 use super::{
-    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster,
+    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, Observed,
     PlacementStatus, Position, Registration, ResourceId, ShardRequest,
 };
 use crate::catalogue::Catalogue;
@@ -61,6 +61,16 @@ pub enum ClusterCommand {
     EndRecovery,
     /// Forget all brokers and assignments. The broker that brings the restored records founds the cluster again.
     Restore,
+    /// Decide another command with what heartbeats have told the control plane.
+    Observing(Observed, Box<Self>),
+}
+
+impl ClusterCommand {
+    /// Wraps the command in [`ClusterCommand::Observing`].
+    #[must_use]
+    pub fn observing(self, observed: Observed) -> Self {
+        Self::Observing(observed, Box::new(self))
+    }
 }
 
 /// Why the cluster cannot do what an operator or a broker asks.
@@ -82,6 +92,11 @@ pub enum ClusterConflict {
     /// The destination is down or draining.
     #[error("broker `{0}` is down or draining; choose another destination")]
     DestinationNotLive(NodeId),
+    /// The destination's disk is too full.
+    #[error(
+        "broker `{0}` has no room for this shard; `felixctl broker ls` shows the free space. Choose another destination, or free space there"
+    )]
+    NoRoom(NodeId),
     /// The destination leads the shard.
     #[error("broker `{0}` leads the shard already")]
     AlreadyLeader(NodeId),
@@ -117,6 +132,7 @@ impl ClusterConflict {
             Self::NoMajority(..) | Self::NotDrained(..) => "no_majority",
             Self::Removed(_) => "removed",
             Self::DestinationNotLive(_) => "destination_not_live",
+            Self::NoRoom(_) => "no_room",
             Self::AlreadyLeader(_) => "already_leader",
             Self::AlreadyMoving => "already_moving",
             Self::LeaderUnavailable => "leader_unavailable",
@@ -138,12 +154,16 @@ impl Catalogue {
     pub(crate) fn decide_cluster(&self, command: &ClusterCommand) -> Result<Decision, Refused> {
         let (cluster, status) = (&self.cluster, self.cluster.status);
         let event = match command {
+            ClusterCommand::Observing(observed, command) => {
+                return self.observing(observed).decide_cluster(command);
+            }
             ClusterCommand::Register(registration) => self.register(registration)?,
             ClusterCommand::Adopt(name) => cluster.adopt(name)?,
             ClusterCommand::MarkDown(id) => {
                 let live = cluster.broker(*id).filter(|broker| broker.is_live());
                 live.map(|broker| Event::BrokerDown {
                     node_id: broker.spec.node_id.clone(),
+                    progress: cluster.progress_to_store(*id),
                     assigned: Vec::new(),
                 })
             }
@@ -285,6 +305,10 @@ impl Catalogue {
                 .cache(tenant, namespace, name)
                 .map(|cache| Demand::of_cache(cache)),
         }
+    }
+
+    pub(crate) fn is_durable(&self, resource: &ResourceId) -> bool {
+        self.demand(resource).is_some_and(|demand| demand.durable)
     }
 
     /// The copies that each shard of a stream or cache should have.

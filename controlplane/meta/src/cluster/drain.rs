@@ -51,9 +51,7 @@ impl Catalogue {
         matches: impl Fn(&Assignment) -> bool,
     ) -> Option<String> {
         let mut found = self.cluster.shards().filter(|(resource, _, shard)| {
-            shard.replicas.contains(&broker)
-                && matches(shard)
-                && self.demand(resource).is_some_and(|demand| demand.durable)
+            shard.replicas.contains(&broker) && matches(shard) && self.is_durable(resource)
         });
         let named = found
             .by_ref()
@@ -71,20 +69,21 @@ impl Cluster {
     /// How many shards must still move before a draining broker may stop. Followers that have nowhere to go do not count.
     #[must_use]
     pub fn moves_left(&self, broker: BrokerId) -> usize {
-        let must_move = |shard: &Assignment| {
-            shard.members().any(|id| id == broker)
-                && (shard.leader == broker
-                    || shard.moving.is_some()
-                    || !shard.joining.is_empty()
-                    || self.spares(shard).next().is_some())
-        };
         self.shards()
-            .filter(|(_, _, shard)| must_move(shard))
+            .filter(|(_, _, shard)| self.must_move(shard, broker))
             .count()
     }
 
+    pub(crate) fn must_move(&self, shard: &Assignment, broker: BrokerId) -> bool {
+        shard.members().any(|id| id == broker)
+            && (shard.leader == broker
+                || shard.moving.is_some()
+                || !shard.joining.is_empty()
+                || self.spares(shard).next().is_some())
+    }
+
     /// The brokers that could take a new copy of a shard.
-    pub(super) fn spares(&self, shard: &Assignment) -> impl Iterator<Item = BrokerId> {
+    pub(crate) fn spares(&self, shard: &Assignment) -> impl Iterator<Item = BrokerId> {
         let eligible = self.brokers().filter(|broker| broker.is_eligible());
         eligible
             .map(|broker| broker.id)

@@ -12,6 +12,7 @@ mod drain;
 mod features;
 mod grant;
 mod moves;
+mod observed;
 mod planner;
 mod register;
 
@@ -31,6 +32,8 @@ pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
 pub use self::features::{DISK_RECOVERY, FEATURES};
 pub use self::moves::{Move, MoveReason};
+pub use self::observed::Observed;
+use self::observed::Observing;
 use crate::catalogue::Revision;
 use crate::event::Event;
 use crate::limits::{BROKER_IDS_SKIPPED, REPLICATION_FACTOR_DEFAULT};
@@ -56,6 +59,12 @@ pub struct Cluster {
     reserved_ids: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     deleted: Deleted,
+    /// See [`Cluster::progress`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    progress: SharedMap<BrokerId, u64>,
+    /// Empty, except in the copy that [`crate::Catalogue::observing`] returns.
+    #[serde(skip)]
+    observing: Observing,
 }
 
 /// What the control plane may do to assignments.
@@ -163,6 +172,21 @@ impl Cluster {
         self.brokers.get(&id)
     }
 
+    /// A broker's name for people, which says whether it was removed or got another disk.
+    #[must_use]
+    pub fn label(&self, id: BrokerId) -> String {
+        match self.broker(id) {
+            Some(broker) if broker.state == BrokerState::Replaced => {
+                format!("{} (old disk)", broker.spec.node_id)
+            }
+            Some(broker) if broker.mode == BrokerMode::Removed => {
+                format!("{} (removed)", broker.spec.node_id)
+            }
+            Some(broker) => broker.spec.node_id.to_string(),
+            None => id.to_string(),
+        }
+    }
+
     /// The broker that has this name now.
     #[must_use]
     pub fn broker_named(&self, name: &str) -> Option<&BrokerRecord> {
@@ -244,7 +268,15 @@ impl Cluster {
                     self.features = self.supported_features();
                 }
             }
-            Event::BrokerDown { node_id, .. } => self.set_state(node_id, BrokerState::Down),
+            Event::BrokerDown {
+                node_id, progress, ..
+            } => {
+                let id = self.broker_named(node_id.as_str()).map(|broker| broker.id);
+                if let Some(id) = id.filter(|_| *progress > 0) {
+                    self.progress.insert(id, *progress);
+                }
+                self.set_state(node_id, BrokerState::Down);
+            }
             Event::BrokerChanged { broker, .. } => self.brokers.insert(broker.id, broker.clone()),
             Event::PlacementChanged { status } => self.status = *status,
             Event::FeaturesEnabled { features } => self.features.extend(features.iter().cloned()),

@@ -88,6 +88,12 @@ impl Catalogue {
         if !cluster.can_move(shard) {
             return Err(ClusterConflict::LeaderUnavailable.into());
         }
+        if self.is_durable(resource)
+            && !shard.replicas.contains(&to.id)
+            && !cluster.has_room(to.id, shard, &cluster.loads)
+        {
+            return Err(ClusterConflict::NoRoom(name.clone()).into());
+        }
         let started = self.start_move(
             resource,
             shard,
@@ -127,7 +133,7 @@ impl Cluster {
     }
 
     /// Whether a shard is served and no change of it is under way.
-    pub(super) fn can_move(&self, shard: &Assignment) -> bool {
+    pub(crate) fn can_move(&self, shard: &Assignment) -> bool {
         shard.moving.is_none()
             && shard.joining.is_empty()
             && self.is_live(shard.leader)
@@ -152,7 +158,10 @@ impl Cluster {
             .collect();
         next.sort_unstable();
         shard.joining.clear();
-        if !self.is_eligible(step.to) || !next.contains(&shard.leader) || !self.has_majority(&next)
+        if !self.is_eligible(step.to)
+            || !next.contains(&shard.leader)
+            || !self.has_majority(&next)
+            || (!shard.replicas.contains(&step.to) && self.should_give_up(step))
         {
             // The planner drops a surplus copy.
             return;
@@ -163,6 +172,15 @@ impl Cluster {
         } else if step.hands_over {
             shard.successor = Some(step.to);
             shard.moving = Some(step);
+        }
+    }
+
+    /// Whether a copy that the control plane started has run out of room, or served a drain that has ended.
+    fn should_give_up(&self, step: Move) -> bool {
+        match step.reason {
+            MoveReason::Operator => false,
+            MoveReason::Drain if step.replaces.is_some_and(|from| self.is_eligible(from)) => true,
+            MoveReason::Drain | MoveReason::Balance | MoveReason::Restore => self.is_full(step.to),
         }
     }
 

@@ -183,6 +183,12 @@ impl Planner<'_> {
             return shard;
         }
         let wanted = self.replica_set(&shard, demand.copies);
+        // A copy that no spare broker has room for stays where it is.
+        let drops_copy = wanted.len() < shard.replicas.len().min(demand.copies as usize);
+        if drops_copy && self.cluster.spares(&shard).next().is_some() {
+            shard.joining.clear();
+            return shard;
+        }
         // Writes need majorities of both sets, so a next set that is mostly down would stop the shard.
         shard.joining = if self.cluster.has_majority(&wanted) && wanted != shard.replicas {
             wanted
@@ -199,7 +205,7 @@ impl Planner<'_> {
             let others = self
                 .cluster
                 .holders()
-                .filter(|broker| !set.contains(&broker.id));
+                .filter(|broker| !set.contains(&broker.id) && self.can_hold(shard, broker.id));
             let best = others.min_by_key(|broker| {
                 (
                     !shard.replicas.contains(&broker.id),
@@ -215,6 +221,14 @@ impl Planner<'_> {
         }
         set.sort_unstable();
         set
+    }
+
+    /// Whether a broker holds the shard or has room for it. One that is receiving it goes on until its disk is full.
+    fn can_hold(&self, shard: &Assignment, broker: BrokerId) -> bool {
+        if shard.joining.contains(&broker) && !self.cluster.is_full(broker) {
+            return true;
+        }
+        shard.replicas.contains(&broker) || self.cluster.has_room(broker, shard, &self.loads)
     }
 
     fn best_leader(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {

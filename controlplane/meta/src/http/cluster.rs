@@ -14,6 +14,9 @@ pub struct Registered {
     /// A revision that includes the registration.
     #[schema(value_type = u64)]
     pub revision: Revision,
+    /// The highest `progress` that this disk has sent before, or 0. A disk that has come less far was restored.
+    #[serde(default)]
+    pub progress: u64,
 }
 
 /// A broker's sign of life.
@@ -28,6 +31,9 @@ pub struct Heartbeat {
     /// The space on its disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskSpace>,
+    /// A counter that rises while its disk changes, or 0.
+    #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
+    pub progress: u64,
 }
 
 /// The space on the file system that holds a broker's data.

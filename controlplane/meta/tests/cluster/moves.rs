@@ -276,6 +276,34 @@ proptest! {
     }
 }
 
+#[test]
+fn a_broker_without_room_gets_no_copy_from_a_move_a_drain_a_removal_or_a_rebalance() {
+    let full = felix_meta::Observed {
+        room_mib: [(BrokerId(4), 0)].into(),
+        ..Default::default()
+    };
+    for mode in [
+        BrokerMode::Active,
+        BrokerMode::Draining,
+        BrokerMode::Removed,
+    ] {
+        let mut world = with_spare(3);
+        let moved = ClusterCommand::Move(resource("s"), ShardIndex(0), broker(4).node_id);
+        let refused = ClusterConflict::NoRoom(broker(4).node_id).into();
+        assert_eq!(world.cluster(moved.observing(full.clone())), Err(refused));
+        world.set_mode(3, mode).unwrap();
+        for command in [
+            ClusterCommand::Rebalance,
+            ClusterCommand::Repair,
+            ClusterCommand::StartMoves { copies_max: 4 },
+        ] {
+            world.cluster(command.observing(full.clone())).unwrap();
+        }
+        assert_eq!(world.0.cluster().load(BrokerId(4)).replicas, 0, "{mode:?}");
+        assert_eq!(world.shard().joining, [], "{mode:?}");
+    }
+}
+
 /// Stream `s` has one shard, led by broker 2. Broker 4 holds nothing.
 fn with_spare(copies: u32) -> World {
     let mut world = World::new(3);

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use felix_meta::{BrokerId, Revision};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ledger::{ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, ReadFailed};
+use crate::ledger::{
+    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, PooledReport, ReadFailed, ReportExchange,
+};
 
 /// What is asked.
 #[derive(Debug)]
@@ -15,6 +17,8 @@ pub(super) enum Ask {
     Heartbeats(Vec<BrokerId>, oneshot::Sender<Option<HeartbeatCounts>>),
     /// The same for disk space.
     Disks(DiskReports, oneshot::Sender<Option<DiskReports>>),
+    /// The same for reports on shards.
+    Reports(ReportExchange, oneshot::Sender<Option<Vec<PooledReport>>>),
     /// Records.
     Read {
         after: Revision,
@@ -33,6 +37,7 @@ pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
                 Ask::Confirm(answer) => confirms.push(answer),
                 Ask::Heartbeats(heard, answer) => drop(answer.send(ledger.pool_heartbeats(&heard))),
                 Ask::Disks(reports, answer) => drop(answer.send(ledger.pool_disks(&reports))),
+                Ask::Reports(exchange, answer) => drop(answer.send(ledger.pool_reports(&exchange))),
                 Ask::Read {
                     after,
                     bytes_max,

@@ -1,13 +1,13 @@
 //! Routes that list and change shard assignments.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
 use felix_meta::http::{Page, ShardRequests, ShardsAnswer};
-use felix_meta::{
-    Assignment, BrokerId, BrokerMode, BrokerState, Cluster, ClusterCommand, Command, ResourceId,
-};
+use felix_meta::{Assignment, BrokerId, Cluster, ClusterCommand, Command, ResourceId};
 use felix_model::ShardIndex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,18 +17,36 @@ use super::caller::Ticket;
 use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
+use crate::limits::SETTLING_WAIT;
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Filter {
     leader: Option<String>,
     resource: Option<ResourceId>,
+    cursor: Option<String>,
+    #[serde(default)]
+    settle: bool,
 }
 
-/// The brokers of each shard. `replicas` lists the followers, and `joining` the whole next set while it changes. Needs
-/// `node.view` over the cluster.
+impl Filter {
+    fn shards<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = (&'a ResourceId, ShardIndex, &'a Assignment)> {
+        cluster.shards().filter(move |(resource, _, shard)| {
+            let leader = self.leader.as_ref();
+            self.resource.as_ref().is_none_or(|only| only == *resource)
+                && leader.is_none_or(|only| *only == cluster.label(shard.leader))
+        })
+    }
+}
+
+/// The brokers of each shard. `replicas` lists the followers, and `joining` the whole next set while it changes. `health`
+/// has `state`, `wanted`, `current`, `copies`, `problem` and `stuck`, as the leader reports them. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/shard-assignments", tag = "nodes", operation_id = "list_assignments",
     params(("leader" = Option<String>, Query),
         ("resource" = Option<String>, Query, description = "stream:tenant/namespace/name or cache:tenant/namespace/name"),
+        ("settle" = Option<bool>, Query, description = "wait up to 3 s for leaders that are taking over"),
         ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Object, description = "items, next_cursor")))]
 pub(crate) async fn list(
@@ -40,29 +58,36 @@ pub(crate) async fn list(
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
-    let catalogue = app.authority.catalogue();
-    let cluster = catalogue.cluster();
-    let shards = cluster
-        .shards()
-        .filter(|(resource, _, _)| {
-            filter
-                .resource
-                .as_ref()
-                .is_none_or(|only| only == *resource)
+    let window = paging.read()?;
+    // Later pages do not wait again.
+    let patience = if filter.settle && filter.cursor.is_none() {
+        SETTLING_WAIT
+    } else {
+        Duration::ZERO
+    };
+    let health = app
+        .health_when(patience, |health| {
+            let mut shards = filter.shards(health.catalogue().cluster());
+            patience.is_zero()
+                || !shards.any(|(resource, index, shard)| {
+                    health.judge(resource, index, shard).is_settling()
+                })
         })
-        .filter(|(_, _, shard)| {
-            filter
-                .leader
-                .as_ref()
-                .is_none_or(|only| *only == label(cluster, shard.leader))
-        });
-    let page = paging
-        .read()?
-        .cut(shards.map(|row| (cursor(row.0, row.1), row)));
-    let items = page
-        .items
-        .into_iter()
-        .map(|(resource, index, shard)| item(cluster, resource, index, shard));
+        .await;
+    let cluster = health.catalogue().cluster();
+    let page = window.cut(
+        filter
+            .shards(cluster)
+            .map(|row| (cursor(row.0, row.1), row)),
+    );
+    let items = page.items.into_iter().map(|(resource, index, shard)| {
+        let mut item = item(cluster, resource, index, shard);
+        if let Some(fields) = item.as_object_mut() {
+            let health = health.judge(resource, index, shard);
+            fields.insert("health".into(), super::health::item(cluster, &health));
+        }
+        item
+    });
     Ok(Json(Page {
         items: items.collect(),
         next_cursor: page.next_cursor,
@@ -203,7 +228,7 @@ pub(super) fn item(
         shard
             .members()
             .filter(|id| wanted(*id))
-            .map(|id| label(cluster, id))
+            .map(|id| cluster.label(id))
             .collect()
     };
     let state = match shard.successor {
@@ -213,27 +238,14 @@ pub(super) fn item(
     };
     let fields = json!({
         "generation": shard.generation,
-        "leader": label(cluster, shard.leader),
+        "leader": cluster.label(shard.leader),
         "replicas": names(&|id| id != shard.leader && shard.replicas.contains(&id)),
         "joining": names(&|id| shard.joining.contains(&id)),
         "unavailable": names(&|id| !cluster.is_live(id)),
         "state": state,
         "mib": shard.mib,
-        "successor": shard.moving.filter(|step| step.hands_over).map(|step| label(cluster, step.to)),
+        "successor": shard.moving.filter(|step| step.hands_over).map(|step| cluster.label(step.to)),
         "move_reason": shard.moving.map(|step| step.reason),
     });
     with_key(resource, index, fields)
-}
-
-pub(super) fn label(cluster: &Cluster, id: BrokerId) -> String {
-    match cluster.broker(id) {
-        Some(broker) if broker.state == BrokerState::Replaced => {
-            format!("{} (old disk)", broker.spec.node_id)
-        }
-        Some(broker) if broker.mode == BrokerMode::Removed => {
-            format!("{} (removed)", broker.spec.node_id)
-        }
-        Some(broker) => broker.spec.node_id.to_string(),
-        None => id.to_string(),
-    }
 }

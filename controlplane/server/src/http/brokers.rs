@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use felix_auth::{Action, Resource};
+use felix_meta::health::ClusterHealth;
 use felix_meta::http::{Heartbeat, HeartbeatAnswer, Page, Registered};
 use felix_meta::{
     BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterCommand, Command, Registration,
@@ -39,9 +40,11 @@ pub(crate) async fn register(
     let broker = with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id)
         .ok_or_else(|| Refusal::not_found("another disk has registered under this name"))?;
     app.heartbeats.heard(broker.id);
+    let stored = catalogue.cluster().progress(broker.id);
     Ok(Json(Registered {
         broker_id: broker.id,
         revision: catalogue.revision(),
+        progress: app.heartbeats.reports.progress(broker).max(stored),
     }))
 }
 
@@ -60,6 +63,7 @@ pub(crate) async fn heartbeat(
         disk_id,
         seen,
         disk,
+        progress,
     } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
         // Usually another instance was a moment ahead of this one, and nothing is written.
@@ -77,7 +81,11 @@ pub(crate) async fn heartbeat(
         }
     }
     let catalogue = app.authority.catalogue();
-    let lifecycle = match with_disk(catalogue.cluster(), &node, &disk_id) {
+    let broker = with_disk(catalogue.cluster(), &node, &disk_id);
+    if let Some(broker) = broker {
+        app.heartbeats.reports.note_progress(broker, progress);
+    }
+    let lifecycle = match broker {
         Some(broker) if broker.is_live() => {
             if let Some(disk) = disk {
                 app.heartbeats.disks.report(broker.id, disk);
@@ -102,17 +110,17 @@ pub(crate) async fn list(
 ) -> Result<Json<Page<Value>>, Refusal> {
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
-    let catalogue = app.authority.catalogue();
-    let cluster = catalogue.cluster();
+    let health = app.health();
+    let cluster = health.catalogue().cluster();
     let by_name: std::collections::BTreeMap<_, _> = cluster
         .brokers()
-        .map(|broker| (broker.spec.node_id.to_string(), item(&app, cluster, broker)))
+        .map(|broker| (broker.spec.node_id.to_string(), item(&app, &health, broker)))
         .collect();
     Ok(Json(paging.read()?.cut(by_name.into_iter())))
 }
 
-/// One broker. `node.status.disk` has `free_bytes` and `total_bytes`, or is null while they are unknown. Needs
-/// `node.view` over the cluster.
+/// One broker. `node.status.disk` has `free_bytes` and `total_bytes`, or is null while they are unknown.
+/// `placement.stuck` says why a drain makes no progress. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "get_broker",
     params(("node_id" = String, Path)), responses((status = 200, body = Object, description = "node, placement")))]
 pub(crate) async fn get(
@@ -188,19 +196,24 @@ async fn set_mode(app: &App, node: &str, mode: BrokerMode) -> Result<(), Refusal
 }
 
 fn show(app: &App, node: &str) -> Result<Json<Value>, Refusal> {
-    let catalogue = app.authority.catalogue();
-    let broker = catalogue.cluster().broker_named(node);
+    let health = app.health();
+    let broker = health.catalogue().cluster().broker_named(node);
     let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
-    Ok(Json(item(app, catalogue.cluster(), broker)))
+    Ok(Json(item(app, &health, broker)))
 }
 
-fn with_disk<'a>(cluster: &'a Cluster, name: &str, disk_id: &str) -> Option<&'a BrokerRecord> {
+pub(super) fn with_disk<'a>(
+    cluster: &'a Cluster,
+    name: &str,
+    disk_id: &str,
+) -> Option<&'a BrokerRecord> {
     cluster
         .broker_named(name)
         .filter(|broker| broker.spec.disk_id == disk_id)
 }
 
-fn item(app: &App, cluster: &Cluster, broker: &BrokerRecord) -> Value {
+fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
+    let (cluster, report) = (health.catalogue().cluster(), health.report(broker.id));
     let reasons = [
         (!broker.is_live()).then_some("down"),
         (broker.state == BrokerState::Lost).then_some("lost"),
@@ -225,7 +238,13 @@ fn item(app: &App, cluster: &Cluster, broker: &BrokerRecord) -> Value {
             "node_id": broker.spec.node_id,
             "broker_id": broker.id,
             "spec": broker.spec,
-            "status": { "lifecycle": lifecycle, "features": broker.features, "disk": disk },
+            "status": {
+                "lifecycle": lifecycle,
+                "features": broker.features,
+                "disk": disk,
+                "disk_full": report.map(|report| report.is_full),
+                "set_aside": report.map(|report| &report.set_aside),
+            },
         },
         "placement": {
             "eligible": reasons.is_empty(),
@@ -233,6 +252,7 @@ fn item(app: &App, cluster: &Cluster, broker: &BrokerRecord) -> Value {
             "reasons": reasons,
             "load": cluster.load(broker.id),
             "moves_left": if broker.mode == BrokerMode::Active { 0 } else { cluster.moves_left(broker.id) },
+            "stuck": if broker.mode == BrokerMode::Active { Vec::new() } else { health.drain_obstacles(broker.id) },
         },
     })
 }

@@ -14,6 +14,7 @@ mod consistency;
 mod error;
 mod feeds;
 mod fleet;
+mod health;
 mod issuers;
 mod keys;
 mod members;

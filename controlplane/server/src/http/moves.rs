@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
+use felix_meta::health::Problem;
 use felix_meta::{
     Assignment, Cluster, ClusterCommand, Command, Decision, Event, Move, MoveReason, ResourceId,
 };
@@ -11,28 +12,28 @@ use felix_model::ShardIndex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::assignments::{item, label, with_key};
+use super::assignments::{item, with_key};
 use super::body::{Raw, name};
 use super::caller::Ticket;
 use super::error::Refusal;
 use crate::app::App;
 
-/// The moves in progress. Needs `node.view` over the cluster.
+/// The moves in progress. One that makes no progress has `stuck`, with `code`, `reason` and `advice`. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/shard-moves", tag = "nodes", operation_id = "list_moves",
     responses((status = 200, body = Object, description = "paused, rebalancing, recovering, items")))]
 pub(crate) async fn list(State(app): State<App>, ticket: Ticket) -> Result<Json<Value>, Refusal> {
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
-    let catalogue = app.authority.catalogue();
-    let (cluster, status) = (catalogue.cluster(), catalogue.cluster().status());
+    let health = app.health();
+    let cluster = health.catalogue().cluster();
+    let status = cluster.status();
     let items: Vec<Value> = cluster
         .shards()
         .filter_map(|(resource, index, shard)| {
-            Some(with_key(
-                resource,
-                index,
-                progress(cluster, shard, shard.moving?),
-            ))
+            let step = shard.moving?;
+            let stuck = health.judge(resource, index, shard).stuck;
+            let fields = progress(cluster, shard, step, stuck.as_ref());
+            Some(with_key(resource, index, fields))
         })
         .collect();
     Ok(Json(json!({
@@ -78,7 +79,8 @@ pub(crate) async fn start(
         resource,
         ShardIndex(spec.shard),
         name("destination", &spec.destination)?,
-    );
+    )
+    .observing(app.observed());
     let event = if spec.dry_run {
         match app
             .authority
@@ -167,7 +169,7 @@ fn outcome<'a>(app: &App, event: Option<&'a Event>) -> Result<(&'a Assignment, V
     ))
 }
 
-fn progress(cluster: &Cluster, shard: &Assignment, step: Move) -> Value {
+fn progress(cluster: &Cluster, shard: &Assignment, step: Move, stuck: Option<&Problem>) -> Value {
     let caught_up = shard.replicas.contains(&step.to);
     let name = match step.reason {
         _ if shard.successor.is_some() => "fenced",
@@ -176,14 +178,15 @@ fn progress(cluster: &Cluster, shard: &Assignment, step: Move) -> Value {
         MoveReason::Operator | MoveReason::Drain | MoveReason::Balance => "replacing",
     };
     json!({
-        "leader": label(cluster, shard.leader),
-        "destination": label(cluster, step.to),
-        "replacing": step.replaces.map(|id| label(cluster, id)),
+        "leader": cluster.label(shard.leader),
+        "destination": cluster.label(step.to),
+        "replacing": step.replaces.map(|id| cluster.label(id)),
         "step": name,
         "reason": step.reason,
         "generation": shard.generation,
         "caught_up": caught_up,
         "copied_percent": if caught_up { 100 } else { step.copied_percent },
         "mib": shard.mib,
+        "stuck": stuck,
     })
 }

@@ -4,11 +4,12 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use felix_auth::{Action, Resource};
-use felix_meta::{Assignment, BrokerMode, Catalogue, ClusterCommand, PlacementStatus, ResourceId};
+use felix_meta::health::{ClusterHealth, CopyState, ShardHealth, ShardState};
+use felix_meta::{Assignment, BrokerMode, ClusterCommand, PlacementStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::assignments::{label, submit, with_key};
+use super::assignments::{submit, with_key};
 use super::caller::Ticket;
 use super::error::Refusal;
 use crate::app::App;
@@ -20,7 +21,7 @@ use crate::ledger::Measure;
 pub(crate) async fn plan(State(app): State<App>, ticket: Ticket) -> Result<Json<Value>, Refusal> {
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
-    let catalogue = app.authority.catalogue();
+    let catalogue = app.authority.catalogue().observing(&app.observed());
     let cluster = catalogue.cluster();
     let items = catalogue
         .planned_moves()
@@ -29,8 +30,8 @@ pub(crate) async fn plan(State(app): State<App>, ticket: Ticket) -> Result<Json<
             let fields = json!({
                 "action": if step.replaces.is_some() { "stage" } else { "fence" },
                 "reason": step.reason,
-                "destination": label(cluster, step.to),
-                "replacing": step.replaces.map(|id| label(cluster, id)),
+                "destination": cluster.label(step.to),
+                "replacing": step.replaces.map(|id| cluster.label(id)),
             });
             with_key(resource, index, fields)
         });
@@ -45,7 +46,7 @@ pub(crate) struct Filter {
     under_replicated: bool,
 }
 
-/// How many live copies each shard has, and how many it should have. Needs `node.view` over the cluster.
+/// How many current copies each shard has, and how many it should have. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/placement/replication", tag = "nodes", params(("under_replicated" = Option<bool>, Query)),
     responses((status = 200, body = Object, description = "under_replicated, items")))]
 pub(crate) async fn replication(
@@ -56,21 +57,21 @@ pub(crate) async fn replication(
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
-    let catalogue = app.authority.catalogue();
-    let (cluster, mut count, mut items) = (catalogue.cluster(), 0, Vec::new());
-    for (resource, index, shard) in cluster.shards() {
-        let (current, desired) = copies(&catalogue, resource, shard);
+    let health = app.health();
+    let (cluster, mut count, mut items) = (health.catalogue().cluster(), 0, Vec::new());
+    for (resource, index, shard, health) in health.shards() {
+        let (current, desired) = (current_copies(shard, &health), health.wanted);
         count += u64::from(current < desired);
         if current < desired || !filter.under_replicated {
             let down = shard.replicas.iter().filter(|id| !cluster.is_live(**id));
             let newcomer = shard.joining.iter().find(|id| !shard.replicas.contains(id));
             let fields = json!({
-                "leader": label(cluster, shard.leader),
+                "leader": cluster.label(shard.leader),
                 "desired_replicas": desired,
                 "current_replicas": current,
                 "under_replicated": current < desired,
-                "unavailable": down.map(|id| label(cluster, *id)).collect::<Vec<_>>(),
-                "restoring": newcomer.map(|id| label(cluster, *id)),
+                "unavailable": down.map(|id| cluster.label(*id)).collect::<Vec<_>>(),
+                "restoring": newcomer.map(|id| cluster.label(*id)),
             });
             items.push(with_key(resource, index, fields));
         }
@@ -113,22 +114,22 @@ async fn steer(
 ) -> Result<Json<PlacementStatus>, Refusal> {
     app.caller(ticket)?
         .must(Action::NodeManage, &Resource::Cluster)?;
-    let _revision = submit(app, command).await?;
+    let _revision = submit(app, command.observing(app.observed())).await?;
     Ok(Json(app.authority.catalogue().cluster().status()))
 }
 
-/// The live copies of a shard, and how many it should have.
-fn copies(catalogue: &Catalogue, resource: &ResourceId, shard: &Assignment) -> (u32, u32) {
-    let live = shard
-        .replicas
-        .iter()
-        .filter(|id| catalogue.cluster().is_live(**id));
-    (live.count() as u32, catalogue.desired_replicas(resource))
+/// A copy on a live broker counts unless its leader reports that it is not current.
+fn current_copies(shard: &Assignment, health: &ShardHealth) -> u32 {
+    let current = health.copies.iter().filter(|copy| {
+        shard.replicas.contains(&copy.broker)
+            && matches!(copy.state, CopyState::Current | CopyState::Unknown)
+    });
+    current.count() as u32
 }
 
 /// The cluster's gauges; none without brokers.
-pub(super) fn measures(catalogue: &Catalogue) -> Vec<Measure> {
-    let cluster = catalogue.cluster();
+pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
+    let cluster = health.catalogue().cluster();
     if cluster.is_empty() {
         return Vec::new();
     }
@@ -137,12 +138,26 @@ pub(super) fn measures(catalogue: &Catalogue) -> Vec<Measure> {
         .brokers()
         .filter(|broker| broker.mode == BrokerMode::Draining)
         .count();
-    let (mut short, mut unavailable, mut moves) = (0, 0, 0);
-    for (resource, _, shard) in cluster.shards() {
-        let (current, desired) = copies(catalogue, resource, shard);
-        short += usize::from(current < desired);
-        unavailable += usize::from(!cluster.has_majority(&shard.replicas));
+    let set_aside = cluster
+        .brokers()
+        .filter_map(|broker| health.report(broker.id))
+        .filter(|report| !report.set_aside.is_empty())
+        .count();
+    let [
+        mut short,
+        mut unavailable,
+        mut full,
+        mut unknown,
+        mut moves,
+        mut stuck,
+    ] = [0; 6];
+    for (_, _, shard, health) in health.shards() {
+        short += usize::from(current_copies(shard, &health) < health.wanted);
+        unavailable += usize::from(health.state == ShardState::Unavailable);
+        full += usize::from(health.state == ShardState::Full);
+        unknown += usize::from(health.state == ShardState::Unknown);
         moves += usize::from(shard.moving.is_some());
+        stuck += usize::from(health.stuck.is_some());
     }
     let gauge = |name, help, value: usize| Measure {
         kind: "gauge",
@@ -168,13 +183,33 @@ pub(super) fn measures(catalogue: &Catalogue) -> Vec<Measure> {
         ),
         gauge(
             "felix_cluster_shards_under_replicated",
-            "Shards with fewer live copies than they should have.",
+            "Shards with fewer current copies than they should have.",
             short,
         ),
         gauge(
             "felix_cluster_shards_unavailable",
-            "Shards without a live majority.",
+            "Shards that are not served.",
             unavailable,
+        ),
+        gauge(
+            "felix_cluster_shards_full",
+            "Shards that refuse new records for lack of space.",
+            full,
+        ),
+        gauge(
+            "felix_cluster_shards_unknown",
+            "Shards whose live leader has not reported on them.",
+            unknown,
+        ),
+        gauge(
+            "felix_cluster_brokers_with_records_set_aside",
+            "Brokers that keep records which were cut from a log.",
+            set_aside,
+        ),
+        gauge(
+            "felix_cluster_moves_stuck",
+            "Moves and new copies that make no progress.",
+            stuck,
         ),
         gauge("felix_cluster_moves", "Moves in progress.", moves),
         gauge(

@@ -7,9 +7,9 @@ use axum::routing::{MethodRouter, delete, get, patch, post, put};
 
 use super::error::Refusal;
 use super::{
-    assignments, audit, brokers, caches, consistency, feeds, fleet, issuers, keys, members, moves,
-    namespaces, nodes, openapi, placement, quotas, rbac, resources, revocations, service_accounts,
-    sessions, streams, system, templates, tenants, tokens, watch,
+    assignments, audit, brokers, caches, consistency, feeds, fleet, health, issuers, keys, members,
+    moves, namespaces, nodes, openapi, placement, quotas, rbac, resources, revocations,
+    service_accounts, sessions, streams, system, templates, tenants, tokens, watch,
 };
 use crate::app::App;
 use crate::limits::BODY_BYTES_MAX;
@@ -106,6 +106,8 @@ fn of_brokers(routes: Routes) -> Routes {
         .add("post", "/v1/nodes", post(brokers::register))
         .get(node, get(brokers::get))
         .below(node, "post", "/heartbeat", post(brokers::heartbeat))
+        .below(node, "post", "/report", post(health::report))
+        .below(node, "get", "/can-stop", get(health::can_stop))
         .below(node, "post", "/shards", post(assignments::change))
         .below(node, "post", "/adopt", post(assignments::adopt))
         .add("post", "/v1/placement/promote", post(assignments::promote))
@@ -122,6 +124,7 @@ fn of_brokers(routes: Routes) -> Routes {
         )
         .get("/v1/placement/plan", get(placement::plan))
         .get("/v1/placement/replication", get(placement::replication))
+        .get("/v1/placement/lagging", get(health::lagging))
         .add("post", "/v1/placement/pause", post(placement::pause))
         .add("post", "/v1/placement/resume", post(placement::resume))
         .add(

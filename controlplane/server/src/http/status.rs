@@ -34,7 +34,7 @@ async fn metrics(State(app): State<App>) -> impl IntoResponse {
     };
     ledger
         .measures
-        .extend(super::placement::measures(&catalogue));
+        .extend(super::placement::measures(&app.health()));
     let text = app.stats.to_prometheus(app.is_ready(), revision, &ledger);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }

@@ -287,6 +287,20 @@ pub(crate) fn a_heartbeat_at_one_instance_is_seen_by_another(stand: &dyn Stand) 
             watches.pool_disks(&DiskReports::new())
         });
         assert_eq!(pooled, Some(reports));
+        let new = vec![super::PooledReport {
+            broker: BrokerId(1),
+            sequence: free_bytes,
+            json: "{}".into(),
+        }];
+        let exchange = |ledger: &dyn Ledger, new, known| {
+            ledger.pool_reports(&super::ReportExchange { new, known })
+        };
+        let pooled = (0..100).find_map(|_| {
+            hears.confirm().ok()?;
+            let echo = exchange(hears, new.clone(), vec![(BrokerId(1), free_bytes)])?;
+            Some((echo, exchange(watches, Vec::new(), vec![(BrokerId(1), 6)])?))
+        });
+        assert_eq!(pooled, Some((Vec::new(), new)));
     }
     assert_eq!(
         ledger.confirm(),

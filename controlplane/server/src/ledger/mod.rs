@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, Revision};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 mod archive;
@@ -31,6 +32,26 @@ pub type HeartbeatCounts = BTreeMap<BrokerId, u64>;
 
 /// The disk space that each broker last reported.
 pub type DiskReports = BTreeMap<BrokerId, DiskSpace>;
+
+/// A broker's latest report on its shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PooledReport {
+    /// The broker.
+    pub broker: BrokerId,
+    /// Differs from that of its earlier reports.
+    pub sequence: u64,
+    /// The report.
+    pub json: String,
+}
+
+/// What one instance brings to the pool of reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportExchange {
+    /// The reports that it has received since its last exchange.
+    pub new: Vec<PooledReport>,
+    /// The broker and sequence number of each report that it has.
+    pub known: Vec<(BrokerId, u64)>,
+}
 
 /// Keeps one record per revision, durably, for any number of writers. Blocking: called from threads of their own, never
 /// from a task.
@@ -93,6 +114,11 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// As [`Ledger::pool_heartbeats`], for the disk space that brokers have reported here.
     fn pool_disks(&self, _reports: &DiskReports) -> Option<DiskReports> {
         Some(DiskReports::new())
+    }
+
+    /// As [`Ledger::pool_heartbeats`], for reports on shards. Returns those that the caller does not have.
+    fn pool_reports(&self, _exchange: &ReportExchange) -> Option<Vec<PooledReport>> {
+        Some(Vec::new())
     }
 
     /// How it stands now. Cheap and without waiting: asked by every probe.

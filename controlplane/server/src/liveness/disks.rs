@@ -31,6 +31,19 @@ impl Disks {
         self.lock().known.get(&id).copied()
     }
 
+    /// The MiB that a broker can take before it refuses new records. Rounded down by up to an eighth, so that small
+    /// changes do not wake the planner.
+    pub(super) fn room_mib(&self, id: BrokerId) -> Option<u64> {
+        let disk = self.get(id)?;
+        let (free, total) = (disk.free_bytes >> 20, disk.total_bytes >> 20);
+        // A broker keeps this much for its own writes.
+        let reserve = (total / 50).clamp(64, 1024).min(total / 4);
+        let room = free.saturating_sub(reserve);
+        let step = 1 << room.max(8).ilog2().saturating_sub(3);
+        // A disk that was not measured yet has no size.
+        (total > 0).then_some(room / step * step)
+    }
+
     pub(super) async fn keep_sharing(&self, authority: &Authority) {
         loop {
             tokio::time::sleep(DISK_ROUND).await;

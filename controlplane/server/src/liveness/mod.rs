@@ -5,15 +5,17 @@
 
 mod detector;
 mod disks;
+mod reports;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command};
+use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Observed};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::detector::{Detector, Round};
 use self::disks::Disks;
+use self::reports::Reports;
 use crate::authority::Authority;
 use crate::ledger::HeartbeatCounts;
 use crate::limits::{LIVENESS_ROUND, SILENCE_MAX};
@@ -24,6 +26,7 @@ pub(crate) struct Heartbeats {
     /// Those since the last round.
     round: Mutex<Round>,
     pub(crate) disks: Disks,
+    pub(crate) reports: Reports,
 }
 
 impl Heartbeats {
@@ -48,6 +51,21 @@ impl Heartbeats {
         on_close.1.take();
     }
 
+    /// What decisions about the live brokers should take into account.
+    pub(crate) fn observed(&self, authority: &Authority) -> Observed {
+        let (health, mut observed) = (self.reports.health(authority), Observed::default());
+        let brokers = health.catalogue().cluster().brokers();
+        for broker in brokers.filter(|broker| broker.is_live()) {
+            let full = health.is_full(broker.id).then_some(0);
+            if let Some(room) = full.or_else(|| self.disks.room_mib(broker.id)) {
+                observed.room_mib.insert(broker.id, room);
+            }
+            let progress = self.reports.progress(broker);
+            observed.progress.insert(broker.id, progress);
+        }
+        observed
+    }
+
     fn round(&self) -> MutexGuard<'_, Round> {
         self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -63,7 +81,8 @@ pub(crate) async fn run(
         let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
         if authority.watch().wait_for(has_brokers).await.is_ok() {
             let disks = heartbeats.disks.keep_sharing(&authority);
-            tokio::join!(judge(&authority, &heartbeats), disks);
+            let reports = heartbeats.reports.keep_sharing(&authority);
+            tokio::join!(judge(&authority, &heartbeats), disks, reports);
         }
     })
     .await;
@@ -96,21 +115,20 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
         let down = detector.judge(&live, &round, began.elapsed());
         writing.try_join_next();
         if !down.is_empty() && writing.is_empty() {
-            writing.spawn(mark_down(authority.clone(), down));
+            let observed = heartbeats.observed(authority);
+            writing.spawn(mark_down(authority.clone(), down, observed));
         }
     }
 }
 
-async fn mark_down(authority: Authority, brokers: Vec<BrokerId>) {
+async fn mark_down(authority: Authority, brokers: Vec<BrokerId>, observed: Observed) {
     // A raft leader that has lost its majority hears only some of the brokers.
     if !matches!(timeout(SILENCE_MAX, authority.confirmed()).await, Ok(Ok(_))) {
         return;
     }
     for id in brokers {
-        match authority
-            .submit(Command::Cluster(ClusterCommand::MarkDown(id)))
-            .await
-        {
+        let command = ClusterCommand::MarkDown(id).observing(observed.clone());
+        match authority.submit(Command::Cluster(command)).await {
             Ok(Some(felix_meta::Event::BrokerDown { node_id, .. })) => {
                 tracing::warn!(broker = %node_id, "a broker is down")
             }

@@ -40,6 +40,20 @@ async fn followers_see_the_shards_of_a_dead_broker_move() {
 }
 
 #[tokio::test]
+async fn a_registration_returns_the_highest_progress_that_the_disk_has_sent() {
+    let world = World::new().await;
+    let api = world.api();
+    assert_eq!(api.register_broker(&spec(1)).await.unwrap().progress, 0);
+    for progress in [7, 3] {
+        let beat = json!({"disk_id": spec(1).disk_id, "progress": progress});
+        let path = "/v1/nodes/b1/heartbeat";
+        world.call("POST", path, &world.operator, Some(&beat)).await;
+    }
+    let broker = Membership::join(api, spec(1)).await.unwrap();
+    assert_eq!(broker.remembered_progress(), 7);
+}
+
+#[tokio::test]
 async fn a_broker_whose_tasks_are_late_stays_live_until_they_are_stuck() {
     let world = World::new().await;
     let follower = Follower::start(world.api()).await.unwrap();
@@ -154,6 +168,8 @@ async fn a_broker_speaks_only_for_itself() {
         "/v1/shard-moves",
         "/v1/placement/plan",
         "/v1/placement/replication",
+        "/v1/placement/lagging",
+        "/v1/nodes/b1/can-stop",
         "/v1/fleet/features",
     ] {
         assert_eq!(world.get(path).await.status, 403);

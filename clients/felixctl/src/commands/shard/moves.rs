@@ -25,6 +25,8 @@ const FIELDS: &[Field] = &[
     Field::plain("step"),
     Field::plain("copied_percent"),
     Field::plain("mib"),
+    Field::plain("stuck"),
+    Field::plain("advice"),
 ];
 
 /// Asks for a move. The answer shows the shard's assignment after the first step.
@@ -89,7 +91,8 @@ pub(super) async fn rebalance(app: &App, api: &Api, wait: bool) -> Result<(), Fa
     let status = api.call(routes::rebalance()).await?;
     if wait {
         wait_until(app, api, async |moves| {
-            Ok(is_rebalancing(moves).then(|| "Rebalancing".to_owned()))
+            let stuck = list(moves, "items").iter().find_map(stuck);
+            Ok(is_rebalancing(moves).then(|| stuck.unwrap_or_else(|| "Rebalancing".to_owned())))
         })
         .await?;
     }
@@ -111,13 +114,10 @@ pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<()
         )
     };
     let wanted = started.get("assignment").map(key);
-    let is_listed = |moves: &Value| {
-        list(moves, "items")
-            .iter()
-            .any(|item| Some(key(item)) == wanted)
-    };
     wait_until(app, api, async |moves| {
-        Ok(is_listed(moves).then(|| "Moving".to_owned()))
+        let mut items = list(moves, "items").iter();
+        let own = items.find(|item| Some(key(item)) == wanted);
+        Ok(own.map(|item| stuck(item).unwrap_or_else(|| "Moving".to_owned())))
     })
     .await
 }
@@ -152,6 +152,16 @@ pub(in crate::commands) async fn wait_until(
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+fn stuck(item: &Value) -> Option<String> {
+    let stuck = item.get("stuck")?;
+    Some(format!(
+        "The move of {} is stuck, because {}: {}. `felixctl shard cancel` takes it back",
+        text(item, "stream"),
+        text(stuck, "reason"),
+        text(stuck, "advice")
+    ))
 }
 
 fn progress(moves: &Value) -> String {
@@ -204,6 +214,12 @@ fn row(item: &Value) -> Value {
             _ => "copying",
         };
         fields.insert("step".into(), step.into());
+        for (field, pointer) in [("stuck", "/stuck/reason"), ("advice", "/stuck/advice")] {
+            fields.insert(
+                field.into(),
+                item.pointer(pointer).cloned().unwrap_or_default(),
+            );
+        }
     }
     row
 }

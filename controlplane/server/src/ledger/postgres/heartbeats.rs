@@ -1,4 +1,4 @@
-//! Pools broker heartbeats and disk space in unlogged tables.
+//! Pools broker heartbeats, disk space and reports in unlogged tables.
 //!
 //! They hold nothing worth keeping, so they are created on first use and are not part of the schema's version.
 
@@ -6,11 +6,12 @@ use felix_meta::BrokerId;
 use felix_meta::http::DiskSpace;
 use sqlx::{Error, PgConnection};
 
-use crate::ledger::{DiskReports, HeartbeatCounts};
+use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
 const UNDEFINED_TABLE: &str = "42P01";
 const CREATE: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_heartbeat (broker bigint PRIMARY KEY, beats bigint NOT NULL)";
 const CREATE_DISKS: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_disk (broker bigint PRIMARY KEY, free bigint NOT NULL, total bigint NOT NULL)";
+const CREATE_REPORTS: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_report (broker bigint PRIMARY KEY, sequence bigint NOT NULL, report text NOT NULL)";
 
 pub(super) async fn pool(
     connection: &mut PgConnection,
@@ -87,6 +88,56 @@ async fn merge_disks(
             total_bytes: total as u64,
         };
         (BrokerId(id as u32), disk)
+    });
+    Ok(reports.collect())
+}
+
+pub(super) async fn pool_reports(
+    connection: &mut PgConnection,
+    exchange: &ReportExchange,
+) -> Result<Vec<PooledReport>, Error> {
+    match merge_reports(connection, exchange).await {
+        Err(Error::Database(error)) if error.code().as_deref() == Some(UNDEFINED_TABLE) => {
+            sqlx::query(CREATE_REPORTS)
+                .execute(&mut *connection)
+                .await?;
+            merge_reports(connection, exchange).await
+        }
+        merged => merged,
+    }
+}
+
+async fn merge_reports(
+    connection: &mut PgConnection,
+    exchange: &ReportExchange,
+) -> Result<Vec<PooledReport>, Error> {
+    for report in &exchange.new {
+        sqlx::query(
+            "INSERT INTO felix_report VALUES ($1, $2, $3) \
+             ON CONFLICT (broker) DO UPDATE SET sequence = excluded.sequence, report = excluded.report",
+        )
+        .bind(i64::from(report.broker.0))
+        .bind(report.sequence as i64)
+        .bind(report.json.as_str())
+        .execute(&mut *connection)
+        .await?;
+    }
+    let known = exchange.known.iter();
+    let (brokers, sequences): (Vec<i64>, Vec<i64>) = known
+        .map(|(id, sequence)| (i64::from(id.0), *sequence as i64))
+        .unzip();
+    let rows: Vec<(i64, i64, String)> = sqlx::query_as(
+        "SELECT broker, sequence, report FROM felix_report \
+         WHERE (broker, sequence) NOT IN (SELECT * FROM unnest($1::bigint[], $2::bigint[]))",
+    )
+    .bind(brokers)
+    .bind(sequences)
+    .fetch_all(connection)
+    .await?;
+    let reports = rows.into_iter().map(|(id, sequence, json)| PooledReport {
+        broker: BrokerId(id as u32),
+        sequence: sequence as u64,
+        json,
     });
     Ok(reports.collect())
 }

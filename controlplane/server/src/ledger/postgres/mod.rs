@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    ReadFailed,
+    PooledReport, ReadFailed, ReportExchange,
 };
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_RECORDS_KEPT,
@@ -414,6 +414,14 @@ impl Ledger for PostgresLedger {
             self.read(async |connection| heartbeats::pool_disks(connection, reports).await);
         self.block_on(pooled)?
             .inspect_err(|error| tracing::debug!(%error, "disk space was not pooled"))
+            .ok()
+    }
+
+    fn pool_reports(&self, exchange: &ReportExchange) -> Option<Vec<PooledReport>> {
+        let pooled =
+            self.read(async |connection| heartbeats::pool_reports(connection, exchange).await);
+        self.block_on(pooled)?
+            .inspect_err(|error| tracing::debug!(%error, "reports were not pooled"))
             .ok()
     }
 

@@ -158,6 +158,8 @@ pub struct Core {
     pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
     /// The same for the brokers' disk space.
     pub(crate) disks: Mutex<crate::ledger::DiskReports>,
+    /// The same for their reports on shards.
+    pub(crate) reports: Mutex<Vec<crate::ledger::PooledReport>>,
     /// When openraft last answered. One that waits for its disk answers nothing, and what it said before is no news.
     pulse: Mutex<Instant>,
     pub(crate) stopping: CancellationToken,
@@ -216,6 +218,7 @@ impl Core {
             counts: Counts::default(),
             heartbeats: Mutex::default(),
             disks: Mutex::default(),
+            reports: Mutex::default(),
             pulse: Mutex::new(Instant::now()),
             stopping: CancellationToken::new(),
         });

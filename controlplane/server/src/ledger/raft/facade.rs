@@ -18,7 +18,7 @@ use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRe
 use super::transport::Transport;
 use crate::ledger::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    ReadFailed,
+    PooledReport, ReadFailed, ReportExchange,
 };
 
 /// Threads of a member's runtime: its log, its records and its calls each may wait for something else.
@@ -300,6 +300,10 @@ impl Ledger for RaftLedger {
 
     fn pool_disks(&self, reports: &DiskReports) -> Option<DiskReports> {
         self.wait(self.core.pool_disks(reports))
+    }
+
+    fn pool_reports(&self, exchange: &ReportExchange) -> Option<Vec<PooledReport>> {
+        self.wait(self.core.pool_reports(exchange))
     }
 
     fn standing(&self) -> LedgerStatus {

@@ -1,4 +1,4 @@
-//! Pools broker heartbeats and disk space in the memory of the raft leader.
+//! Pools broker heartbeats, disk space and reports in the memory of the raft leader.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -7,7 +7,7 @@ use felix_meta::limits::BROKERS_MAX;
 
 use super::core::Core;
 use super::message::{Ask, Refused, Said};
-use crate::ledger::{DiskReports, HeartbeatCounts};
+use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
 impl Core {
     pub(crate) async fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
@@ -30,6 +30,19 @@ impl Core {
         Some(pooled)
     }
 
+    pub(crate) async fn pool_reports(
+        &self,
+        exchange: &ReportExchange,
+    ) -> Option<Vec<PooledReport>> {
+        if let Ok(pooled) = self.pool_reports_here(exchange) {
+            return Some(pooled);
+        }
+        let Said::Reports(pooled) = self.ask_pool(Ask::Reports(exchange.clone())).await? else {
+            return None;
+        };
+        Some(pooled)
+    }
+
     pub(crate) fn pool_heartbeats_here(
         &self,
         heard: &[BrokerId],
@@ -45,6 +58,22 @@ impl Core {
         let mut pooled = self.lock_pool(&self.disks)?;
         pooled.extend(reports.range(..=BrokerId(BROKERS_MAX as u32)));
         Ok(pooled.clone())
+    }
+
+    pub(crate) fn pool_reports_here(
+        &self,
+        exchange: &ReportExchange,
+    ) -> Result<Vec<PooledReport>, Refused> {
+        let mut pooled = self.lock_pool(&self.reports)?;
+        for report in &exchange.new {
+            pooled.retain(|older| older.broker != report.broker);
+            if pooled.len() < BROKERS_MAX {
+                pooled.push(report.clone());
+            }
+        }
+        let is_new =
+            |report: &&PooledReport| !exchange.known.contains(&(report.broker, report.sequence));
+        Ok(pooled.iter().filter(is_new).cloned().collect())
     }
 
     /// Refuses unless this member leads.

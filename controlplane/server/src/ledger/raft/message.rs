@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::Malformed;
 use super::machine::Meta;
 use super::types::{Answer, LogId, StorageId, Vote};
-use crate::ledger::{DiskReports, HeartbeatCounts};
+use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
 /// The head of a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,6 +64,8 @@ pub(crate) enum Ask {
     Heartbeats(Vec<BrokerId>),
     /// The disk space that brokers have reported to the caller, for the leader.
     Disks(DiskReports),
+    /// The reports on shards that the caller has, for the leader.
+    Reports(ReportExchange),
 }
 
 /// A change of members.
@@ -114,6 +116,8 @@ pub(crate) enum Said {
     Heartbeats(HeartbeatCounts),
     /// To disk space: what all members have heard.
     Disks(DiskReports),
+    /// To reports: those that the caller lacks.
+    Reports(Vec<PooledReport>),
     /// Not done.
     Refused(Refused),
 }

@@ -98,6 +98,7 @@ impl Core {
             Ask::ReadIndex => Ok(Said::Index(self.read_index_here().await?)),
             Ask::Heartbeats(heard) => self.pool_heartbeats_here(&heard).map(Said::Heartbeats),
             Ask::Disks(reports) => self.pool_disks_here(&reports).map(Said::Disks),
+            Ask::Reports(exchange) => self.pool_reports_here(&exchange).map(Said::Reports),
             Ask::Hello => Ok(Said::Here(self.here())),
             Ask::Change(change) => {
                 self.change_here(change).await?;
@@ -246,6 +247,7 @@ fn is_protocol(ask: &Ask) -> bool {
         | Ask::Hello
         | Ask::Change(_)
         | Ask::Heartbeats(_)
-        | Ask::Disks(_) => false,
+        | Ask::Disks(_)
+        | Ask::Reports(_) => false,
     }
 }

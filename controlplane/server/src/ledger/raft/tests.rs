@@ -313,6 +313,13 @@ impl Ledger for Shared {
         self.0.pool_disks(reports)
     }
 
+    fn pool_reports(
+        &self,
+        exchange: &crate::ledger::ReportExchange,
+    ) -> Option<Vec<crate::ledger::PooledReport>> {
+        self.0.pool_reports(exchange)
+    }
+
     fn standing(&self) -> LedgerStatus {
         self.0.standing()
     }

@@ -1,0 +1,278 @@
+//! Finds the state of every shard that this broker leads. The control plane and `/metrics` both show the result.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use felix_meta::health::{CopyReport, CopyState, Fault, ShardReport};
+use felix_meta::{BrokerId, Position, ResourceId};
+use felix_model::{ShardIndex, StreamId};
+use felix_replication::{Follower, FollowerState, LogId, MemberId, Phase};
+
+use super::cluster::{Cluster, NotServed, Role, ShardKey};
+use super::lock;
+use super::registry::Registry;
+use super::spec::{OpenShard, Spec};
+
+/// A follower is current while it gets each committed record within this time.
+const CURRENT_WITHIN: Duration = Duration::from_secs(1);
+
+/// Why a shard is not fully served, and the error behind that.
+pub(crate) type Outage = (Fault, String);
+
+/// The shards that this broker leads, at one position of the catalogue.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) seen: Position,
+    pub(crate) unreachable: Vec<BrokerId>,
+    /// Those that are not fully served, or have a copy that is not current.
+    pub(crate) exceptions: Vec<ShardReport>,
+    /// The most committed records that any follower lacks.
+    pub(crate) worst_lag: u64,
+    /// Shards of which this broker holds a copy while their leader is down.
+    pub(crate) leaderless: u64,
+}
+
+/// What one survey remembers for the next.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    /// One for each follower that lacked committed records.
+    targets: Targets,
+    /// The followers whose records differ from this broker's. Empty if its own log is damaged.
+    pub(super) diverged: HashMap<LogId, Vec<MemberId>>,
+}
+
+type Targets = HashMap<(LogId, MemberId), Target>;
+
+/// An offset that a follower must reach within [`CURRENT_WITHIN`].
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    offset: u64,
+    set_at: Instant,
+    is_missed: bool,
+    previous_was_missed: bool,
+}
+
+impl Target {
+    /// The follower's target after another look at it; `None` when it has everything.
+    fn next(old: Option<Self>, follower: &Follower, committed: u64, now: Instant) -> Option<Self> {
+        let held = committed.saturating_sub(follower.lag);
+        match old {
+            _ if follower.lag == 0 => None,
+            Some(old) if held < old.offset => Some(Self {
+                is_missed: now - old.set_at >= CURRENT_WITHIN,
+                ..old
+            }),
+            _ => Some(Self {
+                offset: committed,
+                set_at: now,
+                is_missed: false,
+                previous_was_missed: old.map_or(follower.state != FollowerState::Current, |old| {
+                    old.is_missed
+                }),
+            }),
+        }
+    }
+
+    const fn is_behind(self) -> bool {
+        self.is_missed || self.previous_was_missed
+    }
+}
+
+impl Cluster {
+    /// Looks at every shard that this broker leads, and wakes none. `outage` is [`Registry::outage`] of its kind.
+    pub(crate) fn survey(&self, outage: impl Fn(&ShardKey) -> Option<Outage>) -> Survey {
+        let catalogue = self.catalogue.current();
+        let cluster = catalogue.cluster();
+        let peers = cluster.brokers().map(|broker| broker.id);
+        let mut survey = Survey {
+            seen: catalogue.position(),
+            unreachable: peers
+                .filter(|id| *id != self.me && !self.reaches(*id))
+                .collect(),
+            ..Survey::default()
+        };
+        let mut followers = lock(&self.followers);
+        let mut targets = Targets::new();
+        for (resource, placement) in cluster.placements() {
+            for (shard, assignment) in (0..).map(ShardIndex).zip(&placement.shards) {
+                if assignment.leader != self.me {
+                    let is_member = assignment.members().any(|id| id == self.me);
+                    survey.leaderless +=
+                        u64::from(is_member && !cluster.is_live(assignment.leader));
+                    continue;
+                }
+                let key = ShardKey {
+                    resource: resource.clone(),
+                    incarnation: placement.incarnation,
+                    shard,
+                };
+                let (fault, detail) = outage(&key).unzip();
+                let mut copies = BTreeMap::new();
+                if matches!(fault, None | Some(Fault::Full)) {
+                    for log in self.logs_of(&key) {
+                        self.check_copies(&log, &followers, &mut targets, &mut copies);
+                    }
+                }
+                let mut copies: Vec<CopyReport> = copies.into_values().collect();
+                let lags = copies.iter().map(|copy| copy.lag_records);
+                survey.worst_lag = lags.fold(survey.worst_lag, u64::max);
+                copies.retain(|copy| copy.state != CopyState::Current);
+                if fault.is_some() || !copies.is_empty() {
+                    survey.exceptions.push(ShardReport {
+                        resource: key.resource,
+                        shard,
+                        fault,
+                        detail: detail.unwrap_or_default(),
+                        copies,
+                    });
+                }
+            }
+        }
+        followers.targets = targets;
+        survey
+    }
+
+    /// Adds one log to the state of a shard's copies. A copy is as bad as the worst of its logs.
+    fn check_copies(
+        &self,
+        log: &LogId,
+        known: &Followers,
+        targets: &mut Targets,
+        copies: &mut BTreeMap<BrokerId, CopyReport>,
+    ) {
+        let Some(health) = self.replicas.health(log) else {
+            return;
+        };
+        let mut note = |broker, state, lag_records| {
+            let new = CopyReport {
+                broker,
+                state,
+                lag_records,
+            };
+            let copy = copies.entry(broker).or_insert(new);
+            copy.state = state.max(copy.state);
+            copy.lag_records = lag_records.max(copy.lag_records);
+        };
+        let (diverged, now) = (known.diverged.get(log), Instant::now());
+        if diverged.is_some_and(Vec::is_empty) {
+            note(self.me, CopyState::Diverged, 0);
+        }
+        for follower in &health.followers {
+            let (broker, key) = (BrokerId(follower.member.0), (log.clone(), follower.member));
+            let old = known.targets.get(&key).copied();
+            let target = Target::next(old, follower, health.committed.0, now);
+            targets.extend(target.map(|target| (key, target)));
+            let state = if diverged.is_some_and(|all| all.contains(&follower.member)) {
+                CopyState::Diverged
+            } else if follower.state == FollowerState::Silent || !self.reaches(broker) {
+                CopyState::Silent
+            } else if follower.may_have_forgotten || target.is_some_and(Target::is_behind) {
+                CopyState::Behind
+            } else {
+                CopyState::Current
+            };
+            note(broker, state, follower.lag);
+        }
+    }
+
+    /// Why this broker's replicas do not lead a shard yet.
+    fn takeover_outage(&self, key: &ShardKey) -> Outage {
+        let logs = self.logs_of(key);
+        let mut healths = logs.iter().filter_map(|log| self.replicas.health(log));
+        let found = healths.find_map(|health| match health.phase {
+            _ if health.lacks_trusted_copies => Some((Fault::Untrusted, "")),
+            Phase::Damaged => Some((Fault::Damaged, "its log does not open")),
+            Phase::Opening
+            | Phase::Waiting
+            | Phase::Following
+            | Phase::Fencing
+            | Phase::Fetching
+            | Phase::Starting
+            | Phase::Leading => None,
+        });
+        let (fault, detail) = found.unwrap_or((Fault::TakingOver, ""));
+        (fault, detail.to_owned())
+    }
+
+    fn logs_of(&self, key: &ShardKey) -> Vec<LogId> {
+        let state = lock(&self.state);
+        let logs = state.shards.get(key).map(|shard| shard.logs.keys());
+        logs.into_iter().flatten().cloned().collect()
+    }
+}
+
+impl<S: Spec> Registry<S> {
+    /// Why a shard that is assigned to this broker is not fully served.
+    pub(crate) fn outage(&self, id: &S::Id, key: &ShardKey) -> Option<Outage> {
+        let (cluster, store) = (self.cluster()?, self.store.as_deref()?);
+        let Some(handle) = self.get(id) else {
+            return Some((Fault::TakingOver, String::new()));
+        };
+        let spec = handle.spec();
+        let role = match self.role(&spec, key.shard) {
+            Ok(role) => role,
+            Err(why @ (NotServed::CutOff | NotServed::Outdated)) => {
+                return Some((Fault::Failed, why.to_string()));
+            }
+            Err(_) => return Some(cluster.takeover_outage(key)),
+        };
+        spec.sync()?;
+        if role == Role::Alone && !store.corrupt().is_empty() {
+            for log in S::logs(self, &spec, key.shard).unwrap_or_default() {
+                if let Some(damage) = store.corrupt().get(&log.directory) {
+                    return Some((Fault::Damaged, damage.clone()));
+                }
+            }
+        }
+        if let Some(actor) = handle.open_actor(key.shard) {
+            for log in [actor.log(), actor.group_log()].into_iter().flatten() {
+                if let Some(damage) = log.reader().damage() {
+                    return Some((Fault::Damaged, damage.to_string()));
+                }
+                if log.has_failed() {
+                    return Some((Fault::Failed, "a write failed".to_owned()));
+                }
+            }
+        } else if let Some(error) = handle.open_failure(key.shard) {
+            return Some((Fault::Failed, error));
+        }
+        let catalogue = cluster.catalogue.current();
+        // A full disk still takes the positions of Kafka groups.
+        let is_full = store.refuses_records(key.assignment(&catalogue)?)
+            && key.resource != ResourceId::Stream(StreamId::kafka_groups());
+        is_full.then(|| (Fault::Full, String::new()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Looks at a follower twice a second, while the leader commits 100 records between looks.
+    fn is_behind(lags: &[u64]) -> Vec<bool> {
+        let (began, mut target) = (Instant::now(), None);
+        let looks = (10..).zip(lags).map(|(look, &lag)| {
+            let follower = Follower {
+                member: MemberId(2),
+                state: FollowerState::Current,
+                lag,
+                may_have_forgotten: false,
+            };
+            let now = began + Duration::from_millis(500 * look);
+            target = Target::next(target, &follower, 100 * look, now);
+            target.is_some_and(Target::is_behind)
+        });
+        looks.collect()
+    }
+
+    #[test]
+    fn a_busy_follower_that_is_always_a_little_behind_is_current() {
+        assert_eq!(is_behind(&[5, 90, 5, 150, 5, 5]), [false; 6]);
+    }
+
+    #[test]
+    fn a_follower_that_stays_two_seconds_behind_is_not_current_until_it_catches_up() {
+        let looks = is_behind(&[400, 400, 400, 400, 400, 400, 400, 0]);
+        assert_eq!(looks, [false, false, true, true, true, true, true, false]);
+    }
+}

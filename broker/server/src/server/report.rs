@@ -1,0 +1,83 @@
+//! Sends the state of this broker's shards to the control plane.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_controlplane_client::Membership;
+use felix_meta::health::{BrokerReport, CopyState, Fault, ShardReport};
+use felix_meta::limits::SHARDS_REPORTED_MAX;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::logs::cluster::Cluster;
+use crate::operations::shared::Shared;
+
+/// The pause between reports while nothing is changing.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The shortest and the longest pause. A report that took long to make or send is followed by a longer one.
+const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
+const DETAIL_BYTES_MAX: usize = 300;
+const SET_ASIDE_MAX: usize = 20;
+
+/// Runs until the broker stops.
+pub(super) async fn send_reports(
+    cluster: &Arc<Cluster>,
+    membership: &Membership,
+    shared: &Arc<Shared>,
+) {
+    let (mut changes, mut is_failing) = (cluster.catalogue.watch(), false);
+    for sequence in crate::clock::now().0.. {
+        changes.mark_unchanged();
+        let began = Instant::now();
+        let (of, with) = (Arc::clone(cluster), Arc::clone(shared));
+        let made = tokio::task::spawn_blocking(move || report(&of, &with, sequence));
+        let Ok(report) = made.await else { return };
+        let cost = began.elapsed() * 20 + Duration::from_millis(2) * report.shards.len() as u32;
+        let outcome = membership.report(&report).await;
+        if let Err(error) = outcome.as_ref()
+            && !is_failing
+        {
+            tracing::warn!(%error, "the state of this broker's shards was not reported");
+        }
+        is_failing = outcome.is_err();
+        let pause = cost.clamp(PAUSE_RANGE.0, PAUSE_RANGE.1);
+        sleep(pause).await;
+        let is_taking_over = |shard: &ShardReport| shard.fault == Some(Fault::TakingOver);
+        if is_failing || !report.shards.iter().any(is_taking_over) {
+            let _ = timeout(PAUSE.saturating_sub(pause), changes.changed()).await;
+        }
+    }
+}
+
+/// Blocking.
+fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
+    let survey = shared.survey(cluster);
+    // `unreachable` implies these entries. They only add the lag, so they are sent if there is a lag and room.
+    let is_implied = |shard: &ShardReport| {
+        let mut copies = shard.copies.iter();
+        shard.fault.is_none()
+            && copies
+                .all(|it| it.state == CopyState::Silent && survey.unreachable.contains(&it.broker))
+    };
+    let (implied, mut shards): (Vec<_>, Vec<_>) =
+        survey.exceptions.into_iter().partition(is_implied);
+    shards.sort_by_key(|shard| shard.fault.is_none());
+    let is_partial = shards.len() > SHARDS_REPORTED_MAX;
+    let has_lag = |shard: &ShardReport| shard.copies.iter().any(|copy| copy.lag_records > 0);
+    shards.extend(implied.into_iter().filter(has_lag));
+    shards.truncate(SHARDS_REPORTED_MAX);
+    for ShardReport { detail, .. } in &mut shards {
+        detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
+    }
+    let set_aside = cluster.replicas.set_aside().into_iter().take(SET_ASIDE_MAX);
+    BrokerReport {
+        disk_id: cluster.replicas.fingerprint().to_owned(),
+        sequence,
+        seen: survey.seen,
+        progress: cluster.replicas.progress(),
+        is_full: shared.is_disk_full(),
+        unreachable: survey.unreachable,
+        set_aside: set_aside.map(|path| path.display().to_string()).collect(),
+        shards,
+        is_partial,
+    }
+}

@@ -1,0 +1,146 @@
+//! Drains a broker, and says whether it can be stopped.
+
+use felix_controlplane_client::routes;
+use serde_json::{Value, json};
+
+use crate::api::Api;
+use crate::cli::CanStop;
+use crate::commands::App;
+use crate::commands::shard::{list, text, wait_until};
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report, counted};
+
+const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
+
+/// The codes of obstacles that waiting does not remove.
+const TOO_FEW_COPIES: &str = "too_few_copies";
+const OLD_RELEASE: &str = "old_release";
+
+pub(super) async fn can_stop(app: &App, api: &Api, ask: &CanStop) -> Result<(), Failure> {
+    let name = &ask.name;
+    let look = async || {
+        let mut found = obstacles(api, name).await?;
+        found.retain(|it| !(ask.accept_downtime && text(it, "code") == TOO_FEW_COPIES));
+        match found.first() {
+            None => Ok(None),
+            Some(first) if ask.wait && !found.iter().any(is_lasting) => Ok(Some(waiting(first))),
+            Some(_) => Err(refusal(name, &found)),
+        }
+    };
+    if ask.wait {
+        wait_until(app, api, async |_| look().await).await?;
+    } else {
+        look().await?;
+    }
+    if app.output.is_json() {
+        let answer = json!({ "name": name, "can_stop": true });
+        let report = Report::one("felixctl.broker.can-stop/1", FIELDS, &answer);
+        return Ok(app.output.report(&report)?);
+    }
+    Ok(app.output.say(&format!("Broker {name} can be stopped."))?)
+}
+
+pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failure> {
+    api.call(routes::drain_broker(name)).await?;
+    if !wait {
+        return Ok(app.output.say(&format!(
+            "Broker {name} is draining. `felixctl shard moves` shows the progress."
+        ))?);
+    }
+    let is_known = std::sync::atomic::AtomicBool::new(true);
+    wait_until(app, api, async |_| {
+        if let Some(left) = shards_left(api, name).await? {
+            return Ok(Some(left));
+        }
+        let found = match obstacles(api, name).await {
+            // The control plane is of an older release.
+            Err(failure) if failure.exit == Exit::NotFound => vec![json!({ "code": OLD_RELEASE })],
+            found => found?,
+        };
+        is_known.store(found.is_empty(), std::sync::atomic::Ordering::Relaxed);
+        match found.iter().find(|it| text(it, "code") != OLD_RELEASE) {
+            Some(obstacle) if is_lasting(obstacle) => Err(refusal(name, &found)),
+            Some(obstacle) => Ok(Some(waiting(obstacle))),
+            // The answer took a few seconds, in which the drain may have been ended.
+            None => shards_left(api, name).await,
+        }
+    })
+    .await?;
+    if is_known.into_inner() {
+        app.output
+            .say(&format!("Broker {name} is drained and can be stopped."))?;
+    } else {
+        app.output.warn(&format!(
+            "broker {name} is drained, but an older release does not report whether the other copies are current"
+        ));
+    }
+    let broker = api.call(routes::broker(name)).await?;
+    let kept = number(&broker, "/placement/load/replicas");
+    if kept > 0 {
+        app.output.say(&format!(
+            "There is no spare broker for {kept} of its replicas. Those shards have one copy fewer while it is stopped."
+        ))?;
+    }
+    Ok(())
+}
+
+/// A line about the shards that have yet to leave a draining broker.
+async fn shards_left(api: &Api, name: &str) -> Result<Option<String>, Failure> {
+    let broker = api.call(routes::broker(name).linearizable()).await?;
+    if broker
+        .pointer("/node/status/lifecycle")
+        .is_some_and(|state| state == "live")
+    {
+        return Err(Failure::failed(format!(
+            "the drain of broker {name} was ended by `felixctl broker restore`"
+        )));
+    }
+    let left = number(&broker, "/placement/moves_left");
+    Ok((left > 0).then(|| match broker.pointer("/placement/stuck/0") {
+        Some(stuck) => format!(
+            "Shards left on {name}: {left}. The drain is stuck, because {}: {}. `felixctl broker restore {name}` cancels it",
+            text(stuck, "reason"),
+            text(stuck, "advice")
+        ),
+        None => format!("Shards left on {name}: {left}"),
+    }))
+}
+
+async fn obstacles(api: &Api, name: &str) -> Result<Vec<Value>, Failure> {
+    let answer = api.call(routes::can_stop(name)).await?;
+    Ok(list(&answer, "obstacles").to_vec())
+}
+
+fn is_lasting(obstacle: &Value) -> bool {
+    matches!(text(obstacle, "code"), TOO_FEW_COPIES | OLD_RELEASE)
+}
+
+fn waiting(obstacle: &Value) -> String {
+    format!("Waiting for {}", describe(obstacle))
+}
+
+fn describe(obstacle: &Value) -> String {
+    let first = obstacle.pointer("/shards/0").and_then(Value::as_str);
+    format!(
+        "{}, such as {}: {}",
+        counted(number(obstacle, "/count"), "shard"),
+        first.unwrap_or_default(),
+        text(obstacle, "reason")
+    )
+}
+
+fn refusal(name: &str, obstacles: &[Value]) -> Failure {
+    let reasons: Vec<_> = obstacles.iter().map(describe).collect();
+    let first = obstacles.iter().max_by_key(|it| is_lasting(it));
+    Failure::failed(format!(
+        "broker {name} cannot be stopped now. It is needed by {}",
+        reasons.join("; and by ")
+    ))
+    .with_code("broker_needed")
+    .with_hint(first.map_or("", |it| text(it, "advice")))
+    .with_detail("obstacles", obstacles.to_vec())
+}
+
+fn number(object: &Value, pointer: &str) -> u64 {
+    object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0)
+}

@@ -1,0 +1,162 @@
+//! The checks `shards` and `moves`, and what brokers report about their disks.
+
+use felix_controlplane_client::routes;
+use serde_json::Value;
+
+use super::{Findings, Status, text};
+use crate::commands::App;
+use crate::commands::shard::{admin_api, health_of};
+use crate::output::counted;
+use crate::parse::show_size;
+use crate::settings::Settings;
+
+/// Scripts look for this name. The check passes when none of its findings is a problem.
+const SHARDS: &str = "shards";
+const MOVES: &str = "moves";
+const STREAMS_NAMED_MAX: usize = 5;
+const DISK_FREE_PERCENT_MIN: u64 = 10;
+
+const FREE_SPACE: &str = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
+
+/// Shards that share a finding.
+struct Group<'a> {
+    status: Status,
+    check: &'static str,
+    state: String,
+    reason: String,
+    /// For the first shard.
+    advice: String,
+    streams: Vec<&'a str>,
+}
+
+pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Findings) {
+    let mut groups: Vec<Group<'_>> = Vec::new();
+    for shard in shards {
+        let health = health_of(shard);
+        let mut note = |status, check: &'static str, state: &str, reason: &str, advice: &str| {
+            let name = text(shard, "/stream");
+            let mut known = groups.iter_mut();
+            match known.find(|it| it.check == check && it.state == state && it.reason == reason) {
+                Some(group) => group.streams.push(name),
+                None => groups.push(Group {
+                    status,
+                    check,
+                    state: state.to_owned(),
+                    reason: reason.to_owned(),
+                    advice: advice.to_owned(),
+                    streams: vec![name],
+                }),
+            }
+        };
+        let field = |pointer| text(&health, pointer);
+        let (state, stuck) = (field("/state"), field("/stuck/reason"));
+        let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
+        if !stuck.is_empty() {
+            let advice = format!(
+                "{}; `felixctl shard cancel` takes a move back",
+                field("/stuck/advice")
+            );
+            note(Status::Problem, MOVES, "stuck", stuck, &advice);
+        }
+        match field("/problem/code") {
+            "old_release" => note(Status::Warning, SHARDS, state, reason, advice),
+            "" if state == "changing" && stuck.is_empty() => {
+                let advice = "wait; `felixctl shard ls` shows them";
+                note(Status::Warning, SHARDS, "being copied", "", advice);
+            }
+            "" if health.get("wanted") == Some(&1.into()) && brokers >= 3 => {
+                let advice = "if they are durable, run `felixctl stream set NAME --replication 3`, or `cache set`";
+                note(Status::Warning, SHARDS, "with one copy", "", advice);
+            }
+            "" => {}
+            _ => note(Status::Problem, SHARDS, state, reason, advice),
+        }
+    }
+    if groups.iter().all(|group| group.check != SHARDS) {
+        let detail = format!("all {} are served and have their copies", shards.len());
+        findings.add(Status::Ok, SHARDS, detail, "");
+    }
+    groups.sort_by_key(|group| {
+        (
+            group.status != Status::Problem,
+            group.state != "unavailable",
+        )
+    });
+    for mut group in groups {
+        let count = counted(group.streams.len() as u64, "shard");
+        group.streams.dedup();
+        group.streams.truncate(STREAMS_NAMED_MAX);
+        let mut detail = format!("{count} {}, of {}", group.state, group.streams.join(", "));
+        if !group.reason.is_empty() {
+            detail = format!("{detail}: {}", group.reason);
+        }
+        findings.add(group.status, group.check, detail, &group.advice);
+    }
+}
+
+/// Checks a live broker's disk and its drain.
+pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings) {
+    let number = |pointer| broker.pointer(pointer).and_then(Value::as_u64);
+    let items = |pointer| broker.pointer(pointer).and_then(Value::as_array);
+    let free = number("/node/status/disk/free_bytes").unwrap_or_default();
+    let total = number("/node/status/disk/total_bytes").unwrap_or_default();
+    if broker.pointer("/node/status/disk_full") == Some(&Value::Bool(true)) {
+        findings.add(Status::Problem, check, "its disk is full", FREE_SPACE);
+    } else if free < total / 100 * DISK_FREE_PERCENT_MIN {
+        let detail = format!("its disk has {} free", show_size(free));
+        findings.add(Status::Warning, check, detail, FREE_SPACE);
+    }
+    for directory in items("/node/status/set_aside").into_iter().flatten() {
+        findings.add(
+            Status::Problem,
+            check,
+            format!("it cut acknowledged records from a log and set them aside in {}", text(directory, "")),
+            "read them with `felix-broker inspect DIR`, publish again what you need, then delete the directory",
+        );
+    }
+    for obstacle in items("/placement/stuck").into_iter().flatten() {
+        let name = text(broker, "/node/node_id");
+        let detail = format!(
+            "the drain of {name} is stuck: {}",
+            text(obstacle, "/reason")
+        );
+        findings.add(Status::Problem, MOVES, detail, text(obstacle, "/advice"));
+    }
+}
+
+/// A standalone broker sends no reports, so it is asked directly.
+pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: &mut Findings) {
+    let listing = async { admin_api(app, settings)?.call(routes::broker_logs()).await };
+    let listing = match listing.await {
+        Ok(listing) => listing,
+        Err(failure) => {
+            let detail = format!("they were not checked: {}", failure.message);
+            let advice = "give the broker's admin listener with --broker-admin-url";
+            return findings.add(Status::Warning, SHARDS, detail, advice);
+        }
+    };
+    let before = findings.0.len();
+    if listing.get("disk_full") == Some(&Value::Bool(true)) {
+        let detail = "writes are refused for lack of space";
+        findings.add(Status::Problem, SHARDS, detail, FREE_SPACE);
+    }
+    let logs = listing.get("shards").and_then(Value::as_array);
+    for log in logs.into_iter().flatten() {
+        let fault = text(log, "/detail");
+        if text(log, "/state") == "corrupt" || fault.starts_with("group lane:") {
+            let shard = log.get("shard").and_then(Value::as_u64).unwrap_or_default();
+            let detail = format!(
+                "shard {shard} of {} is unavailable: {fault}",
+                text(log, "/stream")
+            );
+            let advice = format!(
+                "run `felix-broker inspect {}`, and restore the shard from a backup",
+                text(log, "/directory")
+            );
+            findings.add(Status::Problem, SHARDS, detail, &advice);
+        }
+    }
+    if findings.0.len() == before {
+        findings.add(Status::Ok, SHARDS, "all are served", "");
+    }
+}

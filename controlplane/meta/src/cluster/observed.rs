@@ -1,0 +1,80 @@
+//! Lets a decision use what heartbeats have told the control plane, such as the room on each disk.
+
+use std::collections::BTreeMap;
+
+use super::{Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads};
+use crate::catalogue::Catalogue;
+
+/// Soft state about brokers. It is never stored; only the decisions that it leads to are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observed {
+    /// How many MiB of copies each disk can still take. A broker that is not listed is assumed to have room.
+    pub room_mib: BTreeMap<BrokerId, u64>,
+    /// The highest progress counter of each broker's disk.
+    pub progress: BTreeMap<BrokerId, u64>,
+}
+
+/// The observations behind one decision.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Observing {
+    observed: Observed,
+    /// MiB of the copies that each broker is receiving.
+    incoming: BTreeMap<BrokerId, u64>,
+}
+
+impl Catalogue {
+    /// This catalogue, for decisions that take the observations into account.
+    #[must_use]
+    pub fn observing(&self, observed: &Observed) -> Self {
+        let mut incoming = BTreeMap::<_, u64>::new();
+        for (_, _, shard) in self.cluster.shards() {
+            for id in shard.members().skip(shard.replicas.len()) {
+                *incoming.entry(id).or_default() += u64::from(shard.mib);
+            }
+        }
+        let mut catalogue = self.clone();
+        catalogue.cluster.observing = Observing {
+            observed: observed.clone(),
+            incoming,
+        };
+        catalogue
+    }
+}
+
+impl Cluster {
+    /// The progress counter that a broker's disk had when the broker was last marked down, or 0.
+    #[must_use]
+    pub fn progress(&self, broker: BrokerId) -> u64 {
+        self.progress.get(&broker).copied().unwrap_or_default()
+    }
+
+    /// The counter to store when a broker is marked down, or 0 to keep the stored one.
+    pub(super) fn progress_to_store(&self, broker: BrokerId) -> u64 {
+        let observed = self.observing.observed.progress.get(&broker).copied();
+        observed
+            .filter(|it| *it > self.progress(broker) && self.features.contains(DISK_RECOVERY))
+            .unwrap_or_default()
+    }
+
+    pub(super) fn is_full(&self, broker: BrokerId) -> bool {
+        self.observing.observed.room_mib.get(&broker) == Some(&0)
+    }
+
+    /// Whether a broker can take a copy of the shard, beside those that it is receiving and those in `planned`.
+    pub(super) fn has_room(&self, broker: BrokerId, shard: &Assignment, planned: &Loads) -> bool {
+        let Some(&room) = self.observing.observed.room_mib.get(&broker) else {
+            return true;
+        };
+        let incoming = self.observing.incoming.get(&broker).copied();
+        let planned = planned.of(broker).mib.saturating_sub(self.load(broker).mib);
+        let needed = u64::from(shard.mib) + incoming.unwrap_or_default() + planned;
+        // Leaders report a size again only when it has grown by a quarter.
+        needed + needed / 4 < room
+    }
+
+    /// Whether there are spare brokers for a shard, but none will have room once the running copies are done.
+    pub(crate) fn lacks_room(&self, shard: &Assignment) -> bool {
+        let mut spares = self.spares(shard).peekable();
+        spares.peek().is_some() && spares.all(|id| !self.has_room(id, shard, &self.loads))
+    }
+}

@@ -1,0 +1,228 @@
+//! Words each problem of a shard, with the command that mends it.
+
+use felix_model::ShardIndex;
+use serde::Serialize;
+
+use super::{ClusterHealth, CopyReport, CopyState, Fault};
+use crate::cluster::{Assignment, BrokerId, ResourceId};
+
+const FREE_SPACE: &str = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
+
+/// What is wrong with a shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// The kind of problem, for programs. A code never changes its meaning.
+    pub code: &'static str,
+    /// The cause. It does not name the shard, so that shards can be grouped by it.
+    pub reason: String,
+    /// What to do.
+    pub advice: String,
+}
+
+impl Problem {
+    pub(super) fn new(
+        code: &'static str,
+        reason: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
+        Self {
+            code,
+            reason: reason.into(),
+            advice: advice.into(),
+        }
+    }
+}
+
+/// The shard that a problem is about.
+#[derive(Clone, Copy)]
+pub(super) struct Subject<'a> {
+    pub(super) health: &'a ClusterHealth,
+    pub(super) resource: &'a ResourceId,
+    pub(super) index: ShardIndex,
+    pub(super) shard: &'a Assignment,
+}
+
+impl Subject<'_> {
+    pub(super) fn no_majority(self) -> Problem {
+        let cluster = self.health.catalogue.cluster();
+        let down = self.shard.replicas.iter();
+        let down = down.filter(|id| !cluster.is_live(**id));
+        let down: Vec<_> = down.map(|id| self.name(*id)).collect();
+        Problem::new(
+            "no_majority",
+            format!("too many copies are down: {}", down.join(", ")),
+            format!(
+                "start these brokers; if their disks are lost, run {}",
+                self.promote()
+            ),
+        )
+    }
+
+    pub(super) fn old_release(self) -> Problem {
+        let leader = self.name(self.shard.leader);
+        Problem::new(
+            "old_release",
+            format!("leader {leader} runs a release that does not report its shards"),
+            format!("upgrade {leader}; until then, watch its felix_broker_shards_under_replicated"),
+        )
+    }
+
+    pub(super) fn not_reported(self) -> Problem {
+        let leader = self.name(self.shard.leader);
+        let report = self.health.report(self.shard.leader);
+        if report.is_some_and(|report| report.is_partial) {
+            return Problem::new(
+                "not_reported",
+                format!("leader {leader} has more problems than one report holds"),
+                "mend the others that `felixctl doctor` lists",
+            );
+        }
+        Problem::new(
+            "not_reported",
+            format!("leader {leader} has not reported on this generation"),
+            format!("wait a few seconds; if it lasts, read the log of {leader}"),
+        )
+    }
+
+    pub(super) fn fault(self, fault: Fault, detail: &str) -> Problem {
+        let leader = self.name(self.shard.leader);
+        match fault {
+            Fault::TakingOver => Problem::new(
+                "taking_over",
+                format!("{leader} has not finished taking over"),
+                format!("wait a few seconds; if it lasts, read the log of {leader}"),
+            ),
+            Fault::Untrusted => Problem::new(
+                "copies_untrusted",
+                "too many copies may have lost acknowledged records",
+                format!(
+                    "start the brokers that are down with their own disks; if those are lost, run {}",
+                    self.promote()
+                ),
+            ),
+            Fault::Damaged => Problem::new(
+                "damaged",
+                format!("the copy on {leader} is damaged: {detail}"),
+                if self.shard.replicas.len() > 1 {
+                    format!(
+                        "start the shard's other brokers, so that {leader} can repair it; if all run, restore the shard from a backup"
+                    )
+                } else {
+                    format!(
+                        "run `felix-broker inspect DIR` on {leader}, and restore the shard from a backup"
+                    )
+                },
+            ),
+            Fault::Full => {
+                let full = self.shard.members().filter(|id| self.health.is_full(*id));
+                let mut full: Vec<_> = full.map(|id| self.name(id)).collect();
+                if full.is_empty() {
+                    full.push(leader);
+                }
+                let reason = format!(
+                    "writes are refused for lack of space on {}",
+                    full.join(", ")
+                );
+                Problem::new("disk_full", reason, FREE_SPACE)
+            }
+            Fault::Failed => Problem::new(
+                "failed",
+                format!("{leader} cannot serve it: {detail}"),
+                format!("check the disk and the log of {leader}"),
+            ),
+        }
+    }
+
+    /// The problem of a copy that is not current.
+    pub(super) fn copy(self, copy: CopyReport) -> Problem {
+        let (name, leader) = (self.name(copy.broker), self.name(self.shard.leader));
+        let report = self.health.report(self.shard.leader);
+        match copy.state {
+            CopyState::Down => Problem::new(
+                "copy_down",
+                format!("the copy on {name} is down"),
+                "start or replace that broker; `felixctl broker remove NAME` gives it up",
+            ),
+            CopyState::Diverged => Problem::new(
+                "diverged",
+                format!("the copy on {name} is damaged or differs from that on {leader}"),
+                format!(
+                    "if most copies agree, stop the broker with the odd one, move the shard's directory out of its data directory, and start it again; the log of {leader} has the offset"
+                ),
+            ),
+            _ if report.is_some_and(|report| report.unreachable.contains(&copy.broker)) => {
+                Problem::new(
+                    "copy_unreachable",
+                    format!("{leader} cannot reach {name}"),
+                    format!(
+                        "open the peer port between them; `felixctl broker info {name}` shows it"
+                    ),
+                )
+            }
+            _ if self.health.is_full(copy.broker) => Problem::new(
+                "copy_full",
+                format!("the disk of {name} is full"),
+                FREE_SPACE,
+            ),
+            CopyState::Silent | CopyState::Unknown => Problem::new(
+                "copy_silent",
+                format!("the copy on {name} does not answer {leader}"),
+                format!("check the disk and the log of {name}"),
+            ),
+            CopyState::Behind | CopyState::Current => Problem::new(
+                "copy_behind",
+                format!("the copy on {name} is catching up"),
+                format!(
+                    "wait; if the lag in `felixctl shard ls` does not fall, check the disk and the network of {name}"
+                ),
+            ),
+        }
+    }
+
+    pub(super) fn too_few_brokers(self, wanted: u32) -> Problem {
+        let brokers = self.health.catalogue.cluster().replication_factor_max();
+        let [kind, _, namespace, name] = self.resource.parts();
+        let is_internal =
+            *self.resource == ResourceId::Stream(felix_model::StreamId::kafka_groups());
+        Problem::new(
+            "too_few_brokers",
+            format!(
+                "{wanted} copies are wanted, but the cluster's brokers can hold only {brokers}"
+            ),
+            if is_internal {
+                "add a broker".to_owned()
+            } else {
+                format!(
+                    "add a broker, or run `felixctl {kind} set {name} --namespace {namespace} --replication {brokers}`"
+                )
+            },
+        )
+    }
+
+    /// The shard needs a new copy, and no broker was chosen for it.
+    pub(super) fn no_destination(self) -> Problem {
+        let cluster = self.health.catalogue.cluster();
+        if cluster.lacks_room(self.shard) {
+            let advice = format!("add a broker, {FREE_SPACE}");
+            return Problem::new("no_room", "no spare broker has room for a copy", advice);
+        }
+        Problem::new(
+            "no_destination",
+            "no spare broker is live to take a copy",
+            "start or add a broker, or run `felixctl broker restore` on a drained one",
+        )
+    }
+
+    pub(super) fn name(self, broker: BrokerId) -> String {
+        self.health.catalogue.cluster().label(broker)
+    }
+
+    fn promote(self) -> String {
+        let [kind, tenant, namespace, name] = self.resource.parts();
+        let cache = if kind == "cache" { " --cache" } else { "" };
+        let index = self.index.0;
+        format!(
+            "`felixctl shard promote {tenant}/{namespace}/{name} --shard {index}{cache} --accept-loss`"
+        )
+    }
+}

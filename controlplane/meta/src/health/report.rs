@@ -1,0 +1,122 @@
+//! The report that a broker sends about the shards it leads.
+
+use felix_model::ShardIndex;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::cluster::{BrokerId, Position, ResourceId, is_default};
+
+/// Lists only exceptions. Any other shard that the broker led at `seen` is served, and its reachable copies are current.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BrokerReport {
+    /// The disk that the broker registered with.
+    pub disk_id: String,
+    /// Rises by one with each report, and jumps when the broker restarts.
+    pub sequence: u64,
+    /// The `epoch` and `revision` of the broker's catalogue.
+    #[schema(value_type = Object)]
+    pub seen: Position,
+    /// As in a heartbeat.
+    #[serde(default)]
+    pub progress: u64,
+    /// Whether the broker's disk takes no new records.
+    #[serde(default)]
+    pub is_full: bool,
+    /// The brokers to which it has no connection.
+    #[serde(default)]
+    pub unreachable: Vec<BrokerId>,
+    /// Directories with records that it cut from a log and kept.
+    #[serde(default)]
+    pub set_aside: Vec<String>,
+    /// Each has `resource` and `shard`, and may have `fault`, `detail` and `copies`.
+    #[serde(default)]
+    #[schema(value_type = Vec<Object>)]
+    pub shards: Vec<ShardReport>,
+    /// Whether some exceptions did not fit. The state of unlisted shards is then unknown.
+    #[serde(default)]
+    pub is_partial: bool,
+}
+
+/// A shard that is not fully served, or has a copy that is not current.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardReport {
+    /// The stream or cache.
+    pub resource: ResourceId,
+    /// The shard.
+    pub shard: ShardIndex,
+    /// Why it is not fully served.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub fault: Option<Fault>,
+    /// The error behind the fault, for people.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub detail: String,
+    /// The copies that are not current.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub copies: Vec<CopyReport>,
+}
+
+/// Why a leader does not fully serve a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// The take-over is not finished.
+    TakingOver,
+    /// The take-over waits because too many copies may have lost records.
+    Untrusted,
+    /// A log is damaged.
+    Damaged,
+    /// It serves reads, and refuses new records for lack of space.
+    Full,
+    /// Anything else, such as a failing disk or a fault that only a newer release knows.
+    #[serde(other)]
+    Failed,
+}
+
+/// One copy of a shard, as its leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyReport {
+    /// The broker that holds it.
+    pub broker: BrokerId,
+    /// Its state.
+    pub state: CopyState,
+    /// How many committed records it is not known to hold.
+    pub lag_records: u64,
+}
+
+/// The state of a copy, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyState {
+    /// It holds everything that was committed a second ago.
+    Current,
+    /// It is catching up.
+    Behind,
+    /// It does not answer the leader.
+    Silent,
+    /// Its broker is down.
+    Down,
+    /// It holds other records than the leader, or damaged ones.
+    Diverged,
+    /// The leader has not said.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The copies on live brokers that are known not to be current.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LaggingCopies {
+    /// Each has `resource`, `shard` and `brokers`.
+    #[schema(value_type = Vec<Object>)]
+    pub items: Vec<LaggingShard>,
+}
+
+/// One shard of [`LaggingCopies`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaggingShard {
+    /// The stream or cache.
+    pub resource: ResourceId,
+    /// The shard.
+    pub shard: ShardIndex,
+    /// The brokers whose copies are not current.
+    pub brokers: Vec<BrokerId>,
+}

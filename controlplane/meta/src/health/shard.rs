@@ -1,0 +1,230 @@
+//! Judges one shard.
+
+use felix_model::ShardIndex;
+use serde::Serialize;
+
+use super::problem::Subject;
+use super::{BrokerReport, ClusterHealth, CopyReport, CopyState, Fault, Problem, ShardReport};
+use crate::cluster::{Assignment, BrokerId, DISK_RECOVERY, ResourceId};
+
+/// The state of a shard in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ShardState {
+    /// It is served, and has its wanted copies, all current.
+    Ok,
+    /// It is served, while it moves or gains or loses a copy.
+    Changing,
+    /// It is served, with too few current copies.
+    Degraded,
+    /// It serves reads, and refuses new records for lack of space.
+    Full,
+    /// It is not served.
+    Unavailable,
+    /// Its leader has not said.
+    Unknown,
+}
+
+/// What is known of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardHealth {
+    /// Its state.
+    pub state: ShardState,
+    /// How many copies it should have.
+    pub wanted: u32,
+    /// How many members of its replica set are current.
+    pub current: u32,
+    /// The members of both sets.
+    pub copies: Vec<CopyReport>,
+    /// `None` exactly when it can be written and read, and has its wanted copies, all current.
+    pub problem: Option<Problem>,
+    /// Why its move or change of the set makes no progress.
+    pub stuck: Option<Problem>,
+}
+
+impl ShardHealth {
+    /// Whether the leader's next report is likely to say something else.
+    #[must_use]
+    pub fn is_settling(&self) -> bool {
+        let code = self.problem.as_ref().map(|problem| problem.code);
+        matches!(code, Some("not_reported" | "taking_over"))
+    }
+
+    /// The worst of the chosen brokers' copies, unless all are current.
+    pub(super) fn worst(&self, chosen: impl Fn(BrokerId) -> bool) -> Option<CopyReport> {
+        let copies = self.copies.iter().copied();
+        copies
+            .filter(|copy| chosen(copy.broker) && copy.state != CopyState::Current)
+            .max_by_key(|copy| copy.state)
+    }
+
+    /// How many of the chosen brokers have a copy that is at least this good.
+    pub(super) fn count(&self, state: CopyState, chosen: impl Fn(BrokerId) -> bool) -> usize {
+        let copies = self.copies.iter();
+        copies
+            .filter(|copy| chosen(copy.broker) && copy.state <= state)
+            .count()
+    }
+}
+
+type Covering<'a> = (&'a BrokerReport, Option<&'a ShardReport>);
+
+impl ClusterHealth {
+    /// The health of one shard of [`ClusterHealth::catalogue`].
+    #[must_use]
+    pub fn judge(
+        &self,
+        resource: &ResourceId,
+        index: ShardIndex,
+        shard: &Assignment,
+    ) -> ShardHealth {
+        let subject = Subject {
+            health: self,
+            resource,
+            index,
+            shard,
+        };
+        let covering = self.covering(resource, index, shard.leader);
+        let copies = shard
+            .members()
+            .map(|id| self.copy(id, shard.leader, covering));
+        let mut health = ShardHealth {
+            state: ShardState::Ok,
+            wanted: self.catalogue.desired_replicas(resource),
+            current: 0,
+            copies: copies.collect(),
+            problem: None,
+            stuck: None,
+        };
+        health.current = health.count(CopyState::Current, |id| shard.replicas.contains(&id)) as u32;
+        let is_changing = shard.moving.is_some() || !shard.joining.is_empty();
+        if is_changing && covering.is_some() {
+            health.stuck = subject.stuck_destination(&health);
+        }
+        let found = subject.outage(&health, covering);
+        match found.or_else(|| subject.shortage(&health)) {
+            Some((state, problem)) => (health.state, health.problem) = (state, Some(problem)),
+            None if is_changing => health.state = ShardState::Changing,
+            None => {}
+        }
+        if is_changing && health.state == ShardState::Unavailable && !health.is_settling() {
+            health.stuck.clone_from(&health.problem);
+        }
+        health
+    }
+
+    fn copy(
+        &self,
+        broker: BrokerId,
+        leader: BrokerId,
+        covering: Option<Covering<'_>>,
+    ) -> CopyReport {
+        let entry = covering.and_then(|(_, entry)| entry);
+        let listed = entry.and_then(|entry| entry.copies.iter().find(|it| it.broker == broker));
+        let is_served = entry.is_none_or(|entry| matches!(entry.fault, None | Some(Fault::Full)));
+        let state = match (covering, listed) {
+            _ if !self.catalogue.cluster().is_live(broker) => CopyState::Down,
+            (None, _) => CopyState::Unknown,
+            (_, Some(listed)) => listed.state,
+            (Some((report, _)), _) if broker != leader && report.unreachable.contains(&broker) => {
+                CopyState::Silent
+            }
+            _ if is_served => CopyState::Current,
+            _ => CopyState::Unknown,
+        };
+        CopyReport {
+            broker,
+            state,
+            lag_records: listed.map_or(0, |listed| listed.lag_records),
+        }
+    }
+}
+
+impl Subject<'_> {
+    /// Why the shard is not known to be fully served.
+    fn outage(
+        self,
+        health: &ShardHealth,
+        covering: Option<Covering<'_>>,
+    ) -> Option<(ShardState, Problem)> {
+        let (cluster, shard) = (self.health.catalogue.cluster(), self.shard);
+        if !cluster.is_live(shard.leader) || !cluster.has_majority(&shard.replicas) {
+            return Some((ShardState::Unavailable, self.no_majority()));
+        }
+        let Some((report, entry)) = covering else {
+            return Some(self.unreported(health));
+        };
+        let fault = entry.and_then(|entry| Some((entry.fault?, entry.detail.as_str())));
+        let is_cut_off = |id| {
+            shard.replicas.contains(&id)
+                && (report.unreachable.contains(&id) || !cluster.is_live(id))
+        };
+        // An idle leader does not notice that it has lost its majority.
+        let cut_off = shard.members().filter(|id| is_cut_off(*id)).count();
+        if cut_off * 2 >= shard.replicas.len()
+            && let Some(copy) = health.worst(|id| is_cut_off(id) && cluster.is_live(id))
+        {
+            return Some((ShardState::Unavailable, self.copy(copy)));
+        }
+        let (fault, detail) = fault?;
+        let state = if fault == Fault::Full {
+            ShardState::Full
+        } else {
+            ShardState::Unavailable
+        };
+        Some((state, self.fault(fault, detail)))
+    }
+
+    /// Without a report, only heartbeats and the number of brokers tell anything.
+    fn unreported(self, health: &ShardHealth) -> (ShardState, Problem) {
+        let cluster = self.health.catalogue.cluster();
+        let leader = cluster.broker(self.shard.leader);
+        if leader.is_some_and(|leader| leader.features.contains(DISK_RECOVERY)) {
+            return (ShardState::Unknown, self.not_reported());
+        }
+        match health.worst(|id| self.shard.replicas.contains(&id) && !cluster.is_live(id)) {
+            Some(down) => (ShardState::Degraded, self.copy(down)),
+            None if cluster.replication_factor_max() < health.wanted => {
+                (ShardState::Degraded, self.too_few_brokers(health.wanted))
+            }
+            None => (ShardState::Unknown, self.old_release()),
+        }
+    }
+
+    /// Why a served shard lacks some of its wanted copies.
+    fn shortage(self, health: &ShardHealth) -> Option<(ShardState, Problem)> {
+        let cluster = self.health.catalogue.cluster();
+        let is_replica = |id| self.shard.replicas.contains(&id);
+        let is_short = health.current < health.wanted;
+        let worst = health.worst(is_replica);
+        if let Some(copy) = worst.filter(|copy| is_short || copy.state == CopyState::Diverged) {
+            return Some((ShardState::Degraded, self.copy(copy)));
+        }
+        if !is_short {
+            return None;
+        }
+        let newcomer = health.copies.iter().find(|copy| !is_replica(copy.broker));
+        Some(match (&health.stuck, newcomer) {
+            (Some(stuck), _) => (ShardState::Degraded, stuck.clone()),
+            (None, Some(copy)) => (ShardState::Changing, self.copy(*copy)),
+            (None, None) if cluster.replication_factor_max() < health.wanted => {
+                (ShardState::Degraded, self.too_few_brokers(health.wanted))
+            }
+            (None, None) => (ShardState::Degraded, self.no_destination()),
+        })
+    }
+
+    fn stuck_destination(self, health: &ShardHealth) -> Option<Problem> {
+        let (replicas, joining) = (&self.shard.replicas, &self.shard.joining);
+        // A copy is dropped only when the whole next set holds the log.
+        let drops_copy = replicas.iter().any(|id| !joining.contains(id));
+        let is_awaited = |id| {
+            self.shard.successor == Some(id)
+                || (joining.contains(&id) && (drops_copy || !replicas.contains(&id)))
+        };
+        let copy = health.worst(is_awaited)?;
+        let is_progressing = matches!(copy.state, CopyState::Behind | CopyState::Unknown)
+            && !self.health.is_full(copy.broker);
+        (!is_progressing).then(|| self.copy(copy))
+    }
+}

@@ -1,0 +1,131 @@
+//! Says why a broker cannot be stopped now, and why its drain makes no progress.
+
+use serde::Serialize;
+
+use super::problem::Subject;
+use super::{ClusterHealth, CopyState, Problem, ShardHealth, ShardState};
+use crate::cluster::BrokerId;
+use crate::limits::SHARDS_NAMED_MAX;
+
+/// A problem, and the shards that share it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Obstacle {
+    /// The problem, with the advice for the first shard.
+    #[serde(flatten)]
+    pub problem: Problem,
+    /// How many shards have it.
+    pub count: usize,
+    /// The first few, as `kind:tenant/namespace/name/shard`.
+    pub shards: Vec<String>,
+}
+
+impl ClusterHealth {
+    /// The reasons why a durable shard would not be served if this broker stopped now.
+    #[must_use]
+    pub fn stop_obstacles(&self, broker: BrokerId) -> Vec<Obstacle> {
+        if !self.catalogue.cluster().is_live(broker) {
+            return Vec::new();
+        }
+        self.obstacles(broker, |subject, health| {
+            (self.catalogue.is_durable(subject.resource)
+                && subject.shard.replicas.contains(&broker))
+            .then(|| subject.needs(broker, health))?
+        })
+    }
+
+    /// The reasons why shards do not leave a broker that is being emptied.
+    #[must_use]
+    pub fn drain_obstacles(&self, broker: BrokerId) -> Vec<Obstacle> {
+        let cluster = self.catalogue.cluster();
+        self.obstacles(broker, |subject, health| {
+            let shard = subject.shard;
+            let can_hand_over =
+                shard.leader == broker && shard.replicas.iter().any(|id| cluster.is_eligible(*id));
+            match () {
+                () if !cluster.must_move(shard, broker) => None,
+                () if shard.moving.is_some() || !shard.joining.is_empty() => health.stuck,
+                () if cluster.status().paused => Some(Problem::new(
+                    "paused",
+                    "moves are paused",
+                    "run `felixctl shard resume`",
+                )),
+                () if !cluster.can_move(shard) => health.problem,
+                () if can_hand_over => None,
+                () => (cluster.spares(shard).next().is_none() || cluster.lacks_room(shard))
+                    .then(|| subject.no_destination()),
+            }
+        })
+    }
+
+    /// Applies a rule to the broker's shards, and groups them by the reason that it gives.
+    fn obstacles(
+        &self,
+        broker: BrokerId,
+        rule: impl Fn(Subject<'_>, ShardHealth) -> Option<Problem>,
+    ) -> Vec<Obstacle> {
+        let mut obstacles: Vec<Obstacle> = Vec::new();
+        for (resource, index, shard) in self.catalogue.cluster().shards() {
+            if shard.members().all(|id| id != broker) {
+                continue;
+            }
+            let subject = Subject {
+                health: self,
+                resource,
+                index,
+                shard,
+            };
+            let Some(problem) = rule(subject, self.judge(resource, index, shard)) else {
+                continue;
+            };
+            let name = format!("{resource}/{index}");
+            let mut known = obstacles.iter_mut();
+            match known.find(|known| known.problem.reason == problem.reason) {
+                Some(known) => {
+                    known.count += 1;
+                    if known.shards.len() < SHARDS_NAMED_MAX {
+                        known.shards.push(name);
+                    }
+                }
+                None => obstacles.push(Obstacle {
+                    problem,
+                    count: 1,
+                    shards: vec![name],
+                }),
+            }
+        }
+        obstacles
+    }
+}
+
+impl Subject<'_> {
+    /// Why the other replicas could not serve the shard without this one.
+    fn needs(self, broker: BrokerId, health: ShardHealth) -> Option<Problem> {
+        let (replicas, name) = (&self.shard.replicas, self.name(broker));
+        if replicas.len() < 3 {
+            if self.shard.moving.is_some() || !self.shard.joining.is_empty() {
+                let (reason, advice) = ("the copies are changing", "wait");
+                return Some(
+                    health
+                        .stuck
+                        .unwrap_or_else(|| Problem::new("changing", reason, advice)),
+                );
+            }
+            return Some(Problem::new(
+                "too_few_copies",
+                "with fewer than three copies, every copy is needed",
+                format!("run `felixctl broker drain {name} --wait` first, or add copies"),
+            ));
+        }
+        if matches!(health.state, ShardState::Unavailable | ShardState::Unknown) {
+            return health.problem;
+        }
+        let is_other = |id| id != broker && replicas.contains(&id);
+        if health.count(CopyState::Current, is_other) * 2 > replicas.len() {
+            return None;
+        }
+        match health.worst(is_other) {
+            Some(copy) if copy.state != CopyState::Unknown => Some(self.copy(copy)),
+            Some(_) | None => health.problem,
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Routes that take the leaders' reports, and say which copies lag and whether a broker can be stopped.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use felix_auth::{Action, Resource};
+use felix_meta::health::{
+    BrokerReport, ClusterHealth, CopyState, LaggingCopies, LaggingShard, ShardHealth,
+};
+use felix_meta::{BrokerRecord, Cluster, DISK_RECOVERY};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::body::Raw;
+use super::brokers::with_disk;
+use super::caller::Ticket;
+use super::error::Refusal;
+use crate::app::App;
+use crate::limits::{FRESH_REPORTS_WAIT, LIVENESS_ROUND};
+
+/// Takes a broker's report on the shards that it leads. Needs `node.manage` over that broker.
+#[utoipa::path(post, path = "/v1/nodes/{node_id}/report", tag = "nodes", operation_id = "report_shards",
+    params(("node_id" = String, Path)), request_body = BrokerReport, responses((status = 204)))]
+pub(crate) async fn report(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<StatusCode, Refusal> {
+    app.caller(&ticket)?.must_manage_node(&node)?;
+    let report: BrokerReport = body.read()?;
+    let catalogue = app.authority.catalogue();
+    let broker = with_disk(catalogue.cluster(), &node, &report.disk_id)
+        .ok_or_else(|| Refusal::not_found(format!("no broker `{node}` has this disk")))?;
+    app.heartbeats.reports.insert(broker.id, report);
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Whether every durable shard would still be served if this broker stopped now. It waits a few seconds for new reports
+/// from the leaders. Each obstacle has `code`, `reason`, `advice`, `count` and some `shards`. Needs `node.view` over the
+/// cluster.
+#[utoipa::path(get, path = "/v1/nodes/{node_id}/can-stop", tag = "nodes", params(("node_id" = String, Path)),
+    responses((status = 200, body = Object, description = "node_id, can_stop, obstacles")))]
+pub(crate) async fn can_stop(
+    State(app): State<App>,
+    Path(node): Path<String>,
+    ticket: Ticket,
+) -> Result<Json<Value>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    app.catch_up().await?;
+    let catalogue = app.authority.catalogue();
+    let broker = catalogue.cluster().broker_named(&node);
+    let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
+    let obstacles = app.fresh_health().await.stop_obstacles(broker.id);
+    Ok(Json(
+        json!({ "node_id": node, "can_stop": obstacles.is_empty(), "obstacles": obstacles }),
+    ))
+}
+
+/// The copies on live brokers that their leaders report as not current. Needs `node.view` over the cluster.
+#[utoipa::path(get, path = "/v1/placement/lagging", tag = "nodes", responses((status = 200, body = LaggingCopies)))]
+pub(crate) async fn lagging(
+    State(app): State<App>,
+    ticket: Ticket,
+) -> Result<Json<LaggingCopies>, Refusal> {
+    app.caller(&ticket)?
+        .must(Action::NodeView, &Resource::Cluster)?;
+    let health = app.health();
+    let items = health.shards().filter_map(|(resource, shard, _, health)| {
+        let lagging = health.copies.iter().filter(|copy| {
+            matches!(
+                copy.state,
+                CopyState::Behind | CopyState::Silent | CopyState::Diverged
+            )
+        });
+        let brokers: Vec<_> = lagging.map(|copy| copy.broker).collect();
+        (!brokers.is_empty()).then(|| LaggingShard {
+            resource: resource.clone(),
+            shard,
+            brokers,
+        })
+    });
+    Ok(Json(LaggingCopies {
+        items: items.collect(),
+    }))
+}
+
+/// The JSON of a shard's health.
+pub(super) fn item(cluster: &Cluster, health: &ShardHealth) -> Value {
+    let copies = health.copies.iter().map(|copy| {
+        let is_known = copy.lag_records > 0 || copy.state == CopyState::Current;
+        json!({
+            "broker": cluster.label(copy.broker),
+            "state": copy.state,
+            "lag_records": is_known.then_some(copy.lag_records),
+        })
+    });
+    json!({
+        "state": health.state,
+        "wanted": health.wanted,
+        "current": health.current,
+        "copies": copies.collect::<Vec<_>>(),
+        "problem": health.problem,
+        "stuck": health.stuck,
+    })
+}
+
+impl App {
+    /// Waits until the health is as `is_ready` wants it, or the patience ends.
+    pub(super) async fn health_when(
+        &self,
+        patience: Duration,
+        is_ready: impl Fn(&ClusterHealth) -> bool,
+    ) -> ClusterHealth {
+        let began = Instant::now();
+        loop {
+            let health = self.health();
+            if is_ready(&health) || began.elapsed() >= patience || self.stopping.is_cancelled() {
+                return health;
+            }
+            sleep(LIVENESS_ROUND).await;
+        }
+    }
+
+    /// The health by reports that were made after this call. An earlier one may have missed a quick restart.
+    async fn fresh_health(&self) -> ClusterHealth {
+        self.heartbeats.reports.share(&self.authority).await;
+        let before = self.health();
+        let stale = |health: &ClusterHealth| -> Vec<_> {
+            let is_fresh = |broker: &BrokerRecord| {
+                let earlier = before.report(broker.id).map_or(0, |it| it.sequence);
+                // The next report may have been on its way already.
+                let report = health.report(broker.id);
+                report.is_some_and(|report| report.sequence.abs_diff(earlier) >= 2)
+            };
+            let brokers = health.catalogue().cluster().brokers();
+            brokers
+                .filter(|it| it.is_live() && it.features.contains(DISK_RECOVERY) && !is_fresh(it))
+                .map(|broker| broker.id)
+                .collect()
+        };
+        let mut health = self
+            .health_when(FRESH_REPORTS_WAIT, |health| stale(health).is_empty())
+            .await;
+        for broker in stale(&health) {
+            health.forget(broker);
+        }
+        health
+    }
+}

@@ -1,0 +1,118 @@
+//! Keeps the brokers' reports and progress counters, and shares them with the other instances.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use felix_meta::health::{BrokerReport, ClusterHealth};
+use felix_meta::{BrokerId, BrokerRecord};
+use tokio::time::{Instant, sleep};
+
+use crate::authority::Authority;
+use crate::ledger::{PooledReport, ReportExchange};
+use crate::limits::{REPORT_AGE_MAX, REPORT_ROUND};
+
+/// The latest report of each broker. Nothing of it is durable.
+#[derive(Debug, Default)]
+pub(crate) struct Reports(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    health: ClusterHealth,
+    /// The sequence number of each broker's latest report, and when this instance learned of it.
+    latest: BTreeMap<BrokerId, (u64, Instant)>,
+    /// The reports that arrived here since the last round.
+    unshared: BTreeMap<BrokerId, PooledReport>,
+    /// The highest progress counter by disk id. It outlasts the broker's reports.
+    progress: BTreeMap<String, u64>,
+}
+
+impl Reports {
+    pub(crate) fn insert(&self, broker: BrokerId, report: BrokerReport) {
+        let pooled = PooledReport {
+            broker,
+            sequence: report.sequence,
+            json: serde_json::to_string(&report).unwrap_or_default(),
+        };
+        let mut state = self.lock();
+        state.unshared.insert(broker, pooled);
+        state.insert(broker, report);
+    }
+
+    pub(crate) fn note_progress(&self, broker: &BrokerRecord, progress: u64) {
+        self.lock().note_progress(&broker.spec.disk_id, progress);
+    }
+
+    /// The highest progress counter that was heard of a broker's disk, or 0.
+    pub(crate) fn progress(&self, broker: &BrokerRecord) -> u64 {
+        let known = self.lock().progress.get(&broker.spec.disk_id).copied();
+        known.unwrap_or_default()
+    }
+
+    /// The newest catalogue with the reports that are recent enough to be believed.
+    pub(crate) fn health(&self, authority: &Authority) -> ClusterHealth {
+        let State { health, latest, .. } = &mut *self.lock();
+        health.follow(&authority.catalogue());
+        for (broker, (_, at)) in &*latest {
+            if at.elapsed() > REPORT_AGE_MAX {
+                health.forget(*broker);
+            }
+        }
+        health.clone()
+    }
+
+    pub(super) async fn keep_sharing(&self, authority: &Authority) {
+        loop {
+            sleep(REPORT_ROUND).await;
+            self.share(authority).await;
+        }
+    }
+
+    /// Gives the pool the reports that arrived here, and takes those that arrived elsewhere.
+    pub(crate) async fn share(&self, authority: &Authority) {
+        let exchange = {
+            let mut state = self.lock();
+            // Following often keeps short the time in which a new generation counts as not reported.
+            state.health.follow(&authority.catalogue());
+            let known = state
+                .latest
+                .iter()
+                .map(|(id, (sequence, _))| (*id, *sequence));
+            ReportExchange {
+                known: known.collect(),
+                new: std::mem::take(&mut state.unshared).into_values().collect(),
+            }
+        };
+        let pooled = authority.pool_reports(exchange).await.unwrap_or_default();
+        let catalogue = authority.catalogue();
+        for PooledReport { broker, json, .. } in pooled {
+            let Ok(report) = serde_json::from_str::<BrokerReport>(&json) else {
+                continue;
+            };
+            // After a restore, the pool may hold the report of another disk that had this id.
+            let record = catalogue.cluster().broker(broker);
+            let is_own = record.is_some_and(|record| record.spec.disk_id == report.disk_id);
+            let mut state = self.lock();
+            if is_own && !state.unshared.contains_key(&broker) {
+                state.insert(broker, report);
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn insert(&mut self, broker: BrokerId, report: BrokerReport) {
+        self.note_progress(&report.disk_id, report.progress);
+        self.latest
+            .insert(broker, (report.sequence, Instant::now()));
+        self.health.insert(broker, report);
+    }
+
+    fn note_progress(&mut self, disk_id: &str, progress: u64) {
+        let known = self.progress.entry(disk_id.to_owned()).or_default();
+        *known = progress.max(*known);
+    }
+}

@@ -1,0 +1,51 @@
+//! Learns from the control plane which copies are not current, for the in-sync lists in Metadata.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_controlplane_client::Api;
+use felix_meta::{BrokerId, ResourceId};
+use felix_model::ShardIndex;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+/// How long an answer is used. Leaders report about as often.
+const KEPT: Duration = Duration::from_secs(1);
+/// How long Metadata waits for the control plane.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// How long the last answer is used after a failure.
+const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(5);
+
+pub(crate) type Copies = HashSet<(ResourceId, ShardIndex, BrokerId)>;
+
+/// Asks only while clients ask for Metadata.
+#[derive(Debug)]
+pub(crate) struct Lagging {
+    api: Api,
+    /// The last answer, and when to ask again.
+    known: Mutex<(Arc<Copies>, Instant)>,
+}
+
+impl Lagging {
+    pub(crate) fn new(api: Api) -> Self {
+        let known = Mutex::new((Arc::default(), Instant::now()));
+        Self { api, known }
+    }
+
+    pub(crate) async fn copies(&self) -> Arc<Copies> {
+        let (copies, due) = &mut *self.known.lock().await;
+        if *due <= Instant::now() {
+            let answer = timeout(PATIENCE, Box::pin(self.api.lagging_copies())).await;
+            *due = Instant::now() + KEPT_AFTER_FAILURE;
+            if let Ok(Ok(answer)) = answer {
+                let all = answer.items.iter().flat_map(|it| {
+                    let brokers = it.brokers.iter();
+                    brokers.map(|broker| (it.resource.clone(), it.shard, *broker))
+                });
+                (*copies, *due) = (Arc::new(all.collect()), Instant::now() + KEPT);
+            }
+        }
+        Arc::clone(copies)
+    }
+}
