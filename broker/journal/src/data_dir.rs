@@ -17,7 +17,7 @@ use felix_model::{CacheId, ClusterId, Incarnation, NodeId, ShardIndex, StreamId}
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, DiskError, DiskFile, Doing};
-use crate::durable;
+use crate::{durable, spare};
 
 /// Layout this build reads and writes. A newer one is refused, an older one is brought forward.
 pub const FORMAT_VERSION: u32 = 1;
@@ -166,8 +166,13 @@ impl DataDir {
             }
             Err(error) => return Err(DiskError::new("lock", &lock_path, &error).into()),
         };
-        let identity = match read_identity(disk, root)? {
-            Some(found) => check(found, root, cluster, node)?,
+        let file = root.join(IDENTITY);
+        let identity = match spare::read(disk, &file, is_damaged)? {
+            Some(bytes) => {
+                let identity = check(parse_identity(root, &bytes)?, root, cluster, node)?;
+                spare::refresh(disk, &file, &bytes);
+                identity
+            }
             None => claim(disk, root, cluster, node)?,
         };
         Ok(Self {
@@ -214,13 +219,19 @@ impl DataDir {
 /// # Errors
 /// `Unreadable`, or the disk's.
 pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, DataDirRefused> {
+    let bytes = spare::read(disk, &root.join(IDENTITY), is_damaged)?;
+    bytes.map(|bytes| parse_identity(root, &bytes)).transpose()
+}
+
+fn is_damaged(file: &[u8], spare: &[u8]) -> bool {
+    spare::is_near(file, spare) || serde_json::from_slice::<Format>(file).is_err()
+}
+
+fn parse_identity(root: &Path, bytes: &[u8]) -> Result<Identity, DataDirRefused> {
     let file = root.join(IDENTITY);
-    let Some(bytes) = durable::read(disk, &file)? else {
-        return Ok(None);
-    };
     // The format is read on its own first: a newer build may have added fields.
     let format: Format =
-        serde_json::from_slice(&bytes).map_err(|error| DataDirRefused::Unreadable {
+        serde_json::from_slice(bytes).map_err(|error| DataDirRefused::Unreadable {
             file: file.clone(),
             why: error.to_string(),
         })?;
@@ -231,12 +242,10 @@ pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, D
             supported: FORMAT_VERSION,
         });
     }
-    serde_json::from_slice(&bytes)
-        .map(Some)
-        .map_err(|error| DataDirRefused::Unreadable {
-            file,
-            why: error.to_string(),
-        })
+    serde_json::from_slice(bytes).map_err(|error| DataDirRefused::Unreadable {
+        file,
+        why: error.to_string(),
+    })
 }
 
 /// Where the log of a shard is under `root`, or will be.
@@ -507,7 +516,7 @@ fn claim(
             file: root.join(IDENTITY),
             why: error.to_string(),
         })?;
-    durable::replace(disk, &root.join(IDENTITY), &text)?;
+    spare::replace(disk, &root.join(IDENTITY), &text)?;
     Ok(identity)
 }
 

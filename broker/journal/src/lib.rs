@@ -23,6 +23,7 @@ mod log;
 mod reader;
 pub mod repair;
 pub mod replica;
+pub mod spare;
 
 pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};

@@ -7,8 +7,9 @@ use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records};
 
 use crate::disk::DiskError;
 use crate::limits;
-use crate::log::{Damage, DamageKind, Kind, SearchFailed, Segment, Shared, Stop};
+use crate::log::{Damage, DamageKind, Kind, SearchFailed, Segment, Shared};
 
+mod check;
 mod cursor;
 mod generations;
 
@@ -97,11 +98,28 @@ impl LogReader {
     /// at least one if there is one. Where the log was compacted, batches may be missing before, between and after them.
     ///
     /// A page ends with its segment, so it may be shorter than `max_bytes` although more follows: [`Page::next`] says where
-    /// to go on.
+    /// to go on. In a replica, the read waits while damage in its way is mended.
     ///
     /// # Errors
     /// See [`ReadRefused`].
     pub fn read(&self, from: Offset, max_bytes: usize, until: Offset) -> Result<Page, ReadRefused> {
+        self.mending(|| self.read_page(from, max_bytes, until))
+    }
+
+    /// Repeats a read that met damage, if the damage can be mended.
+    fn mending<T>(&self, read: impl Fn() -> Result<T, ReadRefused>) -> Result<T, ReadRefused> {
+        match read() {
+            Err(ReadRefused::Damaged(_)) if self.mend().is_ok() => read(),
+            result => result,
+        }
+    }
+
+    fn read_page(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        until: Offset,
+    ) -> Result<Page, ReadRefused> {
         let mut attempts = ATTEMPTS;
         let mut position = from;
         while attempts > 0 {
@@ -194,12 +212,7 @@ impl LogReader {
                 Ok(()) | Err(SearchFailed::Gone) => Ok(()),
                 Err(SearchFailed::Io(error)) => Err(error.into()),
             },
-            Refused::Because(refused) => {
-                if let ReadRefused::Damaged(damage) = &refused {
-                    self.shared.note_damage(damage.clone());
-                }
-                Err(refused)
-            }
+            Refused::Because(refused) => Err(refused),
         }
     }
 
@@ -211,6 +224,8 @@ impl LogReader {
         until: Offset,
     ) -> Result<Found, Refused> {
         let file = segment.file(&self.shared)?;
+        self.check_offsets(segment, file.as_ref())
+            .map_err(|damage| Refused::Because(damage.into()))?;
         let mut cursor = Cursor::find(&self.shared, segment, file.as_ref(), from.0)?;
         let want = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         cursor.fill(want + limits::INDEX_SPACING_BYTES as usize)?;
@@ -252,6 +267,10 @@ impl LogReader {
         time_ms: i64,
         until: Offset,
     ) -> Result<Option<TimePoint>, ReadRefused> {
+        self.mending(|| self.find_time(time_ms, until))
+    }
+
+    fn find_time(&self, time_ms: i64, until: Offset) -> Result<Option<TimePoint>, ReadRefused> {
         let until = until.min(Offset(self.shared.readable_end()));
         let mut attempts = ATTEMPTS;
         let mut from = 0;
@@ -322,45 +341,6 @@ impl LogReader {
                 return Ok(Some(first_in(&batch, &header, time_ms)));
             }
         }
-    }
-
-    /// Checks every batch that is readable now, reading at the pace the caller sets through `pause`, which is called
-    /// with the bytes read after each segment.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
-    pub fn scrub(&self, mut pause: impl FnMut(u64)) -> Result<Scrubbed, ReadRefused> {
-        let segments: Vec<Arc<Segment>> = self.shared.segments().clone();
-        let mut total = Scrubbed::default();
-        for segment in segments {
-            let file = match segment.file(&self.shared) {
-                Ok(file) => file,
-                Err(SearchFailed::Gone) => continue,
-                Err(SearchFailed::Io(error)) => return Err(error.into()),
-            };
-            let bytes = segment.bytes();
-            let mut scan = segment.scan(file.as_ref(), 0, segment.base);
-            loop {
-                match scan.next() {
-                    Ok(Some(found)) => {
-                        total.batches += 1;
-                        total.bytes += found.bytes();
-                    }
-                    Ok(None) => break,
-                    Err(Stop::Bad(kind)) => {
-                        return Err(segment
-                            .damage(&self.shared, scan.position, scan.expected, kind)
-                            .into());
-                    }
-                    Err(Stop::Io(error)) => {
-                        let path = self.shared.path(segment.base, Kind::Log);
-                        return Err(DiskError::new("read", &path, &error).into());
-                    }
-                }
-            }
-            pause(bytes);
-        }
-        Ok(total)
     }
 
     /// Oldest offset held.
@@ -436,7 +416,7 @@ impl LogReader {
             .unwrap_or(-1)
     }
 
-    /// Damage that a read has run into since the log was opened, while it is still part of the log.
+    /// Damage that was found since the log was opened, until it is mended or leaves the log.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         self.shared.damage()

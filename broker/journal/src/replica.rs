@@ -15,11 +15,17 @@ use crate::durable;
 use crate::log::{Log, LogOptions, OpenRefused, TruncateRefused};
 
 mod aside;
+mod generations;
+mod mend;
 mod prefix;
+mod salvage;
 mod survivors;
 
 pub use aside::set_aside;
+pub use generations::Generations;
+pub use mend::{NotMended, Source, mend};
 pub use prefix::{Prefix, stage};
+pub use salvage::{Salvaged, salvage};
 pub use survivors::Survivors;
 
 /// Why a replica's log was not truncated.
@@ -88,6 +94,28 @@ pub fn finish_replacement(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> 
             durable::remove_tree(disk, &staged(dir))
         }
         Err(error) => Err(DiskError::new("list", &ready, &error)),
+    }
+}
+
+/// Where a log that was given up is kept until its replacement has caught up.
+#[must_use]
+pub fn damaged_copy(dir: &Path) -> PathBuf {
+    dir.with_added_extension("damaged")
+}
+
+/// Moves the closed log in `dir` to [`damaged_copy`]. An earlier one stays instead, because it was never replaced in full.
+///
+/// # Errors
+/// The disk's.
+pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    let kept = damaged_copy(dir);
+    if disk.list(&kept).is_ok() || disk.list(dir).is_err() {
+        return Ok(());
+    }
+    match durable::rename(disk, dir, &kept) {
+        // An overlay file system cannot rename a directory of an image layer, which keeps its own copy.
+        Err(error) if error.kind == std::io::ErrorKind::CrossesDevices => Ok(()),
+        renamed => renamed,
     }
 }
 

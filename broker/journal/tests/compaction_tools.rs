@@ -26,13 +26,19 @@ fn a_hole_in_a_segment_that_was_not_compacted_is_damage() {
 }
 
 #[test]
-fn a_manifest_that_cannot_be_read_is_refused_by_name() {
+fn a_damaged_manifest_is_restored_from_its_spare_or_refused_by_name() {
     let disk = SimDisk::new(1);
     let (mut log, _) = filled(&disk, 9);
     compact(&mut log);
     log.close().unwrap();
     let manifest = dir().join("compacted.manifest");
+    let intact = disk.contents(&manifest).unwrap();
     disk.flip(&manifest, 30, 2).unwrap();
+    Log::open(Arc::new(disk.clone()), &dir(), small()).unwrap();
+    assert_eq!(disk.contents(&manifest).unwrap(), intact);
+    for file in [manifest.with_added_extension("spare"), manifest] {
+        disk.flip(&file, 30, 2).unwrap();
+    }
     let refused = Log::open(Arc::new(disk.clone()), &dir(), small()).unwrap_err();
     assert!(
         refused.to_string().contains("compacted.manifest"),

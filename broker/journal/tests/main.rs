@@ -11,5 +11,6 @@ mod damage;
 mod fixtures;
 mod journal;
 mod log;
+mod mend;
 mod replica;
 mod retention;

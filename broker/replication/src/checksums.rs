@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::codec::{Field, Malformed, get, put_bytes};
 use crate::context::{Command, Mailbox, blocking};
-use crate::limits::{APPEND_BYTES, COMPARE_EVERY, SILENCE};
+use crate::limits::{APPEND_BYTES, COMPARE_EVERY, FRAME_BYTES_MAX, SILENCE};
 use crate::options::LogId;
 use crate::peers::{Inbox, Tunnel};
 
@@ -23,7 +23,7 @@ pub(crate) type Request = (LogId, (Generation, Offset));
 pub(crate) enum Checksums {
     /// It does not serve or follow in that generation, or cannot read the page now.
     Unknown,
-    /// The page is damaged.
+    /// The page is damaged, and could not be mended yet.
     Damaged,
     /// Where the next page begins, and the batches of this one.
     Page(Offset, Batches),
@@ -67,7 +67,9 @@ async fn is_current(replica: &Mailbox, generation: Generation) -> bool {
 
 /// The reader checks each batch against its CRC, so the CRC stands for the content.
 fn read_page(log: &LogReader, from: Offset) -> Result<Checksums, ReadRefused> {
-    let page = log.read(from.max(log.start()), APPEND_BYTES, Offset::MAX)?;
+    let from = from.max(log.start());
+    let page = log.read(from, APPEND_BYTES, Offset::MAX)?;
+    log.check_compacted(from..page.next)?;
     let batches = page
         .batches
         .iter()
@@ -100,7 +102,7 @@ pub(crate) async fn answer(mut leader: Tunnel, logs: &dyn Inbox) -> io::Result<(
     }
 }
 
-async fn send(peer: &mut Tunnel, message: &impl Field) -> io::Result<()> {
+pub(crate) async fn send(peer: &mut Tunnel, message: &impl Field) -> io::Result<()> {
     let (mut body, mut frame) = (Vec::new(), Vec::new());
     message.put(&mut body);
     put_bytes(&body, &mut frame);
@@ -108,11 +110,10 @@ async fn send(peer: &mut Tunnel, message: &impl Field) -> io::Result<()> {
     peer.flush().await
 }
 
-async fn receive<T: Field>(peer: &mut Tunnel) -> io::Result<T> {
+pub(crate) async fn receive<T: Field>(peer: &mut Tunnel) -> io::Result<T> {
     let length = peer.read_u32().await? as usize;
     let mut body = Vec::new();
-    // The checksums of a page are smaller than the page.
-    let mut frame = peer.take(length.min(APPEND_BYTES) as u64);
+    let mut frame = peer.take(length.min(FRAME_BYTES_MAX) as u64);
     let is_whole = frame.read_to_end(&mut body).await? == length;
     get(&mut Bytes::from(body))
         .filter(|_| is_whole)

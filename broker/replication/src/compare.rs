@@ -12,6 +12,7 @@ use crate::context::{Command, Context, Mailbox, lock};
 use crate::limits::{COMPARE_AGAIN_ROUNDS, COMPARE_PAGES_PER_LOG, COMPARE_PAGES_PER_ROUND};
 use crate::options::LogId;
 use crate::peers::Tunnel;
+use crate::tls::CHECKSUMS;
 
 /// A result of [`crate::Replicas::compare`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,7 +190,7 @@ impl Round<'_> {
                 Checksums::Page(next, batches) => pages.push((follower, next, batches)),
             }
         }
-        // Last, because a leader that finds damage gives up its copy, which needs followers that can take over.
+        // Last, because a leader that cannot mend its damage gives up its copy, which needs followers that can take over.
         match checksums::read(&due.replica, status.generation, from).await {
             Checksums::Unknown => Verdict::Unknown,
             Checksums::Damaged => Verdict::Diverged(from, Vec::new()),
@@ -200,7 +201,7 @@ impl Round<'_> {
     async fn ask(&mut self, follower: MemberId, request: &Request) -> Checksums {
         let mut connection = match self.connections.remove(&follower) {
             Some(known) => known,
-            None => self.context.peers.dial_checksums(follower).await.ok(),
+            None => self.context.peers.open(follower, CHECKSUMS).await.ok(),
         };
         let answer = match &mut connection {
             Some(connection) => checksums::ask(connection, request).await.ok(),

@@ -17,6 +17,7 @@ use crate::options::{LogId, Options, Storage};
 use crate::peers::Peers;
 use crate::progress;
 use crate::promises::Promises;
+use crate::repairs::Repairs;
 
 /// A request to the task of one log. Dropping a reply channel refuses the request.
 pub(crate) enum Command {
@@ -85,6 +86,7 @@ pub(crate) struct Running {
     pub(crate) mailbox: Mailbox,
     /// Kept outside the task, so that metrics neither wake it nor wait for its disk.
     pub(crate) health: Arc<Mutex<Health>>,
+    pub(crate) repairs: Arc<Repairs>,
 }
 
 /// An open log, and how the last sweep found it.

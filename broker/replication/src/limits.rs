@@ -45,6 +45,11 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 pub(crate) const RETRY: Duration = Duration::from_millis(250);
 /// The shortest time between two saves of a broker's progress.
 pub(crate) const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+/// How long a peer may search a segment for a batch that is damaged here.
+pub(crate) const SALVAGE_WAIT: Duration = Duration::from_secs(10);
+/// The first and the longest pause before damage that could not be mended is tried again.
+pub(crate) const MEND_AGAIN: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(8));
 /// How often open logs are checked for retention and compaction.
 pub(crate) const SWEEP: Duration = Duration::from_secs(1);
 /// A log that stayed the same for this many sweeps is checked only once in as many, which keeps idle logs cheap.

@@ -27,6 +27,8 @@ use crate::limits::{
 use crate::link::Link;
 use crate::options::{LogId, Peer};
 use crate::promises::Promises;
+use crate::repairs::Repairs;
+use crate::salvage;
 use crate::tls::{self, Identity};
 
 /// An authenticated connection between two brokers, for the broker's own use.
@@ -36,6 +38,7 @@ pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn received(&self, from: MemberId, log: &str, message: Message);
     fn mailbox(&self, log: &str) -> Option<Mailbox>;
+    fn repairs(&self, log: &str) -> Option<Arc<Repairs>>;
     fn connected(&self, peer: MemberId);
     /// This broker's disk turned out to be an older copy.
     fn restored(&self);
@@ -207,14 +210,10 @@ impl Peers {
         }
     }
 
-    pub(crate) async fn tunnel(&self, to: MemberId) -> io::Result<Tunnel> {
+    /// Opens a connection beside that of replication.
+    pub(crate) async fn open(&self, to: MemberId, protocol: &[u8]) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
-        self.connect(&link, vec![tls::TUNNEL.to_vec()]).await
-    }
-
-    pub(crate) async fn dial_checksums(&self, to: MemberId) -> io::Result<Tunnel> {
-        let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
-        self.connect(&link, vec![tls::CHECKSUMS.to_vec()]).await
+        self.connect(&link, vec![protocol.to_vec()]).await
     }
 
     pub(crate) async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
@@ -358,6 +357,10 @@ impl Peers {
         let stop = link.stop.child_token();
         if stream.get_ref().1.alpn_protocol() == Some(tls::CHECKSUMS) {
             let answering = Box::pin(checksums::answer(stream.into(), self.inbox.as_ref()));
+            return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
+        }
+        if stream.get_ref().1.alpn_protocol() == Some(tls::SALVAGE) {
+            let answering = Box::pin(salvage::answer(stream.into(), self.inbox.as_ref()));
             return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
         }
         *lock(&link.inbound) = Some(stop.clone().drop_guard());

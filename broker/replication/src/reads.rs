@@ -89,6 +89,10 @@ fn read_chunk(
     copy: u64,
     index: u32,
 ) -> Result<Loaded, ReadRefused> {
+    if index == 0 {
+        // The files are sent as they are, and the receiver refuses a damaged copy.
+        log.check_compacted(Offset::ZERO..Offset::MAX)?;
+    }
     let prefix = pinned
         .get_or_init(|| Prefix::of(log))
         .as_ref()

@@ -20,6 +20,7 @@ use crate::leader::{Leader, NotLeading};
 use crate::options::{LogId, Options, Peer, Sets, Storage};
 use crate::peers::{Inbox, Peers, Traffic, Tunnel};
 use crate::promises::{Change, Promises, Stored};
+use crate::repairs::Repairs;
 use crate::store::SET_ASIDE;
 use crate::task;
 use crate::tls::{self, Identity};
@@ -170,7 +171,7 @@ impl Replicas {
     /// # Errors
     /// When the peer is unknown or unreachable. If it does not know this broker, the first read fails.
     pub async fn tunnel(&self, to: MemberId) -> std::io::Result<Tunnel> {
-        self.context.peers.tunnel(to).await
+        self.context.peers.open(to, tls::TUNNEL).await
     }
 
     /// The next tunnel that a peer has opened; none after [`Replicas::stop`].
@@ -213,6 +214,7 @@ impl Replicas {
     fn update(&self, log: &LogId, me: MemberId, assign: Assign) {
         let mut logs = self.logs.write();
         if let Some(running) = logs.get(log) {
+            lock(&running.repairs.assignment).clone_from(&assign.assignment);
             running.mailbox.post(Command::Assign(Box::new(assign)));
         } else if !self.context.peers.is_stopped() {
             let running = task::spawn(&self.context, log, me, assign.storage, assign.assignment);
@@ -288,7 +290,15 @@ impl Replicas {
         Box::pin(compare::run(&self.context, every, &report)).await;
     }
 
-    /// Reports damage that a reader found. The replica stops leading until it has copied the log from its peers.
+    /// Describes damage in this broker's replica that waits for a peer with an intact copy. It wakes no task.
+    #[must_use]
+    pub fn damage(&self, log: &LogId) -> Option<String> {
+        let logs = self.logs.read();
+        lock(&logs.get(log)?.repairs.waiting).clone()
+    }
+
+    /// Gives up this broker's copy. The replica stops leading until it has copied the log from its peers. Damage that a read
+    /// finds needs no call.
     pub fn repair(&self, log: &LogId) {
         self.logs
             .post(log, Command::Input(Input::Failed(Fault::Damaged)));
@@ -404,6 +414,10 @@ impl Inbox for Logs {
 
     fn mailbox(&self, log: &str) -> Option<Mailbox> {
         self.read().get(log).map(|running| running.mailbox.clone())
+    }
+
+    fn repairs(&self, log: &str) -> Option<Arc<Repairs>> {
+        Some(Arc::clone(&self.read().get(log)?.repairs))
     }
 
     fn connected(&self, peer: MemberId) {

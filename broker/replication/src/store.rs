@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use felix_engine::replica::{DiskOp, Fault, Forgotten, Input, Opened};
 use felix_journal::backup::CopyRefused;
-use felix_journal::replica::{self, CutFailed};
+use felix_journal::replica::{self, CutFailed, NotMended};
 use felix_journal::{
     Completions, DiskError, LogHandle, OpenRefused, SyncMode, TruncateRefused, WriteFailure,
 };
@@ -13,6 +13,7 @@ use felix_model::Offset;
 use crate::context::{Command, Context, Mailbox, Watched, blocking, extent, lock};
 use crate::limits::{RETRY, SILENCE};
 use crate::options::{LogId, Options, Storage};
+use crate::repairs::{Mender, Repairs};
 
 /// The directory, inside [`Options::dir`], for acknowledged records that were cut from a log.
 pub(crate) const SET_ASIDE: &str = "set-aside";
@@ -27,6 +28,7 @@ pub(crate) struct Store {
     pub(crate) log: Option<LogHandle>,
     /// Rises when the log is closed, so that late completions can be ignored.
     pub(crate) opening: u64,
+    pub(crate) repairs: Arc<Repairs>,
 }
 
 /// A fault, and its description for the operator.
@@ -70,12 +72,48 @@ impl Store {
     }
 
     fn perform_here(&mut self, op: &DiskOp) -> Result<Input, Failure> {
+        loop {
+            match self.attempt(op) {
+                Err(failure @ Failure(Fault::Damaged | Fault::Missing, _)) => {
+                    self.mend(op, failure)?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Mends one segment of the closed log. While that may still succeed, the replica only hears that its disk refuses.
+    fn mend(&self, op: &DiskOp, failure: Failure) -> Result<(), Failure> {
+        let promise = self.context.promises.get(&self.id);
+        let suspect = match op {
+            _ if promise.forgotten == Forgotten::Anything || promise.history.0.is_empty() => {
+                return Err(failure);
+            }
+            DiskOp::Stage(_) => return Err(failure),
+            DiskOp::Truncate(end) | DiskOp::SetAside(end) => Some(*end),
+            DiskOp::Open | DiskOp::OpenIntact => None,
+        };
+        let Storage { dir, options, .. } = &self.storage;
+        let (disk, peers) = (&self.context.options.disk, Mender::new(&self.repairs, None));
+        let mended = replica::mend(disk.as_ref(), dir, *options, suspect, &peers);
+        let mut waiting = lock(&self.repairs.waiting);
+        *waiting = None;
+        mended.map_err(|why| match why {
+            NotMended::Gone => failure,
+            NotMended::Unavailable | NotMended::Io(_) => {
+                let damage = waiting.insert(failure.1);
+                Failure(Fault::Refused, format!("{damage}; {why}"))
+            }
+        })
+    }
+
+    fn attempt(&mut self, op: &DiskOp) -> Result<Input, Failure> {
         let Options {
             disk, snapshots, ..
         } = &self.context.options.clone();
         let dir = &self.storage.dir.clone();
         if let DiskOp::Stage(chunk) = op {
-            if self.context.options.journal.is_full() {
+            if !chunk.is_last() && self.context.options.journal.is_full() {
                 return Err(Failure(Fault::Refused, "the disk is full".to_owned()));
             }
             replica::stage(disk.as_ref(), dir, chunk.index, &chunk.bytes)?;
@@ -98,6 +136,10 @@ impl Store {
             DiskOp::Truncate(end) => {
                 tracing::info!(log = &*self.id, %end, "truncating a replica to match its leader");
                 snapshots.discard(dir, *end)?;
+                let forgotten = self.context.promises.get(&self.id).forgotten;
+                if *end == Offset::ZERO && forgotten == Forgotten::Anything {
+                    replica::keep_damaged_copy(disk.as_ref(), dir)?;
+                }
                 replica::truncate(disk, dir, *end)?;
             }
             DiskOp::SetAside(end) => {
@@ -124,7 +166,10 @@ impl Store {
     fn open(&mut self) -> Result<Opened, Failure> {
         let Storage { dir, options, sync } = &self.storage;
         let Options {
-            journal, snapshots, ..
+            journal,
+            snapshots,
+            disk,
+            ..
         } = &self.context.options;
         let flushes = *sync == SyncMode::OnCommit;
         let reporter = Arc::new(Reporter {
@@ -144,6 +189,14 @@ impl Store {
         };
         let (reader, end) = (log.reader(), recovered.end);
         self.log = Some(log);
+        let task = (self.mailbox.clone(), self.opening);
+        let mender = Arc::new(Mender::new(&self.repairs, Some(task)));
+        if disk.list(&replica::damaged_copy(dir)).is_ok() {
+            let removal = Mender::remove_damaged_copy(Arc::downgrade(&mender));
+            self.context.runtime.spawn(removal);
+        }
+        reader.set_source(Some(mender));
+        *lock(&self.repairs.waiting) = None;
         if self.context.promises.get(&self.id).forgotten != Forgotten::Nothing {
             // Other records may take the offsets of those that were lost.
             snapshots.discard(dir, end)?;
@@ -170,6 +223,7 @@ impl Store {
             return Ok(());
         };
         self.opening += 1;
+        log.reader().set_source(None);
         lock(&self.context.open_logs).remove(&self.id);
         log.close()
             .map_err(|error| Failure(Fault::Unflushed, error.to_string()))

@@ -23,6 +23,7 @@ use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
 use crate::promises::Change;
 use crate::reads::Reads;
+use crate::repairs::Repairs;
 use crate::store::{Failure, Store};
 
 struct Task {
@@ -69,6 +70,7 @@ pub(crate) fn spawn(
         window_bytes: WINDOW_BYTES,
         append_bytes: APPEND_BYTES,
     };
+    let repairs = Repairs::new(context, id, me, storage.dir.clone(), assignment.clone());
     let run = RandomState::new().hash_one(id);
     let mut replica = Replica::new(me, context.promises.get(id), assignment, limits, run);
     let committed = context.promises.committed(id);
@@ -84,6 +86,7 @@ pub(crate) fn spawn(
             storage,
             log: None,
             opening: 0,
+            repairs: Arc::clone(&repairs),
         },
         reads: Reads::default(),
         cleanup: Cleanup::default(),
@@ -97,7 +100,11 @@ pub(crate) fn spawn(
         noted: (Offset::ZERO, committed),
     });
     context.runtime.spawn(task.run());
-    Running { mailbox, health }
+    Running {
+        mailbox,
+        health,
+        repairs,
+    }
 }
 
 impl Task {

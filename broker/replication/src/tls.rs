@@ -1,13 +1,13 @@
 //! Mutual TLS between brokers. A broker is known by the fingerprint of its self-signed certificate; names and dates are
 //! not checked.
 
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use felix_journal::{Disk, DiskError, durable};
+use felix_journal::{Disk, DiskError, spare};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -30,6 +30,7 @@ const NAME: &str = "felix-broker";
 const REPLICATION: &str = "felix-replication/";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
 pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
+pub(crate) const SALVAGE: &[u8] = b"felix-salvage/1";
 
 /// The names of all versions of replication up to `newest`, the preferred one first.
 pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {
@@ -62,7 +63,9 @@ impl Identity {
                 &io::Error::other(error.to_string()),
             )
         };
-        let pem = if let Some(pem) = durable::read(disk, &path)? {
+        let is_damaged =
+            |file: &[u8], spare: &[u8]| spare::is_near(file, spare) || Self::parse(file).is_err();
+        let pem = if let Some(pem) = spare::read(disk, &path, is_damaged)? {
             pem
         } else {
             // A simulated disk has no such directory.
@@ -73,15 +76,26 @@ impl Identity {
             let made = rcgen::generate_simple_self_signed([NAME.to_owned()])
                 .map_err(|error| unusable(&error))?;
             let pem = made.cert.pem() + &made.signing_key.serialize_pem();
-            durable::replace(disk, &path, pem.as_bytes())?;
+            spare::replace(disk, &path, pem.as_bytes())?;
             pem.into_bytes()
         };
-        let certificate = CertificateDer::from_pem_slice(&pem).map_err(|error| unusable(&error))?;
-        let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unusable(&error))?;
+        let identity = Self::parse(&pem).map_err(|error| unusable(error.as_ref()))?;
+        // A new modification time would announce a restore.
+        let modified = || path.metadata().and_then(|file| file.modified()).ok();
+        let before = modified();
+        spare::refresh(disk, &path, &pem);
+        if let Some(before) = before.filter(|before| Some(*before) != modified()) {
+            let _ = File::open(&path).and_then(|file| file.set_modified(before));
+        }
+        Ok(identity)
+    }
+
+    fn parse(pem: &[u8]) -> Result<Self, Box<dyn std::error::Error>> {
+        let certificate = CertificateDer::from_pem_slice(pem)?;
+        let key = PrivateKeyDer::from_pem_slice(pem)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let fingerprint = fingerprint(&certificate);
-        let key = CertifiedKey::from_der(vec![certificate], key, &provider)
-            .map_err(|error| unusable(&error))?;
+        let key = CertifiedKey::from_der(vec![certificate], key, &provider)?;
         Ok(Self {
             provider,
             key: Arc::new(key.into()),
@@ -124,6 +138,7 @@ impl Identity {
         config.alpn_protocols = replication_names(newest);
         config.alpn_protocols.push(TUNNEL.to_vec());
         config.alpn_protocols.push(CHECKSUMS.to_vec());
+        config.alpn_protocols.push(SALVAGE.to_vec());
         config.send_tls13_tickets = 0;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
         let certificate = stream

@@ -57,7 +57,7 @@ async fn a_replica_with_other_content_and_valid_checksums_is_reported_until_it_i
 }
 
 #[tokio::test]
-async fn damage_in_a_follower_that_was_compared_before_is_found_without_any_write() {
+async fn damage_in_a_follower_that_was_compared_before_is_mended_without_any_write() {
     let (cluster, writer) = with_records().await;
     cluster.caught_up(1, &writer).await;
     let (sender, mut results) = mpsc::unbounded_channel();
@@ -70,12 +70,10 @@ async fn damage_in_a_follower_that_was_compared_before_is_found_without_any_writ
             equal += batches;
         }
         let segment = cluster.storage.dir.join("00000000000000000000.log");
+        let intact = cluster.disks[1].contents(&segment).unwrap();
         cluster.disks[1].flip(&segment, 500, 0).unwrap();
-        loop {
-            if let Some(Compared::Diverged { followers, .. }) = results.recv().await {
-                break assert_eq!(followers, [id(1)]);
-            }
-        }
+        until(async || cluster.disks[1].contents(&segment).unwrap() == intact).await;
+        assert!(!cluster.status(1).await.may_have_forgotten);
     };
     let report = move |result: Compared| sender.send(result).unwrap();
     tokio::select! {

@@ -1,8 +1,10 @@
 //! Disks lose power, fill up, rot, vanish and come back from backups.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use felix_journal::{RealDisk, SyncMode, durable};
+use felix_journal::disk::Call;
+use felix_journal::{Disk, RealDisk, SyncMode, durable, replica};
 use felix_model::Generation;
 use felix_replication::{Cause, Event};
 
@@ -62,9 +64,37 @@ async fn a_damaged_or_missing_log_is_copied_from_its_peers_before_it_leads() {
                 .unwrap();
         }
         cluster.restart(0).await;
-        assert!(cluster.status(0).await.may_have_forgotten);
+        assert_eq!(cluster.status(0).await.may_have_forgotten, is_missing);
         assert_eq!(cluster.elect(0).await.records(), committed);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_cannot_be_mended_is_kept_until_its_replacement_has_caught_up() {
+    let mut cluster = Cluster::start(SyncMode::OnCommit).await;
+    let mut writer = cluster.elect(0).await;
+    writer.commit(100).await;
+    cluster.caught_up(2, &writer).await;
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    crate::catch_up::compact(&writer).await;
+    let (disk, dir) = (cluster.disks[2].clone(), cluster.storage.dir.clone());
+    // The leader has compacted this batch away.
+    disk.flip(&dir.join("00000000000000000000.log"), 500, 0)
+        .unwrap();
+    let kept = replica::damaged_copy(&dir);
+    let was_kept = Arc::new(AtomicBool::new(false));
+    let (seen, segment) = (Arc::clone(&was_kept), kept.join("00000000000000000000.log"));
+    disk.set_hook(Some(Arc::new(move |call: &Call| {
+        seen.fetch_or(call.path == segment, Ordering::SeqCst);
+    })));
+    cluster.restart(2).await;
+    assert_eq!(
+        records(&cluster.caught_up(2, &writer).await),
+        writer.records()
+    );
+    until(async || disk.list(&kept).is_err()).await;
+    assert!(was_kept.load(Ordering::SeqCst));
 }
 
 #[tokio::test]

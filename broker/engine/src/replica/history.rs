@@ -51,7 +51,8 @@ impl History {
     }
 
     /// The offset below which logs with these two histories are equal.
-    pub(super) fn fork(&self, other: &Self) -> Offset {
+    #[must_use]
+    pub fn fork(&self, other: &Self) -> Offset {
         let shared = self.0.iter().enumerate().rev().find_map(|(here, entry)| {
             let there = other.0.binary_search(entry).ok()?;
             Some(self.end_of(here).min(other.end_of(there)))

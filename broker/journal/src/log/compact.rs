@@ -367,7 +367,7 @@ impl Run<'_> {
         loop {
             let found = match scan.next() {
                 Ok(Some(found)) => found,
-                Ok(None) => return Ok(()),
+                Ok(None) => return Ok(segment.check_headers(shared, &scan)?),
                 Err(Stop::Bad(kind)) => {
                     return Err(segment
                         .damage(shared, scan.position, scan.expected, kind)

@@ -15,7 +15,7 @@ use felix_model::Offset;
 
 use super::{Damage, DamageKind, names};
 use crate::disk::{Disk, DiskError};
-use crate::durable;
+use crate::spare;
 
 const MAGIC: u32 = u32::from_be_bytes(*b"FXCM");
 const VERSION: u16 = 1;
@@ -63,7 +63,7 @@ impl Manifest {
     /// The disk's. One that cannot be read is damage, for it was never half written.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Result<Self, Damage>, DiskError> {
         let path = dir.join(names::MANIFEST);
-        let Some(bytes) = durable::read(disk, &path)? else {
+        let Some(bytes) = spare::read(disk, &path, |file, _| Self::decode(file).is_none())? else {
             return Ok(Ok(Self::default()));
         };
         Ok(Self::decode(&bytes).ok_or(Damage {
@@ -76,7 +76,14 @@ impl Manifest {
 
     /// Puts it into its place; durable when it returns.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
-        durable::replace(disk, &dir.join(names::MANIFEST), &self.encode())
+        spare::replace(disk, &dir.join(names::MANIFEST), &self.encode())
+    }
+
+    /// Rewrites the file or its spare if one of them is damaged.
+    pub(crate) fn refresh(&self, disk: &dyn Disk, dir: &Path) {
+        if !self.is_blank() {
+            spare::refresh(disk, &dir.join(names::MANIFEST), &self.encode());
+        }
     }
 
     /// Whether there is anything to be written down.

@@ -10,6 +10,7 @@
 //! append.times                     when the log reached which offset
 //! 00000000000000000900.start       the segment of this base replaces all older ones
 //! compacted.manifest               which segments compaction wrote
+//! compacted.manifest.spare         its second copy
 //! 00000000000000000000.7.cleaned   a segment that compaction writes, or has written and not yet put into its place
 //! ```
 

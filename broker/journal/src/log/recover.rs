@@ -73,6 +73,7 @@ pub(super) fn open(
         // It grows again, and a stale seal could one day fit other batches of the same length.
         durable::unlink(disk, &names::path(dir, newest.base, Kind::Seal))?;
     }
+    plan.manifest.refresh(disk, dir);
     let mut log = assemble(files, dir, options, &plan)?;
     AppendTimes::open(disk, dir)?.truncate(log.end().0)?;
     let recovered = log.settle(&mut plan)?;
@@ -218,13 +219,13 @@ fn assemble(
         ..options
     };
     Ok(Log {
-        shared: Arc::new(Shared::new(
+        shared: Shared::new(
             dir.to_path_buf(),
             Arc::clone(files),
             segments,
             newest.reach.next,
             plan.manifest.clone(),
-        )),
+        ),
         options,
         segment_bytes_max: options.segment_bytes,
         dated_to: 0,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 
 use felix_model::Offset;
 
@@ -38,6 +39,8 @@ pub(crate) struct Segment {
     /// Sums of its index files, once it is sealed.
     pub(crate) sums: OnceLock<(FileSum, FileSum)>,
     live: Mutex<Live>,
+    /// When a read last checked all of its offsets.
+    checked_at: Mutex<Option<Instant>>,
 }
 
 /// What the writer keeps open.
@@ -83,6 +86,7 @@ impl Segment {
             max_timestamp: AtomicI64::new(reach.max_timestamp),
             sums: OnceLock::new(),
             live: Mutex::new(Live::default()),
+            checked_at: Mutex::default(),
         }
     }
 
@@ -145,6 +149,12 @@ impl Segment {
 
     pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn checked_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.checked_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn path(&self, shared: &Shared) -> PathBuf {
@@ -297,6 +307,11 @@ impl Segment {
     /// Replaces an index that gave a false answer.
     pub(crate) fn rebuild_index(&self, shared: &Shared) -> Result<(), SearchFailed> {
         tracing::warn!(segment = %self.path(shared).display(), "index is wrong and is rebuilt");
+        self.reindex(shared)
+    }
+
+    /// Replaces the index in memory by one that is made from the segment.
+    pub(crate) fn reindex(&self, shared: &Shared) -> Result<(), SearchFailed> {
         let index = self.build_index(shared)?;
         let mut live = self.live();
         if live.index.is_some() {
@@ -317,6 +332,22 @@ impl Segment {
         }
     }
 
+    /// Checks the headers of a compacted segment against its seal, after a scan of all of it. Nothing else shows a wrong
+    /// offset inside a gap.
+    pub(crate) fn check_headers(&self, shared: &Shared, scan: &Scan<'_>) -> Result<(), Damage> {
+        let disk = shared.files.disk().as_ref();
+        if self.sparse.is_some()
+            && let Ok(Some(seal)) = super::read_seal(disk, &shared.dir, self.base, scan.position)
+            && seal.headers_crc != scan.headers_crc
+            && !self.replaced.load(Ordering::SeqCst)
+        {
+            let why = "the batch headers are not those that were sealed".to_owned();
+            return Err(self.damage(shared, 0, self.base, DamageKind::Batch(why)));
+        }
+        Ok(())
+    }
+
+    /// Notes damage, so that it is reported and mended, and returns it.
     pub(crate) fn damage(
         &self,
         shared: &Shared,
@@ -324,12 +355,16 @@ impl Segment {
         offset: u64,
         kind: DamageKind,
     ) -> Damage {
-        Damage {
+        // The offset may come from a damaged header.
+        let offset = offset.min(self.next().saturating_sub(1)).max(self.base);
+        let damage = Damage {
             file: self.path(shared),
             position,
             offset: Offset(offset),
             kind,
-        }
+        };
+        shared.note_damage(damage.clone());
+        damage
     }
 }
 

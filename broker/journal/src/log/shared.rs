@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
+use std::time::Instant;
 
 use super::Damage;
 use super::files::OpenFiles;
@@ -10,6 +13,8 @@ use super::manifest::Manifest;
 use super::names::{self, Kind};
 use super::segment::Segment;
 use crate::disk::DiskError;
+use crate::reader::LogReader;
+use crate::replica::{NotMended, Source};
 
 /// What the writer and the readers of a log share.
 #[derive(Debug)]
@@ -38,6 +43,11 @@ pub(crate) struct Shared {
     tombstone_floor: AtomicU64,
     /// The latest damage that a read ran into.
     damage: Mutex<Option<Damage>>,
+    /// Supplies intact batches while the log is an open replica.
+    source: RwLock<Option<Arc<dyn Source>>>,
+    /// Held while damage is mended. It keeps when and why that last failed.
+    mending: Mutex<Option<(Instant, NotMended)>>,
+    itself: Weak<Self>,
 }
 
 impl Shared {
@@ -47,8 +57,8 @@ impl Shared {
         segments: Vec<Arc<Segment>>,
         end: u64,
         manifest: Manifest,
-    ) -> Self {
-        Self {
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|itself| Self {
             dir,
             files,
             segments: RwLock::new(segments),
@@ -61,7 +71,10 @@ impl Shared {
             cleaned_to: AtomicU64::new(manifest.cleaned_to),
             tombstone_floor: AtomicU64::new(manifest.tombstone_floor),
             manifest: Mutex::new(manifest),
-        }
+            source: RwLock::default(),
+            mending: Mutex::default(),
+            itself: Weak::clone(itself),
+        })
     }
 
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
@@ -70,6 +83,28 @@ impl Shared {
 
     pub(crate) fn note_damage(&self, damage: Damage) {
         *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(damage);
+        let source = self.source().clone();
+        if let Some((source, shared)) = source.zip(self.itself.upgrade()) {
+            source.damage_found(LogReader::new(shared));
+        }
+    }
+
+    /// Forgets damage whose segment was mended, unless damage in another was found meanwhile.
+    pub(crate) fn clear_damage(&self, mended: &Damage) {
+        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        damage.take_if(|damage| damage.file == mended.file);
+    }
+
+    pub(crate) fn source(&self) -> RwLockReadGuard<'_, Option<Arc<dyn Source>>> {
+        self.source.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_source(&self, source: Option<Arc<dyn Source>>) {
+        *self.source.write().unwrap_or_else(PoisonError::into_inner) = source;
+    }
+
+    pub(crate) fn mending(&self) -> MutexGuard<'_, Option<(Instant, NotMended)>> {
+        self.mending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Damage that a read ran into, while it is still part of the log.

@@ -71,7 +71,7 @@ fn find_rest(
             Ok(Some(found)) => found,
             Ok(None) => return Ok(rest),
             Err(Stop::Bad(kind)) => {
-                shared.note_damage(old.damage(shared, scan.position, scan.expected, kind));
+                old.damage(shared, scan.position, scan.expected, kind);
                 return Ok(None);
             }
             Err(Stop::Io(error)) => return Err(DiskError::new("read", &old.path(shared), &error)),

@@ -8,6 +8,7 @@ use super::{READ_BYTES_MIN, ReadRefused, Refused};
 use crate::disk::{DiskFile, Doing, read_full};
 use crate::limits;
 use crate::log::{DamageKind, Segment, Shared};
+use crate::replica::Generations;
 
 /// A place in a segment and the bytes read from there on.
 pub(super) struct Cursor<'a> {
@@ -24,6 +25,8 @@ pub(super) struct Cursor<'a> {
     buffer: Bytes,
     /// Length of the segment when the cursor was made.
     end: u64,
+    /// Empty unless the log is a replica.
+    generations: Generations,
 }
 
 impl<'a> Cursor<'a> {
@@ -35,6 +38,8 @@ impl<'a> Cursor<'a> {
         offset: u64,
     ) -> Result<Self, Refused> {
         let end = segment.bytes();
+        // Taken after the length, so that it covers every batch below it.
+        let generations = shared.source().as_ref().map(|source| source.generations());
         let point = segment.point_before(shared, offset)?;
         let (position, expected, promised) = match point {
             Some(point) => (
@@ -53,6 +58,7 @@ impl<'a> Cursor<'a> {
             promised,
             buffer: Bytes::new(),
             end,
+            generations: generations.unwrap_or_default(),
         };
         cursor.leave_sparse();
         Ok(cursor)
@@ -122,22 +128,33 @@ impl<'a> Cursor<'a> {
             .map(|header| header.total_bytes())
     }
 
-    /// Moves to the batch that holds `offset`, by headers alone.
+    /// Moves to the batch that holds `offset`, by headers alone unless that ends in a gap.
     pub(super) fn skip_to(&mut self, offset: u64, want: usize) -> Result<(), Refused> {
-        loop {
-            if self.position >= self.end {
-                return Ok(());
-            }
+        let mut skipped = None;
+        while self.position < self.end {
             if self.buffer.len() < HEADER_BYTES {
                 self.fill(want)?;
             }
             let header = self.next_header()?;
             let next = header.next_offset().0;
-            if next > offset {
+            if next <= offset {
+                skipped = Some((self.position, header));
+                self.advance(header.total_bytes(), next);
+            } else if header.base().0 <= offset {
                 return Ok(());
+            } else {
+                break;
             }
-            self.advance(header.total_bytes(), next);
         }
+        // A damaged length or last offset looks like a gap that compaction left.
+        if let Some((position, header)) = skipped {
+            (self.position, self.expected) = (position, Some(header.base().0));
+            self.buffer = Bytes::new();
+            self.checked(&header)?;
+            self.advance(header.total_bytes(), header.next_offset().0);
+            self.fill(want)?;
+        }
+        Ok(())
     }
 
     /// The next header, checked against what is known of it.
@@ -196,18 +213,27 @@ impl<'a> Cursor<'a> {
             self.fill(READ_BYTES_MIN)?;
         }
         let header = self.next_header()?;
-        let total = header.total_bytes();
-        if header.next_offset().0 > until {
+        let (total, next) = (header.total_bytes(), header.next_offset());
+        if !needed && (next.0 > until || total > self.buffer.len()) {
             return Ok(None);
         }
+        // Also when it ends past `until`, because that may be the damage.
+        let batch = self.checked(&header)?;
+        if next.0 > until {
+            return Ok(None);
+        }
+        self.advance(total, next.0);
+        Ok(Some((batch, next)))
+    }
+
+    /// The batch at the position, if it is intact.
+    fn checked(&mut self, header: &BatchHeader) -> Result<Bytes, Refused> {
+        let total = header.total_bytes();
         if total > BATCH_BYTES_MAX || self.position + total as u64 > self.end {
             let why = format!("a batch of {total} bytes does not fit the segment");
             return Err(self.damaged(DamageKind::Batch(why)));
         }
         if total > self.buffer.len() {
-            if !needed {
-                return Ok(None);
-            }
             self.fill(total)?;
         }
         let Some(_) = self.buffer.get(..total) else {
@@ -217,8 +243,11 @@ impl<'a> Cursor<'a> {
         if let Err(refused) = verify_checksum(&batch) {
             return Err(self.damaged(DamageKind::Batch(refused.to_string())));
         }
-        self.advance(total, header.next_offset().0);
-        Ok(Some((batch, header.next_offset())))
+        if !self.generations.allow(header) {
+            let why = format!("generation {} did not write here", header.leader_epoch);
+            return Err(self.damaged(DamageKind::Batch(why)));
+        }
+        Ok(batch)
     }
 
     pub(super) fn header(&self, batch: &Bytes) -> Result<BatchHeader, Refused> {

@@ -35,6 +35,8 @@ impl Survivors {
     pub fn list(log: &LogReader) -> Result<Bytes, ReadRefused> {
         let _unchanged = log.shared().manifest();
         let (mut next, below) = (log.start(), log.cleaned_to());
+        // A wrong offset in the list would make the followers drop that record.
+        log.check_compacted(next..below)?;
         let mut runs = Runs::default();
         while next < below && runs.bytes.len() < LIST_BYTES_MAX {
             let page = log.read(next, PAGE_BYTES, below)?;

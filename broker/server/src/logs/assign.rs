@@ -35,22 +35,6 @@ impl<S: Spec> Registry<S> {
         Ok(role)
     }
 
-    /// Has each replicated log in which a read found damage copied again from its peers.
-    pub(crate) fn repair_damaged(&self) {
-        let Some(cluster) = self.cluster() else {
-            return;
-        };
-        for (handle, shard, actor) in self.open_shards() {
-            if let Some(log) = actor.log().filter(|log| log.role() != Role::Alone)
-                && let Some(damage) = log.reader().damage()
-                && let Ok(spec) = self.log_spec(&handle.spec(), shard)
-            {
-                tracing::error!(%damage, "a replica is damaged and is copied again");
-                cluster.replicas.repair(&spec.id);
-            }
-        }
-    }
-
     /// Applies the newest assignment of a shard, in the background.
     pub(crate) fn reconcile(self: &Arc<Self>, handle: &Arc<Handle<S>>, shard: ShardIndex) {
         let Some(cluster) = self.cluster().cloned() else {

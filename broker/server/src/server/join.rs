@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_controlplane_client::{Api, DiskState, Membership};
-use felix_journal::{Disk, DiskError, data_dir, durable};
+use felix_journal::{Disk, DiskError, data_dir, durable, spare};
 use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest};
 use felix_model::{NodeId, Offset};
@@ -79,11 +79,11 @@ pub(super) async fn join(
         .await
         .map_err(StartRefused::Register)?;
     replicas.check_progress(membership.remembered_progress());
-    if id != Some(membership.id()) {
-        let line = format!("{} {}", replicas.fingerprint(), membership.id());
-        if let Err(error) = durable::replace(disk, &id_file, line.as_bytes()) {
-            tracing::warn!(%error, "this broker's id was not saved");
-        }
+    let line = format!("{} {}", replicas.fingerprint(), membership.id());
+    if id == Some(membership.id()) {
+        spare::refresh(disk, &id_file, line.as_bytes());
+    } else if let Err(error) = spare::replace(disk, &id_file, line.as_bytes()) {
+        tracing::warn!(%error, "this broker's id was not saved");
     }
     follower.wait_for(membership.revision()).await;
     let (request_sender, requests) = mpsc::unbounded_channel();
@@ -122,7 +122,10 @@ fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
 
 /// The id that this broker had with this key. With another key it is a new member, and must not claim that id.
 fn remembered_id(disk: &dyn Disk, file: &Path, fingerprint: &str) -> Option<BrokerId> {
-    let line = String::from_utf8(durable::read(disk, file).ok()??).ok()?;
+    let is_damaged = |file: &[u8], spare: &[u8]| {
+        spare::is_near(file, spare) || !file.starts_with(fingerprint.as_bytes())
+    };
+    let line = String::from_utf8(spare::read(disk, file, is_damaged).ok()??).ok()?;
     let id = line.strip_prefix(fingerprint)?.trim();
     id.parse().ok().map(BrokerId)
 }

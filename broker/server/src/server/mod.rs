@@ -394,8 +394,6 @@ impl Running {
         });
         self.every(STANDBY_INTERVAL, update_standbys);
         self.every(REPAIR_INTERVAL, |shared| {
-            shared.shards.repair_damaged();
-            shared.caches.repair_damaged();
             shared.shards.close_left_behind();
             shared.caches.close_left_behind();
             shared.shards.report_shards();

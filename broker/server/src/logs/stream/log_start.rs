@@ -10,7 +10,7 @@ use std::sync::Mutex;
 
 use bytes::{Buf, Bytes};
 use felix_engine::Draft;
-use felix_journal::{Disk, DiskError, LogReader, durable};
+use felix_journal::{Disk, DiskError, LogReader, durable, spare};
 use felix_model::batch::{checksum, control_batch};
 use felix_model::{BatchHeader, Offset, Records};
 
@@ -22,6 +22,9 @@ const HEADERS: &str = "trim-headers";
 
 /// The type of a trim's control record, far above those that Kafka uses.
 const TRIM_RECORD: u8 = 100;
+
+/// Requests and replays may race. Deletions are rare enough for one lock.
+static WRITING: Mutex<()> = Mutex::new(());
 
 /// The control record of a deletion below `before`.
 pub(crate) fn trim_record(before: Offset, headers: &[u8]) -> Result<Draft, RecoveryError> {
@@ -63,6 +66,14 @@ pub(crate) fn recover_start(
     end: Offset,
 ) -> Result<Offset, DiskError> {
     let path = log_directory.with_file_name(START);
+    if disk.open_read_only(&path).is_ok() {
+        let _one = crate::logs::lock(&WRITING);
+        for file in [START, HEADERS].map(|name| log_directory.with_file_name(name)) {
+            if let Some(bytes) = read_bytes(disk, &file)?.filter(|bytes| decode(bytes).is_some()) {
+                spare::refresh(disk, &file, &bytes);
+            }
+        }
+    }
     let start = read(disk, &path)?.map_or(Offset::ZERO, |(start, _)| start);
     if start > end {
         // The log lost its tail. New records will get these offsets, and the next recovery must not hide them.
@@ -80,7 +91,7 @@ pub(crate) fn trim_headers(disk: &dyn Disk, log_directory: &Path, start: Offset)
 /// Copies both files beside a copy of the log.
 pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> {
     for name in [START, HEADERS] {
-        if let Some(bytes) = durable::read(disk, &from.with_file_name(name))? {
+        if let Some(bytes) = read_bytes(disk, &from.with_file_name(name))? {
             durable::replace(disk, &to.with_file_name(name), &bytes)?;
         }
     }
@@ -94,8 +105,6 @@ pub(super) fn store(
     start: Offset,
     headers: &[u8],
 ) -> Result<(), DiskError> {
-    // Requests and replays may race. Deletions are rare enough for one lock.
-    static WRITING: Mutex<()> = Mutex::new(());
     let _one = crate::logs::lock(&WRITING);
     let path = log_directory.with_file_name(START);
     if read(disk, &path)?.is_some_and(|(stored, _)| stored >= start) {
@@ -110,22 +119,27 @@ pub(super) fn store(
 fn write(disk: &dyn Disk, path: &Path, offset: Offset, payload: &[u8]) -> Result<(), DiskError> {
     let mut content = [&offset.0.to_be_bytes()[..], payload].concat();
     content.extend(checksum(&content).to_be_bytes());
-    durable::replace(disk, path, &content)
+    spare::replace(disk, path, &content)
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<Option<(Offset, Bytes)>, DiskError> {
-    let Some(bytes) = durable::read(disk, path)? else {
+    let Some(bytes) = read_bytes(disk, path)? else {
         return Ok(None);
     };
-    let whole = bytes
-        .split_last_chunk::<4>()
-        .filter(|(content, sum)| **sum == checksum(content).to_be_bytes());
-    let Some((offset, payload)) = whole.and_then(|(content, _)| content.split_first_chunk()) else {
-        tracing::error!(path = %path.display(), "a damaged file is ignored; deleted records may be back");
-        return Ok(None);
-    };
-    Ok(Some((
-        Offset(u64::from_be_bytes(*offset)),
-        Bytes::copy_from_slice(payload),
-    )))
+    let decoded = decode(&bytes);
+    if decoded.is_none() {
+        tracing::error!(path = %path.display(), "a file and its spare are damaged and are ignored; deleted records may be back");
+    }
+    Ok(decoded)
+}
+
+fn read_bytes(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+    spare::read(disk, path, |file, _| decode(file).is_none())
+}
+
+fn decode(file: &[u8]) -> Option<(Offset, Bytes)> {
+    let (content, sum) = file.split_last_chunk()?;
+    let (offset, payload) = content.split_first_chunk()?;
+    let offset = Offset(u64::from_be_bytes(*offset));
+    (*sum == checksum(content).to_be_bytes()).then(|| (offset, Bytes::copy_from_slice(payload)))
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use felix_engine::CommitWhen;
 use felix_engine::groups::{GroupOptions, InDoubt, Input, Moment, Replay, ScheduleId, schedule_of};
 use felix_engine::replica::StartRecord;
-use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, durable};
+use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, spare};
 use felix_model::{BatchHeader, Generation, Offset, Records, ShardIndex};
 
 use super::shard::QueueActor;
@@ -100,7 +100,7 @@ impl Streams {
             let path = cut_path(&group_log);
             let earlier = read_cut(store, &path)?;
             let cut = earlier.map_or(end, |earlier| earlier.min(end));
-            durable::replace(store.disk.as_ref(), &path, &cut.0.to_be_bytes())?;
+            spare::replace(store.disk.as_ref(), &path, &cut.0.to_be_bytes())?;
         }
         Ok(())
     }
@@ -296,7 +296,7 @@ fn cut_path(group_log: &Path) -> PathBuf {
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
-    let bytes = durable::read(store.disk.as_ref(), path)?;
+    let bytes = spare::read(store.disk.as_ref(), path, spare::is_near)?;
     // It is replaced as a whole; what is no number was never written.
     let number = bytes.and_then(|bytes| bytes.as_slice().try_into().ok());
     Ok(number.map(u64::from_be_bytes).map(Offset))
@@ -309,7 +309,7 @@ fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
         tracing::warn!(%error, "a group log cannot be flushed");
         return;
     }
-    if let Err(error) = durable::unlink(store.disk.as_ref(), path) {
+    if let Err(error) = spare::unlink(store.disk.as_ref(), path) {
         tracing::warn!(path = %path.display(), %error, "a file that is of no use cannot be removed");
     }
 }

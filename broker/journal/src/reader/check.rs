@@ -1,0 +1,111 @@
+//! Checks whole segments.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use felix_model::Offset;
+
+use super::{LogReader, ReadRefused, Scrubbed};
+use crate::disk::{DiskError, DiskFile};
+use crate::limits::VERIFY_BYTES;
+use crate::log::{Damage, DamageKind, SearchFailed, Segment, Stop};
+
+/// Keeps the checks before reads to about one percent of the time.
+const CHECK_PAUSE_NANOS_PER_BYTE: u64 = 100;
+
+impl LogReader {
+    /// Checks every batch that is readable now, reading at the pace the caller sets through `pause`, which is called
+    /// with the bytes read after each segment.
+    ///
+    /// # Errors
+    /// See [`ReadRefused`].
+    pub fn scrub(&self, mut pause: impl FnMut(u64)) -> Result<Scrubbed, ReadRefused> {
+        let segments: Vec<Arc<Segment>> = self.shared.segments().clone();
+        let mut total = Scrubbed::default();
+        for segment in segments {
+            let checked = self.mending(|| self.check_segment(&segment))?;
+            total.batches += checked.batches;
+            total.bytes += checked.bytes;
+            pause(checked.bytes);
+        }
+        Ok(total)
+    }
+
+    /// Checks the segments of the compacted prefix that begin in `range`. A batch's own checks cannot tell that its offset
+    /// has moved into a gap that compaction left; this can.
+    ///
+    /// # Errors
+    /// See [`ReadRefused`].
+    pub fn check_compacted(&self, range: Range<Offset>) -> Result<(), ReadRefused> {
+        let segments: Vec<Arc<Segment>> = self.shared.segments().clone();
+        let last = segments
+            .iter()
+            .rposition(|segment| segment.sparse.is_some());
+        for segment in segments.iter().take(last.map_or(0, |last| last + 1)) {
+            if range.contains(&Offset(segment.base)) {
+                self.mending(|| self.check_segment(segment))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the offsets in a replica's small compacted segment before it is read, unless that was done a moment ago.
+    pub(super) fn check_offsets(
+        &self,
+        segment: &Segment,
+        file: &dyn DiskFile,
+    ) -> Result<(), Damage> {
+        let (shared, bytes) = (&self.shared, segment.bytes());
+        if segment.sparse.is_none() || bytes > VERIFY_BYTES || shared.source().is_none() {
+            return Ok(());
+        }
+        let mut checked_at = segment.checked_at();
+        let pause = Duration::from_nanos(bytes * CHECK_PAUSE_NANOS_PER_BYTE);
+        if checked_at.is_some_and(|at| at.elapsed() < pause) {
+            return Ok(());
+        }
+        let mut scan = segment.scan(file, 0, segment.base);
+        loop {
+            match scan.next() {
+                Ok(Some(_)) => {}
+                Ok(None) => break segment.check_headers(shared, &scan)?,
+                Err(Stop::Bad(kind @ DamageKind::Gap { .. })) => {
+                    return Err(segment.damage(shared, scan.position, scan.expected, kind));
+                }
+                // Only the reads that need this batch fail.
+                Err(Stop::Bad(_) | Stop::Io(_)) => break,
+            }
+        }
+        *checked_at = Some(Instant::now());
+        Ok(())
+    }
+
+    fn check_segment(&self, segment: &Segment) -> Result<Scrubbed, ReadRefused> {
+        let (shared, mut checked) = (&self.shared, Scrubbed::default());
+        let file = match segment.file(shared) {
+            Ok(file) => file,
+            Err(SearchFailed::Gone) => return Ok(checked),
+            Err(SearchFailed::Io(error)) => return Err(error.into()),
+        };
+        let mut scan = segment.scan(file.as_ref(), 0, segment.base);
+        loop {
+            match scan.next() {
+                Ok(Some(found)) => {
+                    checked.batches += 1;
+                    checked.bytes += found.bytes();
+                }
+                Ok(None) => break,
+                Err(Stop::Bad(kind)) => {
+                    let damage = segment.damage(shared, scan.position, scan.expected, kind);
+                    return Err(damage.into());
+                }
+                Err(Stop::Io(error)) => {
+                    return Err(DiskError::new("read", &segment.path(shared), &error).into());
+                }
+            }
+        }
+        segment.check_headers(shared, &scan)?;
+        Ok(checked)
+    }
+}

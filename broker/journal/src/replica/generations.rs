@@ -1,0 +1,33 @@
+//! Checks the generation of a batch, which the batch's own checksum does not cover.
+
+use felix_model::{BatchHeader, Generation, Offset};
+
+/// The first offset of each generation of a log, oldest first. Generation zero stands for the time as a single copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Generations(pub Vec<(Generation, Offset)>);
+
+impl Generations {
+    /// Whether a batch has a generation that can stand at its offset.
+    pub(crate) fn allow(&self, header: &BatchHeader) -> bool {
+        match self.around(header.base().0) {
+            (Some(exact), _) => header.generation() == Some(exact),
+            (None, Some(next)) => header.generation().is_some_and(|found| found <= next),
+            (None, None) => true,
+        }
+    }
+
+    /// Whether the generation of every batch from `offset` on is known.
+    pub(crate) fn is_exact(&self, offset: u64) -> bool {
+        self.around(offset).0.is_some()
+    }
+
+    /// The generation at an offset and the one after it, where they are known.
+    fn around(&self, offset: u64) -> (Option<Generation>, Option<Generation>) {
+        let after = self.0.partition_point(|(_, start)| start.0 <= offset);
+        let known = |index: usize| {
+            let (generation, _) = self.0.get(index)?;
+            Some(*generation).filter(|generation| *generation > Generation::ZERO)
+        };
+        (after.checked_sub(1).and_then(known), known(after))
+    }
+}

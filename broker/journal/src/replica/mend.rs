@@ -1,0 +1,272 @@
+//! Overwrites damaged batches with intact ones from another replica.
+//!
+//! Replicas store the same bytes for a batch, so the right one fits exactly where the damaged one is. Nothing else in
+//! the file changes, and a crash during the write leaves the batch no worse than it was.
+
+use std::fmt::Debug;
+use std::io::{ErrorKind, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use felix_model::{BatchHeader, Offset, verify_checksum};
+
+use super::generations::Generations;
+use crate::disk::{Disk, DiskError, DiskFile, Doing, read_full};
+use crate::durable;
+use crate::log::{
+    Kind, Listing, LogOptions, OpenRefused, Scan, SearchFailed, Sparse, Stop, plan, read_mark,
+    read_seal, segment_path,
+};
+use crate::reader::LogReader;
+
+/// After a failed attempt, reads get the same answer for this long. Each attempt scans a segment.
+const FAILURE_KEPT: Duration = Duration::from_millis(500);
+
+/// The other replicas of a log.
+pub trait Source: Debug + Send + Sync {
+    /// The generations that this replica's batches must have.
+    fn generations(&self) -> Generations;
+
+    /// Batches from `from` on, from the first replica that has one which `fits`. Blocking.
+    ///
+    /// # Errors
+    /// See [`NotMended`].
+    fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended>;
+
+    /// Damage was found in the open log, which needs a call of [`LogReader::mend`]. It must not block.
+    fn damage_found(self: Arc<Self>, log: LogReader);
+}
+
+/// Why damage was not mended.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotMended {
+    /// Another attempt may succeed.
+    #[error("no reachable replica has an intact copy")]
+    Unavailable,
+    /// Only a new copy of the whole log helps.
+    #[error("the other replicas cannot supply the damaged part")]
+    Gone,
+    /// The disk failed.
+    #[error(transparent)]
+    Io(#[from] DiskError),
+}
+
+impl LogReader {
+    /// Sets where damaged batches come from. After a call with `None`, mending writes nothing more.
+    pub fn set_source(&self, source: Option<Arc<dyn Source>>) {
+        self.shared().set_source(source);
+    }
+
+    /// Mends the segment in which [`LogReader::damage`] lies, while reads and writes go on. Blocking.
+    ///
+    /// # Errors
+    /// See [`NotMended`]. A log without a source is `Unavailable`.
+    pub fn mend(&self) -> Result<(), NotMended> {
+        let source = self.shared().source().clone();
+        let source = source.ok_or(NotMended::Unavailable)?;
+        let mut failed = self.shared().mending();
+        let Some(damage) = self.damage() else {
+            return Ok(());
+        };
+        if let Some((_, why)) = failed
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < FAILURE_KEPT)
+        {
+            return Err(why.clone());
+        }
+        self.mend_segment(damage.offset, source.as_ref())
+            .inspect(|()| self.shared().clear_damage(&damage))
+            .inspect_err(|why| *failed = Some((Instant::now(), why.clone())))
+    }
+
+    fn mend_segment(&self, offset: Offset, source: &dyn Source) -> Result<(), NotMended> {
+        let shared = self.shared();
+        let Some(segment) = shared.segment_of(offset.0) else {
+            return Ok(());
+        };
+        let file = match segment.file(shared) {
+            Ok(file) => file,
+            Err(SearchFailed::Gone) => return Ok(()),
+            Err(SearchFailed::Io(error)) => return Err(error.into()),
+        };
+        let path = segment.path(shared);
+        let target = Target {
+            file: file.as_ref(),
+            path: &path,
+            base: segment.base,
+            bytes: segment.bytes(),
+            sparse: segment.sparse,
+        };
+        let mut is_changed = false;
+        let scan = target.mend(source, &mut |batch, position| {
+            // Held during the write, because a closed log may be truncated and written again.
+            let attached = shared.source();
+            attached.as_ref().ok_or(NotMended::Unavailable)?;
+            is_changed = true;
+            Ok(target.write(batch, position)?)
+        });
+        if is_changed {
+            shared.sync(|| file.sync_data().doing("sync", &path))?;
+            // An index that was built meanwhile ends at the damage. If it stays, it only makes reads slower.
+            let _ = segment.reindex(shared);
+        }
+        if segment.check_headers(shared, &scan?).is_err() {
+            // The seal does not tell which header is wrong. The source decides whether to give this copy up.
+            source.fetch(Offset(segment.base), &|_| false)?;
+        }
+        Ok(())
+    }
+}
+
+/// Mends the first segment that keeps the closed log in `dir` from opening with all that was flushed. If there is none,
+/// it mends the segment that holds `suspect`. Returns `Ok` only if something changed.
+///
+/// # Errors
+/// See [`NotMended`].
+pub fn mend(
+    disk: &dyn Disk,
+    dir: &Path,
+    options: LogOptions,
+    suspect: Option<Offset>,
+    source: &dyn Source,
+) -> Result<(), NotMended> {
+    let (segments, mark) = (Listing::read(disk, dir)?.logs, read_mark(disk, dir)?);
+    let segment = match plan(disk, dir, options.verify_bytes) {
+        Err(OpenRefused::Damaged(damage)) => segments
+            .iter()
+            .find(|segment| segment_path(dir, segment.base, Kind::Log) == damage.file),
+        Err(OpenRefused::Io(error)) => return Err(error.into()),
+        Err(OpenRefused::InUse { .. }) => return Err(NotMended::Unavailable),
+        Ok(plan) if plan.lost_durable_bytes() > 0 => segments.last(),
+        Ok(_) => segments
+            .iter()
+            .rfind(|segment| Some(Offset(segment.base)) <= suspect),
+    };
+    let segment = segment.ok_or(NotMended::Gone)?;
+    let path = segment.path(dir);
+    let file = disk.open(&path).doing("open", &path)?;
+    let flushed = mark.filter(|mark| mark.segment == segment.base);
+    let target = Target {
+        file: file.as_ref(),
+        path: &path,
+        base: segment.base,
+        bytes: segment.bytes.max(flushed.map_or(0, |mark| mark.bytes)),
+        sparse: segment.sparse,
+    };
+    let mut is_changed = false;
+    let mended = target.mend(source, &mut |batch, position| {
+        is_changed = true;
+        Ok(target.write(batch, position)?)
+    });
+    if is_changed && !matches!(mended, Err(NotMended::Io(_))) {
+        // What is left may be a torn tail, which recovery cuts.
+        return Ok(file.sync_data().doing("sync", &path)?);
+    }
+    let (scan, seal) = (mended?, read_seal(disk, dir, segment.base, segment.bytes)?);
+    let is_proved = segment.sparse.is_none() && source.generations().is_exact(segment.base);
+    if is_proved && seal.is_some_and(|seal| seal.headers_crc != scan.headers_crc) {
+        // It was made from a header that has been mended since.
+        let seal = segment_path(dir, segment.base, Kind::Seal);
+        return Ok(durable::unlink(disk, &seal)?);
+    }
+    Err(NotMended::Gone)
+}
+
+/// A segment file that is being mended.
+struct Target<'a> {
+    file: &'a dyn DiskFile,
+    path: &'a Path,
+    base: u64,
+    /// Its right length. The file may be shorter.
+    bytes: u64,
+    sparse: Option<Sparse>,
+}
+
+type Write<'a> = &'a mut dyn FnMut(&Bytes, u64) -> Result<(), NotMended>;
+
+impl<'a> Target<'a> {
+    /// Calls `write` with the right batch and the position of each damaged one. Returns the finished scan.
+    fn mend(&self, source: &dyn Source, write: Write<'_>) -> Result<Scan<'a>, NotMended> {
+        let generations = source.generations();
+        let mut scan = Scan::new(self.file, 0, self.base, self.bytes).sparse(self.sparse);
+        let (mut page, mut written) = (Vec::new(), None);
+        loop {
+            let (position, expected, headers_crc) =
+                (scan.position, scan.expected, scan.headers_crc);
+            match scan.next() {
+                Ok(None) => return Ok(scan),
+                Ok(Some(found)) if generations.allow(&found.header) => continue,
+                Err(Stop::Io(error)) if error.kind() != ErrorKind::UnexpectedEof => {
+                    return Err(DiskError::new("read", self.path, &error).into());
+                }
+                Ok(Some(_)) | Err(_) => {}
+            }
+            if written.replace(position) == Some(position) {
+                let lost = std::io::Error::other("the disk does not keep what is written");
+                return Err(DiskError::new("mend", self.path, &lost).into());
+            }
+            let fits = |batch: &Bytes| {
+                BatchHeader::parse(batch).is_ok_and(|header| {
+                    generations.allow(&header) && self.fits(&header, batch, position, expected)
+                })
+            };
+            if !page.iter().any(fits) {
+                page = source.fetch(self.likely_base(position, expected), &fits)?;
+            }
+            let batch = page.iter().find(|batch| fits(batch));
+            write(batch.ok_or(NotMended::Unavailable)?, position)?;
+            scan = Scan::new(self.file, position, expected, self.bytes).sparse(self.sparse);
+            scan.headers_crc = headers_crc;
+        }
+    }
+
+    fn compacted_at(&self, position: u64) -> Option<Sparse> {
+        self.sparse.filter(|sparse| position < sparse.bytes)
+    }
+
+    /// Where compaction has left gaps, only the damaged batch itself tells its offset.
+    fn likely_base(&self, position: u64, expected: u64) -> Offset {
+        let claimed = self.compacted_at(position).and_then(|sparse| {
+            let claimed = u64::from_be_bytes(*self.stored(position, 8).first_chunk()?);
+            Some(claimed).filter(|claimed| (expected..sparse.next).contains(claimed))
+        });
+        Offset(claimed.unwrap_or(expected))
+    }
+
+    /// Whether a peer's batch is the one that belongs at `position`. Replicas compact at different times, so a batch that
+    /// compaction may have changed must resemble the damaged one.
+    fn fits(&self, header: &BatchHeader, batch: &Bytes, position: u64, expected: u64) -> bool {
+        let resembles = || resemble(batch, &self.stored(position, batch.len()));
+        let is_whole = header.is_control() || header.records() == header.offsets();
+        let belongs = match self.compacted_at(position) {
+            Some(sparse) => {
+                header.base().0 >= expected && header.next_offset().0 <= sparse.next && resembles()
+            }
+            None => header.base().0 == expected && (is_whole || resembles()),
+        };
+        belongs && position + batch.len() as u64 <= self.bytes && verify_checksum(batch).is_ok()
+    }
+
+    /// Bytes that cannot be read are zero.
+    fn stored(&self, position: u64, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        let _ = read_full(self.file, &mut bytes, position);
+        bytes
+    }
+
+    fn write(&self, batch: &Bytes, position: u64) -> Result<(), DiskError> {
+        let written = self.file.write_at(&[IoSlice::new(batch)], position);
+        written.doing("write", self.path)?;
+        tracing::warn!(file = %self.path.display(), position, "a damaged batch was replaced by a peer's copy; check this disk");
+        Ok(())
+    }
+}
+
+/// Whether two batches differ in exactly one of: the offset, the other fields up to the checksum, and the rest.
+fn resemble(intact: &[u8], damaged: &[u8]) -> bool {
+    let parts = [0..8, 8..21, 21..intact.len()].into_iter();
+    let differing = parts.filter(|part| intact.get(part.clone()) != damaged.get(part.clone()));
+    differing.count() == 1
+}

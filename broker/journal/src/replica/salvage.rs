@@ -1,0 +1,77 @@
+//! Reads intact batches straight from a log's files, whether the log is open, closed or damaged elsewhere.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use felix_model::Offset;
+
+use super::generations::Generations;
+use crate::disk::{Disk, DiskError, Doing, read_full};
+use crate::log::{Listing, Scan, Stop, valid_after};
+
+/// What a replica has at an offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Salvaged {
+    /// The batch that holds the offset, or the next one that compaction has left, and some that follow.
+    Batches(Vec<Bytes>),
+    /// Retention or compaction has removed it.
+    Gone,
+    /// The log ends before it.
+    Behind,
+    /// It is damaged or cannot be read now.
+    Unreadable,
+}
+
+/// Reads from `from` on, until the batches fill `max_bytes` or their segment ends. Changes nothing.
+///
+/// # Errors
+/// The disk's.
+pub fn salvage(
+    disk: &dyn Disk,
+    dir: &Path,
+    generations: &Generations,
+    from: Offset,
+    max_bytes: usize,
+) -> Result<Salvaged, DiskError> {
+    let segments = Listing::read(disk, dir)?.logs;
+    let Some(segment) = segments.iter().rfind(|segment| segment.base <= from.0) else {
+        return Ok(segments
+            .first()
+            .map_or(Salvaged::Behind, |_| Salvaged::Gone));
+    };
+    let path = segment.path(dir);
+    let file = disk.open_read_only(&path).doing("open", &path)?;
+    let scan_from = |position, base| {
+        Scan::new(file.as_ref(), position, base, segment.bytes).sparse(segment.sparse)
+    };
+    let mut scan = scan_from(0, segment.base);
+    let (mut batches, mut bytes) = (Vec::new(), 0);
+    while bytes < max_bytes {
+        let (position, expected) = (scan.position, scan.expected);
+        match scan.next() {
+            Ok(Some(found)) if found.next() <= from.0 => {}
+            Ok(Some(found)) if generations.allow(&found.header) => {
+                bytes += found.header.total_bytes();
+                batches.push(scan.batch(&found));
+            }
+            _ if !batches.is_empty() => break,
+            Ok(None) if expected > from.0 => return Ok(Salvaged::Gone),
+            Ok(None) => return Ok(Salvaged::Behind),
+            Ok(Some(_)) => return Ok(Salvaged::Unreadable),
+            Err(Stop::Io(error)) => return Err(DiskError::new("read", &path, &error)),
+            Err(Stop::Bad(_)) => {
+                let next = valid_after(file.as_ref(), position, expected, segment.bytes);
+                let Some(next) = next.doing("read", &path)? else {
+                    return Ok(Salvaged::Unreadable);
+                };
+                let mut base = [0; 8];
+                read_full(file.as_ref(), &mut base, next).doing("read", &path)?;
+                match u64::from_be_bytes(base) {
+                    base if base <= from.0 => scan = scan_from(next, base),
+                    _ => return Ok(Salvaged::Unreadable),
+                }
+            }
+        }
+    }
+    Ok(Salvaged::Batches(batches))
+}

@@ -1,0 +1,96 @@
+//! Keeps a second copy of a small file that cannot be derived from anything else.
+//!
+//! The spare, `<name>.spare`, holds the file's bytes and their CRC-32C. The file itself always counts first. The spare
+//! is used only when the file exists and is damaged, because a release that knows no spares may have replaced or removed
+//! the file.
+
+use std::io::{ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+
+use crate::disk::{Disk, DiskError, Doing};
+use crate::durable;
+
+/// Two versions of a file that differ in no more bytes than this are taken for one that was damaged.
+const DAMAGED_BYTES_MAX: usize = 4;
+
+/// Like [`durable::replace`], and writes the spare.
+///
+/// # Errors
+/// The disk's, unless only the spare could not be written.
+pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
+    // A crash must not leave the old spare beside the new file.
+    durable::unlink(disk, &spare_path(path))?;
+    durable::replace(disk, path, bytes)?;
+    refresh(disk, path, bytes);
+    Ok(())
+}
+
+/// Removes the file and its spare.
+///
+/// # Errors
+/// The disk's.
+pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+    durable::unlink(disk, &spare_path(path))?;
+    durable::unlink(disk, path)
+}
+
+/// Reads the file, or its spare if the two differ and `is_damaged(file, spare)`. Changes nothing.
+///
+/// # Errors
+/// The disk's.
+pub fn read(
+    disk: &dyn Disk,
+    path: &Path,
+    is_damaged: impl FnOnce(&[u8], &[u8]) -> bool,
+) -> Result<Option<Vec<u8>>, DiskError> {
+    let Some(file) = durable::read(disk, path)? else {
+        return Ok(None);
+    };
+    let stored = durable::read(disk, &spare_path(path))?.unwrap_or_default();
+    if let Some((spare, sum)) = stored.split_last_chunk()
+        && crc32c::crc32c(spare).to_be_bytes() == *sum
+        && !spare.is_empty()
+        && spare != file
+        && is_damaged(&file, spare)
+    {
+        tracing::warn!(file = %path.display(), "a damaged file is read from its spare; check this disk");
+        return Ok(Some(spare.to_vec()));
+    }
+    Ok(Some(file))
+}
+
+/// Whether a file without a checksum of its own is its spare with a few changed bytes.
+#[must_use]
+pub fn is_near(file: &[u8], spare: &[u8]) -> bool {
+    let differing = file.iter().zip(spare).filter(|(a, b)| a != b);
+    file.len() == spare.len() && differing.count() <= DAMAGED_BYTES_MAX
+}
+
+/// Makes the file and its spare hold `bytes`, which [`read`] returned and the caller has checked. At most one of the two
+/// differs, so each can be written in place. A failure is logged, because the other copy still serves.
+pub fn refresh(disk: &dyn Disk, path: &Path, bytes: &[u8]) {
+    let spare = [bytes, &crc32c::crc32c(bytes).to_be_bytes()].concat();
+    let written =
+        overwrite(disk, path, bytes).and_then(|()| overwrite(disk, &spare_path(path), &spare));
+    if let Err(error) = written {
+        tracing::warn!(%error, "a file has only one intact copy until it is next opened");
+    }
+}
+
+fn overwrite(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskError> {
+    if durable::read(disk, path)?.as_deref() == Some(bytes) {
+        return Ok(());
+    }
+    let file = match disk.open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => durable::create(disk, path)?,
+        opened => opened.doing("open", path)?,
+    };
+    file.write_at(&[IoSlice::new(bytes)], 0)
+        .and_then(|()| file.set_len(bytes.len() as u64))
+        .and_then(|()| file.sync_data())
+        .doing("write", path)
+}
+
+fn spare_path(path: &Path) -> PathBuf {
+    path.with_added_extension("spare")
+}

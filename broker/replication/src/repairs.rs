@@ -1,0 +1,224 @@
+//! Mends a replica's damaged batches from its peers, and decides when the whole copy must be given up instead.
+//!
+//! A mended replica has lost nothing, so its state machine never hears of the damage.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak, mpsc};
+
+use bytes::Bytes;
+use felix_engine::replica::{Assignment, Fault, Forgotten, History, Input, MemberId};
+use felix_journal::replica::{self, Generations, NotMended, Salvaged, Source};
+use felix_journal::{LogReader, durable};
+use felix_model::{BatchHeader, Offset};
+use tokio::time::sleep;
+
+use crate::context::{Command, Context, Mailbox, blocking, lock};
+use crate::limits::{APPEND_BYTES, MEND_AGAIN, SALVAGE_WAIT, SWEEP};
+use crate::options::LogId;
+use crate::{salvage, tls};
+
+/// What repairs need to know of one replica. It is kept outside the log's task.
+#[derive(Debug)]
+pub(crate) struct Repairs {
+    context: Weak<Context>,
+    id: LogId,
+    me: MemberId,
+    dir: PathBuf,
+    pub(crate) assignment: Mutex<Assignment>,
+    /// Describes the damage that waits for a peer with an intact copy.
+    pub(crate) waiting: Mutex<Option<String>>,
+}
+
+impl Repairs {
+    pub(crate) fn new(
+        context: &Arc<Context>,
+        id: &LogId,
+        me: MemberId,
+        dir: PathBuf,
+        assignment: Assignment,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::downgrade(context),
+            id: Arc::clone(id),
+            me,
+            dir,
+            assignment: Mutex::new(assignment),
+            waiting: Mutex::default(),
+        })
+    }
+
+    /// Reads for a peer whose log has the history `theirs`, as far as the two logs are equal. Blocking.
+    pub(crate) fn salvage(&self, from: Offset, theirs: &History) -> Salvaged {
+        let (Some(context), ours) = (self.context.upgrade(), self.history()) else {
+            return Salvaged::Unreadable;
+        };
+        let fork = ours.fork(theirs);
+        if fork <= from {
+            let is_newer = ours.0.last() > theirs.0.last();
+            return if is_newer {
+                Salvaged::Gone
+            } else {
+                Salvaged::Behind
+            };
+        }
+        let (disk, generations) = (context.options.disk.as_ref(), Generations(ours.0));
+        match replica::salvage(disk, &self.dir, &generations, from, APPEND_BYTES) {
+            // The log may have been cut and written again meanwhile.
+            _ if self.history().0 != generations.0 => Salvaged::Unreadable,
+            Ok(Salvaged::Batches(mut batches)) => {
+                let is_shared = |header: BatchHeader| header.next_offset() <= fork;
+                batches.retain(|batch| BatchHeader::parse(batch).is_ok_and(is_shared));
+                Salvaged::Batches(batches)
+            }
+            Ok(other) => other,
+            Err(error) => {
+                tracing::warn!(log = &*self.id, %error, "a log cannot be read for a damaged peer");
+                Salvaged::Unreadable
+            }
+        }
+    }
+
+    fn history(&self) -> History {
+        let context = self.context.upgrade();
+        context.map_or_else(History::default, |context| {
+            context.promises.get(&self.id).history
+        })
+    }
+
+    fn is_committed(&self, offset: Offset) -> bool {
+        let context = self.context.upgrade();
+        context.is_none_or(|context| offset < context.promises.committed(&self.id))
+    }
+
+    /// Blocking. A peer that cannot be asked counts as unreadable.
+    fn ask(&self, peer: MemberId, from: Offset) -> Salvaged {
+        let context = self.context.upgrade();
+        let Some(context) = context.filter(|context| context.peers.is_connected(peer)) else {
+            return Salvaged::Unreadable;
+        };
+        let request = (Arc::clone(&self.id), (from, self.history()));
+        let (peers, (reply, answer)) = (Arc::clone(&context.peers), mpsc::channel());
+        context.runtime.spawn(async move {
+            let connecting = Box::pin(peers.open(peer, tls::SALVAGE));
+            let _ = reply.send(Box::pin(salvage::ask(connecting, &request)).await);
+        });
+        match answer.recv_timeout(SALVAGE_WAIT) {
+            Ok(Ok(salvaged)) => salvaged,
+            Ok(Err(_)) | Err(_) => Salvaged::Unreadable,
+        }
+    }
+}
+
+/// The peers of one opening of a log, or of the closed log.
+#[derive(Debug)]
+pub(crate) struct Mender {
+    repairs: Arc<Repairs>,
+    /// The log's task, and the opening that it knows the log by.
+    open: Option<(Mailbox, u64)>,
+    is_running: AtomicBool,
+}
+
+impl Mender {
+    pub(crate) fn new(repairs: &Arc<Repairs>, open: Option<(Mailbox, u64)>) -> Self {
+        Self {
+            repairs: Arc::clone(repairs),
+            open,
+            is_running: AtomicBool::new(false),
+        }
+    }
+
+    /// Removes the files of a copy that was given up, once the log that replaces it has caught up.
+    pub(crate) async fn remove_damaged_copy(mender: Weak<Self>) {
+        while let Some(repairs) = mender.upgrade().map(|this| Arc::clone(&this.repairs))
+            && let Some(context) = repairs.context.upgrade()
+        {
+            if context.promises.get(&repairs.id).forgotten == Forgotten::Nothing {
+                let dir = replica::damaged_copy(&repairs.dir);
+                let remove = move || durable::remove_tree(context.options.disk.as_ref(), &dir);
+                if let Err(error) = blocking(remove).await {
+                    tracing::warn!(%error, "a damaged copy stays until its log is next opened");
+                }
+                return;
+            }
+            drop(context);
+            sleep(SWEEP).await;
+        }
+    }
+
+    /// Tries until the log is mended, given up or closed. Closing it drops the mender.
+    async fn run(mender: Weak<Self>, log: LogReader) {
+        let (mut pause, pause_max) = MEND_AGAIN;
+        loop {
+            let reader = log.clone();
+            let mended = blocking(move || reader.mend()).await;
+            let Some(this) = mender.upgrade() else {
+                return;
+            };
+            let (id, damage) = (&*this.repairs.id, log.damage());
+            let damage = damage.map(|damage| damage.to_string());
+            let earlier = lock(&this.repairs.waiting).take();
+            match (mended, &this.open) {
+                (Ok(()), _) => {
+                    this.is_running.store(false, Ordering::SeqCst);
+                    if log.damage().is_some() {
+                        this.damage_found(log);
+                    }
+                    return;
+                }
+                (Err(NotMended::Gone), Some((task, opening))) => {
+                    tracing::error!(log = id, damage, "a damaged replica is copied again");
+                    return task.post(Command::Journal(*opening, Input::Failed(Fault::Damaged)));
+                }
+                (Err(why), _) => {
+                    if earlier.is_none() {
+                        tracing::error!(log = id, damage, %why, "a damaged replica waits for an intact copy; start the shard's other brokers");
+                    }
+                    *lock(&this.repairs.waiting) = damage;
+                }
+            }
+            drop(this);
+            sleep(pause).await;
+            pause = pause_max.min(pause * 2);
+        }
+    }
+}
+
+impl Source for Mender {
+    fn generations(&self) -> Generations {
+        Generations(self.repairs.history().0)
+    }
+
+    /// A copy that is given up loses its vote. That happens only when no peer can ever supply the batch, or when the
+    /// leader no longer has it and can send a whole copy instead.
+    fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended> {
+        let (me, assignment) = (self.repairs.me, lock(&self.repairs.assignment).clone());
+        // The only full copy serves what it can.
+        let mut may_come = self.open.is_some() && assignment.replicas == [me];
+        let mut is_gone_from_leader = false;
+        for peer in assignment.members().into_iter().filter(|id| *id != me) {
+            match self.repairs.ask(peer, from) {
+                Salvaged::Batches(batches) if batches.iter().any(fits) => return Ok(batches),
+                Salvaged::Batches(_) | Salvaged::Gone => {
+                    is_gone_from_leader |= peer == assignment.leader;
+                }
+                // This copy may be the last that has the records after the damaged one.
+                Salvaged::Behind => may_come |= self.repairs.is_committed(from),
+                Salvaged::Unreadable => may_come = true,
+            }
+        }
+        Err(if may_come && !is_gone_from_leader {
+            NotMended::Unavailable
+        } else {
+            NotMended::Gone
+        })
+    }
+
+    fn damage_found(self: Arc<Self>, log: LogReader) {
+        if let Some(context) = self.repairs.context.upgrade()
+            && !self.is_running.swap(true, Ordering::SeqCst)
+        {
+            context.runtime.spawn(Self::run(Arc::downgrade(&self), log));
+        }
+    }
+}

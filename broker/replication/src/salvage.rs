@@ -1,0 +1,77 @@
+//! Asks a peer for intact batches, and answers such requests.
+//!
+//! The answer comes from the files and never waits for the log's task, which may itself be waiting for a peer.
+
+use std::io;
+
+use bytes::Bytes;
+use felix_engine::replica::History;
+use felix_journal::replica::Salvaged;
+use felix_model::Offset;
+use rustls::AlertDescription;
+use tokio::time::timeout;
+
+use crate::checksums::{receive, send};
+use crate::codec::{Field, get};
+use crate::context::blocking;
+use crate::limits::{SALVAGE_WAIT, SILENCE};
+use crate::options::LogId;
+use crate::peers::{Inbox, Tunnel};
+
+/// Asks for the batches from an offset on, of a log that has this history.
+pub(crate) type Request = (LogId, (Offset, History));
+
+/// Sends one request on a connection that is being opened.
+pub(crate) async fn ask(
+    connecting: impl Future<Output = io::Result<Tunnel>>,
+    request: &Request,
+) -> io::Result<Salvaged> {
+    let mut peer = match connecting.await {
+        Err(error) if is_older_release(&error) => return Ok(Salvaged::Gone),
+        connected => connected?,
+    };
+    timeout(SILENCE, send(&mut peer, request)).await??;
+    timeout(SALVAGE_WAIT, receive(&mut peer)).await?
+}
+
+fn is_older_release(error: &io::Error) -> bool {
+    let refusal = rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol);
+    error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>())
+        == Some(&refusal)
+}
+
+/// Answers one request.
+pub(crate) async fn answer(mut peer: Tunnel, logs: &dyn Inbox) -> io::Result<()> {
+    let (log, (from, history)): Request = timeout(SILENCE, receive(&mut peer)).await??;
+    let salvaged = match logs.repairs(&log) {
+        Some(repairs) => blocking(move || repairs.salvage(from, &history)).await,
+        None => Salvaged::Unreadable,
+    };
+    timeout(SALVAGE_WAIT, send(&mut peer, &salvaged)).await?
+}
+
+impl Field for Salvaged {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Unreadable => out.push(0),
+            Self::Behind => out.push(1),
+            Self::Gone => out.push(2),
+            Self::Batches(batches) => {
+                out.push(3);
+                batches.put(out);
+            }
+        }
+    }
+
+    fn get(input: &mut Bytes) -> Option<Self> {
+        match get::<u8>(input)? {
+            0 => Some(Self::Unreadable),
+            1 => Some(Self::Behind),
+            2 => Some(Self::Gone),
+            3 => get(input).map(Self::Batches),
+            _ => None,
+        }
+    }
+}
