@@ -55,6 +55,11 @@ class System(Cluster):
         """The leader of a stream's first shard."""
         return self.json("shard", "info", stream)["leader"]
 
+    def make_leader(self, broker, name, *options):
+        """Moves a shard to a broker, unless that leads it already."""
+        result = self.attempt("shard", "move", name, *options, "--to", broker, "--wait", timeout="60s")
+        assert result.returncode == 0 or "already_leader" in result.stderr, result.stderr
+
     def others(self, *names):
         return [name for name in self.nodes if name not in names]
 

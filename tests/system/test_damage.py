@@ -1,0 +1,81 @@
+"""While each record is intact on some replica, the shard is served and every copy is repaired without an operator."""
+
+import pytest
+from brokers import until
+from flips import flip
+
+RECORDS = [f"record-{number:02}" for number in range(6)]
+
+
+def fill(cluster, stream):
+    cluster.run("stream", "create", stream, "--sync", "on_commit")
+    for record in RECORDS:
+        cluster.publish(stream, [record])
+    until(lambda: len(set(cluster.replicas(stream))) > 1, "the replicas to be equal")
+
+
+def damage(cluster, broker, stream, record):
+    (segment,) = cluster.segments(broker, stream)
+    flip(segment, segment.read_bytes().index(record.encode()))
+
+
+def assert_served_and_repaired(cluster, stream):
+    follower = cluster.others(cluster.leader(stream))[0]
+
+    def refusal():
+        result = cluster.attempt("read", stream, *cluster.via(follower))
+        return result.stdout.split() != RECORDS and f"status {result.returncode}"
+
+    until(refusal, f"{stream} to be served")
+    cluster.publish(stream, ["later"], *cluster.via(follower))
+    for name in cluster.nodes:
+        cluster.make_leader(name, stream)
+        assert cluster.read(stream) == [*RECORDS, "later"]
+    until(lambda: len(set(cluster.replicas(stream))) > 1, "the replicas to be equal")
+
+
+def test_a_follower_with_a_flipped_bit_takes_over(cluster):
+    for stream in ("moved", "killed"):
+        fill(cluster, stream)
+        cluster.make_leader("dev", stream)
+    damage(cluster, "dev-2", "moved", RECORDS[2])
+    cluster.make_leader("dev-2", "moved")
+    assert cluster.read("moved") == RECORDS
+
+    damage(cluster, "dev-2", "killed", RECORDS[2])
+    damage(cluster, "dev-3", "killed", RECORDS[4])
+    cluster.kill("dev")
+    until(lambda: cluster.leader("killed") == "dev", "a new leader")
+    assert cluster.read("killed", *cluster.via("dev-2")) == RECORDS
+    cluster.start("dev")
+    for stream in ("moved", "killed"):
+        assert_served_and_repaired(cluster, stream)
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
+def test_copies_that_are_damaged_in_different_records_repair_each_other(cluster, is_running):
+    for stream in ("two", "three"):
+        fill(cluster, stream)
+    leader = cluster.leader("two")
+    if not is_running:
+        cluster.kill(*cluster.nodes)
+    for name, record in zip([leader, cluster.others(leader)[0]], RECORDS[1:], strict=False):
+        damage(cluster, name, "two", record)
+    for name, record in zip(cluster.nodes, RECORDS[3:], strict=True):
+        damage(cluster, name, "three", record)
+    if not is_running:
+        for name in cluster.nodes:
+            cluster.start(name)
+    for stream in ("two", "three"):
+        assert_served_and_repaired(cluster, stream)
+
+
+def test_two_damaged_copies_wait_for_the_one_that_has_the_record(cluster):
+    fill(cluster, "payments")
+    cluster.kill(*cluster.nodes)
+    for name in ("dev", "dev-2"):
+        damage(cluster, name, "payments", RECORDS[2])
+        cluster.start(name)
+    assert cluster.attempt("read", "payments", *cluster.via("dev"), timeout="3s").returncode != 0
+    cluster.start("dev-3")
+    assert_served_and_repaired(cluster, "payments")
