@@ -17,6 +17,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 const DETAIL_BYTES_MAX: usize = 300;
 const SET_ASIDE_MAX: usize = 20;
+const SUSPENDED_MAX: usize = 100;
 
 /// Runs until the broker stops.
 pub(super) async fn send_reports(
@@ -69,6 +70,7 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
         detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
     }
     let set_aside = cluster.replicas.set_aside().into_iter().take(SET_ASIDE_MAX);
+    let suspended = shared.shards.retention_suspended().into_iter();
     BrokerReport {
         disk_id: cluster.replicas.fingerprint().to_owned(),
         sequence,
@@ -77,6 +79,7 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
         is_full: shared.is_disk_full(),
         unreachable: survey.unreachable,
         set_aside: set_aside.map(|path| path.display().to_string()).collect(),
+        retention_suspended: suspended.take(SUSPENDED_MAX).collect(),
         shards,
         is_partial,
     }

@@ -85,9 +85,8 @@ pub(super) async fn run(app: &App) -> Result<(), Failure> {
     }
     let advice = "check that the broker runs and that its UDP port is open";
     let connected = super::connect::connect(app, &settings).await;
-    if let Some(client) = findings.expect("clients", connected, advice) {
+    if findings.expect("clients", connected, advice).is_some() {
         findings.add(Status::Ok, "clients", "a broker accepts this context", "");
-        retention::check(&client, &mut findings).await;
     }
     show(app, &findings.0)?;
     match findings
@@ -116,6 +115,7 @@ async fn check_cluster(
         shards::check_single_node(app, settings, findings).await;
         return Ok(());
     }
+    retention::check_brokers(&brokers, findings);
     // A `felix-host` always has an https control plane and a broker on port 5000.
     let has_hosts = settings.controlplane_url()?.starts_with("https://");
     let mut hosts = BTreeMap::new();

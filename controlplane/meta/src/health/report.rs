@@ -28,6 +28,9 @@ pub struct BrokerReport {
     /// Directories with records that it cut from a log and kept.
     #[serde(default)]
     pub set_aside: Vec<String>,
+    /// Streams whose limits are not applied, because they have commits from an older release. It may list only some.
+    #[serde(default)]
+    pub retention_suspended: Vec<String>,
     /// Each has `resource` and `shard`, and may have `fault`, `detail` and `copies`.
     #[serde(default)]
     #[schema(value_type = Vec<Object>)]

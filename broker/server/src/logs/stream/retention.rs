@@ -3,6 +3,7 @@
 //! The new start is first committed, then shown to readers, and only then is the disk freed. Followers free theirs
 //! when they see the leader's log shrink.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use felix_journal::RetentionPolicy;
@@ -18,7 +19,7 @@ use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
 use crate::logs::spec::{OpenShard, Spec};
 
-/// Said of a shard whose limits are not applied.
+/// Said of a shard whose limits are not applied. `felixctl doctor` looks for the first three words.
 pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because the shard has commits \
     from an older release; after `felixctl cluster finalize`, confirm with `felixctl stream set \
     STREAM --retention-covers-commits`";
@@ -77,7 +78,7 @@ impl Streams {
     }
 
     /// Whether commits from an older release keep retention from a shard.
-    pub(crate) fn is_exempt(&self, spec: &StreamSpec, actor: &StreamActor) -> bool {
+    fn is_exempt(&self, spec: &StreamSpec, actor: &StreamActor) -> bool {
         actor.has_commits() && (!self.records_retention() || has_uncovered_commits(spec, actor))
     }
 
@@ -85,6 +86,15 @@ impl Streams {
     pub(crate) fn has_exempt_shard(&self, handle: &StreamHandle) -> bool {
         let (spec, open) = (handle.spec(), handle.open_actors());
         open.iter().any(|(_, actor)| self.is_exempt(&spec, actor))
+    }
+
+    /// The streams with limits from which an open shard is exempt.
+    pub(crate) fn retention_suspended(&self) -> BTreeSet<String> {
+        let bounded = self.open_shards_of(StreamSpec::has_bounds).into_iter();
+        bounded
+            .filter(|(handle, _, actor)| self.is_exempt(&handle.spec(), actor))
+            .map(|(handle, _, _)| handle.spec().id.to_string())
+            .collect()
     }
 
     /// Where a shard should start by its limits. Blocking.
@@ -155,7 +165,7 @@ impl StreamSpec {
     }
 
     /// Whether retention would remove records.
-    pub(crate) fn has_bounds(&self) -> bool {
+    pub(super) fn has_bounds(&self) -> bool {
         self.retention().unwrap_or_default() != RetentionPolicy::default()
     }
 }

@@ -216,8 +216,6 @@ impl DescribedStream {
     pub const CAN_GROW: u32 = 0x0080;
     /// Set with [`Self::HAS_COMMITS`] unless those commits exempt a shard from retention.
     pub const RETENTION_COVERS_COMMITS: u32 = 0x0100;
-    /// The stream has retention limits, and commits from an older release exempt a shard that this broker leads.
-    pub const RETENTION_SUSPENDED: u32 = 0x0200;
 
     /// Whether every bit is set.
     pub const fn is(&self, bits: u32) -> bool {

@@ -159,4 +159,5 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
     if findings.0.len() == before {
         findings.add(Status::Ok, SHARDS, "all are served", "");
     }
+    super::retention::check_logs(logs.map(Vec::as_slice).unwrap_or_default(), findings);
 }

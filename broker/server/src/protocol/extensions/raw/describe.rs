@@ -53,7 +53,6 @@ pub(super) async fn describe(
                 Ok(spec) => of_spec(&principal, spec),
                 Err(error) => nothing(*error),
             };
-            let id = spec.as_ref().ok().map(|spec| spec.id.clone());
             if let Ok(spec) = spec
                 && want_shards
             {
@@ -61,20 +60,12 @@ pub(super) async fn describe(
                 described.shards = shards_of(&shared, spec).await;
                 if handle.has_commits() {
                     described.flags |= DescribedStream::HAS_COMMITS;
+                    if !shared.shards.has_exempt_shard(&handle) {
+                        described.flags |= DescribedStream::RETENTION_COVERS_COMMITS;
+                    }
                 } else {
                     described.flags |= DescribedStream::CAN_GROW;
                 }
-            }
-            match id.and_then(|id| shared.shards.get(&id)) {
-                Some(handle) if shared.shards.has_exempt_shard(&handle) => {
-                    if handle.spec().has_bounds() {
-                        described.flags |= DescribedStream::RETENTION_SUSPENDED;
-                    }
-                }
-                Some(_) if described.is(DescribedStream::HAS_COMMITS) => {
-                    described.flags |= DescribedStream::RETENTION_COVERS_COMMITS;
-                }
-                Some(_) | None => {}
             }
             streams.push(DescribedStream {
                 namespace,
