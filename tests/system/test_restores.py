@@ -43,7 +43,7 @@ def back_up(cluster, name):
 
 
 def is_unreadable(cluster, name):
-    return cluster.attempt("read", "ledger", "--from", "earliest", *cluster.via(name), timeout="4s").returncode != 0
+    return cluster.attempt("read", "ledger", "--from", "earliest", *cluster.via(name), timeout="6s").returncode != 0
 
 
 def all_records_return(cluster, records):
@@ -63,6 +63,7 @@ def test_a_restored_follower_does_not_outvote_acknowledged_records(cluster, rest
     restore(backup, cluster.data(restored))
     cluster.start(restored)
     cluster.start(behind)
+    until(lambda: cluster.leader("ledger") == leader, "another broker to be named leader")
     assert is_unreadable(cluster, behind)
     cluster.start(leader)
     all_records_return(cluster, OLD + NEW)
