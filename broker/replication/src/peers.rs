@@ -62,6 +62,8 @@ pub(crate) struct Peers {
     revision: AtomicU64,
     is_full: AtomicBool,
     promises: Arc<Promises>,
+    /// Held until the replicas know of a restore, so that another peer's fence cannot reach them first.
+    checking: Mutex<()>,
     sent: AtomicU64,
     received: AtomicU64,
     inbox: Arc<dyn Inbox>,
@@ -90,6 +92,7 @@ impl Peers {
             revision: AtomicU64::default(),
             is_full: AtomicBool::default(),
             promises,
+            checking: Mutex::default(),
             sent: AtomicU64::default(),
             received: AtomicU64::default(),
             inbox,
@@ -173,6 +176,7 @@ impl Peers {
 
     /// Compares this broker's progress with a value that another one remembers.
     pub(crate) fn check_progress(&self, remembered: u64) {
+        let _turn = lock(&self.checking);
         if self.promises.check_progress(remembered) {
             self.inbox.restored();
         }

@@ -7,6 +7,7 @@ use felix_journal::backup::CopyRefused;
 use felix_journal::replica::{self, CutFailed, NotMended};
 use felix_journal::{
     Completions, DiskError, LogHandle, OpenRefused, SyncMode, TruncateRefused, WriteFailure,
+    durable,
 };
 use felix_model::Offset;
 
@@ -143,14 +144,7 @@ impl Store {
                 replica::truncate(disk, dir, *end)?;
             }
             DiskOp::SetAside(end) => {
-                let generation = self.context.promises.get(&self.id).generation;
-                let name = format!("{}.{generation}", self.id.replace(['/', ':'], "_"));
-                let kept = self.context.options.dir.join(SET_ASIDE).join(name);
-                replica::set_aside(disk, dir, *end, &kept)?;
-                tracing::error!(
-                    log = &*self.id, from = %end, directory = %kept.display(),
-                    "the leader lacks acknowledged records that this copy held; they are set aside, and you can delete them once you have recovered them"
-                );
+                self.set_aside(*end)?;
                 snapshots.discard(dir, *end)?;
                 replica::truncate(disk, dir, *end)?;
             }
@@ -161,6 +155,27 @@ impl Store {
             }
         }
         self.open().map(Input::Opened)
+    }
+
+    /// Keeps the records from `end` on. If they cannot all be read, it keeps the whole log, which is then copied anew.
+    fn set_aside(&self, end: Offset) -> Result<(), Failure> {
+        let (Options { disk, dir, .. }, log) = (&self.context.options, &self.storage.dir);
+        let generation = self.context.promises.get(&self.id).generation;
+        let name = format!("{}.{generation}", self.id.replace(['/', ':'], "_"));
+        let kept = dir.join(SET_ASIDE).join(name);
+        let result = match replica::set_aside(disk, log, end, &kept).map_err(Failure::from) {
+            Err(Failure(Fault::Damaged, damage)) => {
+                durable::create_dirs(disk.as_ref(), &kept)?;
+                durable::rename(disk.as_ref(), log, &kept.join("damaged"))?;
+                Err(Failure(Fault::Missing, damage))
+            }
+            result => Ok(result?),
+        };
+        tracing::error!(
+            log = &*self.id, from = %end, directory = %kept.display(),
+            "the leader lacks acknowledged records that this copy held; they are set aside, and you can delete them once you have recovered them"
+        );
+        result
     }
 
     fn open(&mut self) -> Result<Opened, Failure> {

@@ -33,6 +33,8 @@ struct Task {
     reads: Reads,
     cleanup: Cleanup,
     commands: mpsc::UnboundedReceiver<Command>,
+    /// Commands that arrived while a promise could not be saved. They go before the queue.
+    deferred: Vec<Command>,
     started: Instant,
     /// Callers of `lead` that wait for earlier writes to be committed.
     waiting: VecDeque<(Arc<dyn Completions>, oneshot::Sender<Leader>)>,
@@ -91,6 +93,7 @@ pub(crate) fn spawn(
         reads: Reads::default(),
         cleanup: Cleanup::default(),
         commands,
+        deferred: Vec::new(),
         started: Instant::now(),
         waiting: VecDeque::new(),
         writer: None,
@@ -136,6 +139,12 @@ impl Task {
 
     /// Waits for a command or the replica's timeout, then takes what is queued.
     async fn take_commands(&mut self) -> ControlFlow<()> {
+        if !self.deferred.is_empty() {
+            let (now, deferred) = (self.now(), std::mem::take(&mut self.deferred));
+            return deferred
+                .into_iter()
+                .try_for_each(|command| self.take(now, command));
+        }
         let first = match self.replica.next_timeout() {
             Some(due) => {
                 let due = self.started + Duration::from_millis(due.0);
@@ -273,7 +282,6 @@ impl Task {
     /// Retries until the promise is on disk. While the disk fails or hangs, the replica ignores its peers and declines to lead.
     async fn save(&mut self, promise: Promise) -> ControlFlow<()> {
         let mut declined = (promise.leader == Some(self.me)).then_some(promise.generation);
-        let mut deferred = Vec::new();
         let (context, id) = (Arc::clone(&self.store.context), Arc::clone(&self.store.id));
         let begin = || {
             Box::pin(
@@ -290,7 +298,10 @@ impl Task {
                     sleep(RETRY).await;
                     saving = begin();
                 }
-                Err(_) => patience = RETRY,
+                // Writes wait behind a leader's dirty mark. A slow take-over is resigned at the broker's own pace.
+                Err(_) if self.writer.is_some() || patience == RETRY => patience = RETRY,
+                Err(_) if context.peers.is_stopped() => return ControlFlow::Break(()),
+                Err(_) => continue,
             }
             if context.peers.is_stopped() {
                 return ControlFlow::Break(());
@@ -304,11 +315,12 @@ impl Task {
                             leader, generation, ..
                         } = new.assignment;
                         declined = (leader == self.me).then_some(generation);
-                        deferred.retain(|old| !matches!(old, Command::Assign(_)));
-                        deferred.push(command);
+                        self.deferred
+                            .retain(|old| !matches!(old, Command::Assign(_)));
+                        self.deferred.push(command);
                     }
                     Command::Input(Input::Loaded(..) | Input::Flushed(_) | Input::Failed(_))
-                    | Command::Journal(..) => deferred.push(command),
+                    | Command::Journal(..) => self.deferred.push(command),
                     Command::Input(_)
                     | Command::Lead(..)
                     | Command::Write(..)
@@ -326,9 +338,6 @@ impl Task {
                 });
             }
         }
-        deferred
-            .into_iter()
-            .for_each(|command| self.store.mailbox.post(command));
         ControlFlow::Continue(())
     }
 

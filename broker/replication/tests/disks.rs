@@ -164,6 +164,7 @@ async fn a_directory_restored_from_a_backup_is_recognised() {
         let broker = Broker::start(Arc::new(RealDisk), root.path())
             .await
             .unwrap();
+        broker.replicas.enable_progress();
         broker
             .replicas
             .assign(&log(), id(1), storage.clone(), assignment.clone());

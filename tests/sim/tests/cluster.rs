@@ -501,6 +501,17 @@ fn a_copy_is_not_dropped_until_the_whole_next_set_holds_the_log() {
 }
 
 #[test]
+fn a_dead_member_does_not_keep_another_from_being_replaced() {
+    let mut cluster = led_by_a(4);
+    cluster.kill(C);
+    cluster.assign(|next| next.joining = vec![A, C, D]);
+    cluster.run_for(10_000);
+    cluster.answer_requests();
+    assert_eq!(cluster.assignment().replicas, [A, C, D]);
+    assert_recovers(cluster);
+}
+
+#[test]
 fn one_of_two_copies_goes_on_alone_only_if_it_has_lost_nothing() {
     for (is_restored, replicas) in [(false, vec![B]), (true, vec![A, B])] {
         let mut cluster = Cluster::new(Plan::of(0));

@@ -227,13 +227,13 @@ impl Votes<'_> {
         let is_silent = |id: &MemberId| self.senders.get(id).is_some_and(Sender::is_probing);
         let leaving = replicas.iter().filter(|id| !joining.contains(id));
         let drops_a_copy = leaving.clone().next().is_some();
-        let drops_a_live_copy = !leaving.clone().all(is_silent);
         let newcomers = joining.iter().filter(|id| !replicas.contains(id)).count();
+        let is_replaced = leaving.filter(|id| !is_silent(id)).count() <= newcomers;
         let is_awaited = |id: &MemberId| {
             let is_gone = is_overdue && is_silent(id);
             if replicas.contains(id) {
-                // Two dead members must not keep each other from being replaced.
-                drops_a_copy && (drops_a_live_copy || !is_gone)
+                // A dead member does not hold up a change that leaves as many live copies as it found.
+                drops_a_copy && !(is_replaced && is_gone)
             } else {
                 // A set that grows by several members gains from those that answer.
                 drops_a_copy || newcomers == 1 || !is_gone

@@ -11,7 +11,7 @@ use crate::backup::CopyRefused;
 use crate::disk::{Disk, Doing};
 use crate::durable;
 use crate::log::{Log, LogOptions};
-use crate::reader::ReadRefused;
+use crate::reader::{LogReader, ReadRefused};
 
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -27,16 +27,25 @@ pub fn set_aside(
 ) -> Result<(), CutFailed> {
     let (log, _) = Log::open(Arc::clone(disk), dir, LogOptions::default())?;
     let (disk, log) = (disk.as_ref(), log.reader());
-    let mut next = from.max(log.start());
-    let path = to.join(format!("{:020}.log", next.0));
+    let from = from.max(log.start());
+    let path = to.join(format!("{:020}.log", from.0));
     // A crash during the cut leaves a shorter log, which must not replace the complete file.
-    if next >= log.end() || disk.open_read_only(&path).is_ok() {
+    if from >= log.end() || disk.open_read_only(&path).is_ok() {
         return Ok(());
     }
     let unfinished = path.with_added_extension("tmp");
     durable::create_dirs(disk, to)?;
     durable::unlink(disk, &unfinished)?;
-    let (file, mut length) = (durable::create(disk, &unfinished)?, 0);
+    if let Err(error) = copy(&log, from, disk, &unfinished) {
+        // On a full disk, the part that was written would take the space that the broker needs.
+        durable::unlink(disk, &unfinished)?;
+        return Err(error);
+    }
+    Ok(durable::rename(disk, &unfinished, &path)?)
+}
+
+fn copy(log: &LogReader, mut next: Offset, disk: &dyn Disk, to: &Path) -> Result<(), CutFailed> {
+    let (file, mut length) = (durable::create(disk, to)?, 0);
     while next < log.end() {
         let page = match log.read(next, PAGE_BYTES, log.end()) {
             Ok(page) => page,
@@ -46,10 +55,9 @@ pub fn set_aside(
         };
         let bytes = page.batches.concat();
         file.write_at(&[IoSlice::new(&bytes)], length)
-            .doing("write", &unfinished)?;
+            .doing("write", to)?;
         length += bytes.len() as u64;
         next = page.next;
     }
-    file.sync_data().doing("sync", &unfinished)?;
-    Ok(durable::rename(disk, &unfinished, &path)?)
+    Ok(file.sync_data().doing("sync", to)?)
 }

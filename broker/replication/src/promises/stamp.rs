@@ -22,10 +22,16 @@ pub(super) fn of(file: &Path) -> u128 {
         | u128::from(file.metadata().map_or(0, created))
 }
 
-/// Whether `file` is the one that `stored` was written to. Earlier releases stored the change time of the key.
+/// The stamp that earlier releases expect: the change time of the key.
+pub(super) fn legacy(file: &Path) -> u128 {
+    key(file).map_or(0, |key| {
+        (key.ctime() as u128) << 64 | key.ctime_nsec() as u128
+    })
+}
+
+/// Whether `file` is the one that `stored` was written to.
 pub(super) fn matches(file: &Path, stored: u128) -> bool {
-    let changed = |key: Metadata| (key.ctime() as u128) << 64 | key.ctime_nsec() as u128;
-    stored == of(file) || key(file).map(changed) == Some(stored)
+    stored == of(file) || stored == legacy(file)
 }
 
 fn key(beside: &Path) -> Option<Metadata> {

@@ -126,7 +126,12 @@ impl Writer {
         durable::unlink(disk, &temporary)?;
         let failed = |error| DiskError::new("write", &temporary, &error);
         let file = disk.create(&temporary).map_err(failed)?;
-        let head = format::head((self.boot, stamp::of(&temporary)));
+        let stamp = if progress.value > 0 {
+            stamp::of
+        } else {
+            stamp::legacy
+        };
+        let head = format::head((self.boot, stamp(&temporary)));
         let bytes = [head, format::twice(&table.encode())].concat();
         file.write_at(&[IoSlice::new(&bytes)], 0)
             .and_then(|()| file.sync_data())

@@ -158,7 +158,11 @@ impl Cluster {
             .collect();
         next.sort_unstable();
         shard.joining.clear();
+        // The leader would wait for the dead member, whose copy is the better one to drop.
+        let keeps_a_dead_copy =
+            next.len() < shard.replicas.len() && !next.iter().all(|id| self.is_live(*id));
         if !self.is_eligible(step.to)
+            || keeps_a_dead_copy
             || !next.contains(&shard.leader)
             || !self.has_majority(&next)
             || (!shard.replicas.contains(&step.to) && self.should_give_up(step))

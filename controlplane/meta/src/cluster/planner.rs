@@ -2,7 +2,7 @@
 
 use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 
-use super::{Assigned, Assignment, BrokerId, Cluster, Loads, ResourceId};
+use super::{Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, ResourceId};
 use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS, REPLICATION_FACTOR_DEFAULT};
 use crate::record::{CacheRecord, StreamRecord};
 
@@ -171,8 +171,14 @@ impl Planner<'_> {
             && shard.replicas.len() == 2
             && !self.cluster.has_majority(&shard.replicas)
         {
+            let leader = self.cluster.broker(shard.leader);
+            if leader.is_some_and(|leader| leader.features.contains(DISK_RECOVERY)) {
+                shard.joining = vec![shard.leader];
+            } else {
+                // An older release would wait for the other replica.
+                (shard.replicas, shard.joining) = (vec![shard.leader], Vec::new());
+            }
             return Assignment {
-                joining: vec![shard.leader],
                 successor: None,
                 moving: None,
                 ..shard

@@ -51,6 +51,16 @@ fn a_move_ends_by_itself_whichever_broker_dies_at_whichever_step() {
 }
 
 #[test]
+fn a_move_drops_the_copy_of_a_broker_that_died_meanwhile() {
+    let mut world = with_spare(3);
+    world.start_move(4).unwrap();
+    world.step();
+    world.down(3);
+    world.settle();
+    assert_eq!(world.shard().replicas, ids(&[1, 2, 4]));
+}
+
+#[test]
 fn a_cancelled_move_leaves_the_shard_where_it_was() {
     let cancel = ClusterCommand::CancelMove(resource("s"), ShardIndex(0));
     for (copies, steps) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
@@ -233,7 +243,7 @@ fn moves_wait_until_every_broker_has_them_and_older_brokers_are_refused_afterwar
     world.set_mode(1, BrokerMode::Draining).unwrap();
     assert_eq!(
         world.cluster(old(3)),
-        Err(ClusterConflict::BrokerTooOld("shard_moves".into()).into())
+        Err(ClusterConflict::BrokerTooOld("disk_recovery".into()).into())
     );
 }
 
