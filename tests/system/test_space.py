@@ -224,6 +224,19 @@ def test_deleting_keys_frees_disks_that_a_cache_filled(small):
     assert small.run("cache", "get", "keys", keys[1]).strip() == "x" * 1_000_000
 
 
+def test_a_full_follower_of_a_cache_catches_up_once_keys_are_deleted(small):
+    full = small.others(small.json("shard", "info", "keys", "--cache")["leader"])[0]
+    (small.data(full) / "foreign").write_bytes(bytes(20 * MIB))
+    for number in range(30):
+        assert not small.attempt("cache", "put", "keys", f"key-{number}", timeout="60s", stdin="x" * 1_000_000).returncode
+    # The six keys that stay do not fit beside the follower's log.
+    for number in range(6, 30):
+        small.run("cache", "rm", "keys", f"key-{number}")
+    until(lambda: not 6_000_000 < stored_bytes(small, full, "caches/*/*/keys") < 15 * MIB, f"{full} to get the copy")
+    small.run("shard", "move", "keys", "--cache", "--to", full, "--wait")
+    assert small.run("cache", "ls-keys", "keys", "key-").split() == [f"key-{number}" for number in range(6)]
+
+
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_one_full_broker_stops_no_write_and_catches_up_once_retention_frees_its_disk(small, role):
     leader = small.leader("orders")

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use felix_engine::replica::{DiskOp, Fault, Forgotten, Input, Opened};
+use felix_engine::replica::{Chunk, DiskOp, Fault, Forgotten, Input, Opened};
 use felix_journal::backup::CopyRefused;
-use felix_journal::replica::{self, CutFailed, NotMended};
+use felix_journal::replica::{self, CutFailed, NotMended, Prefix};
 use felix_journal::{
     Completions, DiskError, LogHandle, OpenRefused, SyncMode, TruncateRefused, WriteFailure,
     durable,
@@ -114,9 +114,7 @@ impl Store {
         } = &self.context.options.clone();
         let dir = &self.storage.dir.clone();
         if let DiskOp::Stage(chunk) = op {
-            if !chunk.is_last() && self.context.options.journal.is_full() {
-                return Err(Failure(Fault::Refused, "the disk is full".to_owned()));
-            }
+            self.check_room(chunk)?;
             replica::stage(disk.as_ref(), dir, chunk.index, &chunk.bytes)?;
             if !chunk.is_last() {
                 return Ok(Input::Staged);
@@ -155,6 +153,29 @@ impl Store {
             }
         }
         self.open().map(Input::Opened)
+    }
+
+    /// Fails if the rest of a copy would take over half of what a full disk has left. A log that is larger than the
+    /// copy is then emptied, because nothing else would ever free it.
+    ///
+    /// That loses nothing: a copy is sent only once records beyond this log's end were committed without it.
+    fn check_room(&mut self, chunk: &Chunk) -> Result<(), Failure> {
+        let context = Arc::clone(&self.context);
+        let (options, parts) = (&context.options, chunk.count.saturating_sub(1));
+        let rest = Prefix::bytes_of(parts.saturating_sub(chunk.index));
+        if !options.journal.is_full() || rest <= options.journal.room().free() / 2 {
+            return Ok(());
+        }
+        let held = self.log.as_ref().map_or(0, |log| log.reader().bytes());
+        if held <= Prefix::bytes_of(parts) {
+            return Err(Failure(Fault::Refused, "the disk is full".to_owned()));
+        }
+        self.close_here()?;
+        options.snapshots.discard(&self.storage.dir, Offset::ZERO)?;
+        replica::truncate(&options.disk, &self.storage.dir, Offset::ZERO)?;
+        let why =
+            "the disk is full, so an outdated log was emptied to make room for a smaller copy";
+        Err(Failure(Fault::Missing, why.to_owned()))
     }
 
     /// Keeps the records from `end` on. If they cannot all be read, it keeps the whole log, which is then copied anew.

@@ -41,6 +41,12 @@ struct Part {
 }
 
 impl Prefix {
+    /// The most space that this many chunks take.
+    #[must_use]
+    pub fn bytes_of(chunks: u32) -> u64 {
+        u64::from(chunks) * CHUNK_BYTES
+    }
+
     /// The present prefix of a log. Waits for a running compaction.
     ///
     /// # Errors
