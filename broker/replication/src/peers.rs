@@ -61,6 +61,8 @@ pub(crate) struct Peers {
     protocol: u8,
     revision: AtomicU64,
     is_full: AtomicBool,
+    /// Whether any link's [`DiskState`] says full. Every write asks, so it takes no lock.
+    is_any_full: AtomicBool,
     promises: Arc<Promises>,
     /// Held until the replicas know of a restore, so that another peer's fence cannot reach them first.
     checking: Mutex<()>,
@@ -91,6 +93,7 @@ impl Peers {
             protocol,
             revision: AtomicU64::default(),
             is_full: AtomicBool::default(),
+            is_any_full: AtomicBool::default(),
             promises,
             checking: Mutex::default(),
             sent: AtomicU64::default(),
@@ -174,6 +177,10 @@ impl Peers {
         self.link(id).is_some_and(|link| lock(&link.disk).is_full)
     }
 
+    pub(crate) fn is_any_full(&self) -> bool {
+        self.is_any_full.load(Ordering::SeqCst)
+    }
+
     /// Compares this broker's progress with a value that another one remembers.
     pub(crate) fn check_progress(&self, remembered: u64) {
         let _turn = lock(&self.checking);
@@ -195,7 +202,12 @@ impl Peers {
 
     fn on_disk_state(&self, link: &Link, state: DiskState) {
         self.check_progress(state.remembered);
-        *lock(&link.disk) = state;
+        let before = std::mem::replace(&mut *lock(&link.disk), state);
+        if before.is_full != state.is_full {
+            let links = lock(&self.links);
+            let is_any_full = links.values().any(|link| lock(&link.disk).is_full);
+            self.is_any_full.store(is_any_full, Ordering::SeqCst);
+        }
         // Until the peer has checked the remembered value, that value is the evidence of a restore.
         if state.checked == self.promises.progress_with(link.id).1 {
             self.promises.note_peer(link.id, state.progress);

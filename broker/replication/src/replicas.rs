@@ -144,6 +144,12 @@ impl Replicas {
         self.context.peers.announce_full(is_full);
     }
 
+    /// Whether [`Replicas::is_full`] may hold for any peer. It takes no lock.
+    #[must_use]
+    pub fn is_any_full(&self) -> bool {
+        self.context.peers.is_any_full()
+    }
+
     /// Whether a peer last said that its disk takes no new records.
     #[must_use]
     pub fn is_full(&self, peer: MemberId) -> bool {

@@ -79,8 +79,9 @@ pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
                 .into();
         }
         AppendRefused::StorageFull => {
-            let message =
-                format!("{message}; lower a stream's retention, purge one, or grow the disk");
+            let message = format!(
+                "{message}; lower a stream's retention, purge or delete one, or grow the disk"
+            );
             return Failure::new(Code::Overloaded, message)
                 .with_reason("storage_full")
                 .with_retry_after_ms(5_000)

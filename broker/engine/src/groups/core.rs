@@ -142,6 +142,8 @@ pub(super) struct Core {
     pub(super) open: usize,
     /// A poll waits for what another group has: from then on room is given out group by group.
     pub(super) crowded: bool,
+    /// The disk has no room for dead letters, which are copies of records.
+    pub(super) are_dead_letters_paused: bool,
     /// The group that got something last.
     pub(super) last: GroupId,
     /// Polls that wait, of all groups.
@@ -169,6 +171,7 @@ impl Core {
             claims: 0,
             open: 0,
             crowded: false,
+            are_dead_letters_paused: false,
             last: GroupId(0),
             polls: BTreeMap::new(),
             timers: BTreeSet::new(),

@@ -145,7 +145,7 @@ impl Group {
     /// Makes open records owed; poison among them is set aside.
     pub(super) fn owe(&mut self, core: &mut Core, offsets: impl IntoIterator<Item = u64>) {
         let limit = self.attempts_max(core);
-        let is_full = self.fold.dead_letters.len() >= limits::DEAD_LETTERS_MAX;
+        let is_full = self.no_room_for_letter(core).is_some();
         let mut burials = Vec::new();
         let mut later = Vec::new();
         for offset in offsets {

@@ -174,6 +174,11 @@ impl Groups {
         self.schedules.is_paused = is_paused;
     }
 
+    /// Lets the records rest that would become dead letters, so that acknowledgements get the last of the disk.
+    pub fn pause_dead_letters(&mut self, is_paused: bool) {
+        self.core.are_dead_letters_paused = is_paused;
+    }
+
     /// Whether the group log failed, and the groups must be opened anew from it.
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()

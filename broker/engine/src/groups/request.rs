@@ -501,6 +501,9 @@ pub enum SettleRefused {
         /// [`limits::DEAD_LETTERS_MAX`].
         letters: usize,
     },
+    /// The record becomes a dead letter once there is room.
+    #[error("the disk is too full for another dead letter")]
+    StorageFull,
 }
 
 /// Why a question was refused. Nothing was done, but for the last three.

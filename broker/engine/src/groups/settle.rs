@@ -253,23 +253,32 @@ impl Group {
             }
             match found.remove(&want(burial.offset, &open)) {
                 None => again.push(burial),
-                Some(_) if self.fold.dead_letters.len() >= limits::DEAD_LETTERS_MAX => {
-                    self.bury_later(core, &burial);
-                }
-                // What cannot be read any more must not hold up what can: it is set aside without its bytes.
-                Some(found) => self.put_away(core, burial, open, found),
+                Some(found) => match self.no_room_for_letter(core) {
+                    Some(refused) => self.bury_later(core, &burial, refused),
+                    // What cannot be read any more must not hold up what can: it is set aside without its bytes.
+                    None => self.put_away(core, burial, open, found),
+                },
             }
         }
         self.bury(core, again);
         self.serve(core);
     }
 
-    /// There are too many dead letters. It rests, so that it holds up nobody, and is never handed out.
-    fn bury_later(&mut self, core: &mut Core, burial: &Burial) {
+    /// Why the group takes no dead letter now, if it does not.
+    pub(super) fn no_room_for_letter(&self, core: &Core) -> Option<SettleRefused> {
+        let letters = limits::DEAD_LETTERS_MAX;
+        if self.fold.dead_letters.len() >= letters {
+            return Some(SettleRefused::TooManyLetters { letters });
+        }
+        core.are_dead_letters_paused
+            .then_some(SettleRefused::StorageFull)
+    }
+
+    /// There is no room for a dead letter. The record rests, so that it holds up no other, and is never handed out.
+    fn bury_later(&mut self, core: &mut Core, burial: &Burial, refused: SettleRefused) {
         let due = core.now().plus(limits::BURY_AGAIN_MS);
         self.rest(core, burial.offset, due);
-        let letters = limits::DEAD_LETTERS_MAX;
-        core.tell(burial.told, Err(SettleRefused::TooManyLetters { letters }));
+        core.tell(burial.told, Err(refused));
     }
 
     fn put_away(&mut self, core: &mut Core, burial: Burial, open: Open, found: Found) {

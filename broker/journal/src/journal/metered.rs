@@ -21,6 +21,7 @@ pub(super) struct MeteredDisk {
 struct MeteredFile {
     inner: Arc<dyn DiskFile>,
     room: Arc<Room>,
+    is_in_shard: bool,
     is_temporary: bool,
 }
 
@@ -50,6 +51,7 @@ impl MeteredDisk {
         Arc::new(MeteredFile {
             inner,
             room: Arc::clone(&self.room),
+            is_in_shard: self.room.is_in_shard(path),
             is_temporary: path.to_string_lossy().ends_with(durable::TEMPORARY),
         })
     }
@@ -116,7 +118,7 @@ impl Disk for MeteredDisk {
 impl MeteredFile {
     fn write_if_room(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let bytes: u64 = buffers.iter().map(|buffer| buffer.len() as u64).sum();
-        if !self.room.can_grow(bytes) {
+        if self.is_in_shard && !self.room.can_grow(bytes) {
             self.room.measure();
             let growth = (position + bytes).saturating_sub(self.inner.byte_len()?);
             if !self.room.can_grow(growth.min(bytes)) {

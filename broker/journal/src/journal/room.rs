@@ -108,6 +108,12 @@ impl Room {
         self.fits_records(bytes, 4)
     }
 
+    /// Whether the reserve is so nearly used up that the rest should be left to positions and to freeing space.
+    #[must_use]
+    pub fn is_nearly_exhausted(&self) -> bool {
+        self.free() < self.ballast_bytes() / 4 * 3
+    }
+
     /// The free bytes, with the ballast.
     #[must_use]
     pub fn free(&self) -> u64 {
@@ -134,6 +140,12 @@ impl Room {
     /// Whether a path lies in the data directory.
     pub(super) fn covers(&self, path: &Path) -> bool {
         path.starts_with(&self.root)
+    }
+
+    /// Whether a file lies as deep in the data directory as those of shards. The broker's own files do not.
+    pub(super) fn is_in_shard(&self, path: &Path) -> bool {
+        let below = path.strip_prefix(&self.root);
+        below.is_ok_and(|below| below.components().count() > 3)
     }
 
     /// Claims space for the first batches of a group, as many as may be written to the log in `dir`.
@@ -188,9 +200,9 @@ impl Room {
         self.free().saturating_sub(claimed + bytes)
     }
 
-    /// Whether a file may grow by this much. A large copy must fail before it starves the small writes.
+    /// Whether a shard's file may grow by this much. A large copy must fail before it starves the small writes.
     pub(super) fn can_grow(&self, bytes: u64) -> bool {
-        self.free().saturating_sub(bytes) >= bytes.min(self.ballast_bytes() / 4)
+        self.free().saturating_sub(bytes) >= (8 * bytes).min(self.ballast_bytes() / 4)
     }
 
     /// Whether there is so much space that some may be allocated before it is needed.

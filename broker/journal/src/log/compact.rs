@@ -331,8 +331,8 @@ impl Run<'_> {
     /// A new file with all that is in the segments taken so far, of which nothing goes.
     fn begin_output(&mut self, base: u64, taken: &[Arc<Segment>]) -> Result<Output, Ended> {
         let shared = &self.job.shared;
-        let needed = self.job.segment_bytes.saturating_mul(3) / 2;
-        let needed = needed.min(self.job.bytes()) + ROOM_LEFT_BYTES;
+        // Only this much is known to stay. A full disk must not keep a log from shrinking to almost nothing.
+        let needed = taken.iter().map(|segment| segment.bytes()).sum::<u64>() + ROOM_LEFT_BYTES;
         let space = shared
             .files
             .disk()

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_journal::{Room, data_dir};
-use felix_meta::{Assignment, BrokerId};
+use felix_meta::{Assignment, BrokerId, Catalogue, DISK_RECOVERY};
 use felix_replication::MemberId;
 use metrics::Counter;
 use tokio::sync::watch;
@@ -76,10 +76,18 @@ impl SpaceGate {
         self.room.free()
     }
 
-    /// Asks about the current assignment of a replicated shard.
+    /// Whether so little is left that only positions may be written.
+    pub(crate) fn is_nearly_exhausted(&self) -> bool {
+        self.room.is_nearly_exhausted()
+    }
+
+    /// Asks about the current assignment of a replicated shard, unless no disk is full.
     fn ask(&self, question: impl FnOnce(&Cluster, &Assignment) -> bool) -> Option<bool> {
         let (cluster, key) = self.shard.as_ref()?;
         let cluster = cluster.upgrade()?;
+        if !self.room.is_full() && !cluster.replicas.is_any_full() {
+            return None;
+        }
         let catalogue = cluster.catalogue.current();
         Some(question(&cluster, key.assignment(&catalogue)?))
     }
@@ -110,6 +118,16 @@ impl Cluster {
 
     /// Whether a commit would need no full disk.
     fn majority_has_room(&self, shard: &Assignment, room: &Room) -> bool {
+        // Until the cluster has this feature, the other disks may be just as full without saying so.
+        let is_announced = |catalogue: &Catalogue| {
+            catalogue
+                .cluster()
+                .enabled_features()
+                .contains(DISK_RECOVERY)
+        };
+        if room.is_full() && !is_announced(&self.catalogue.current()) {
+            return false;
+        }
         let is_full = |id: BrokerId| (id == self.me && room.is_full()) || self.is_peer_full(id);
         let replicas = || shard.replicas.iter().copied();
         let is_able = |id: &BrokerId| !is_full(*id) && (*id == self.me || self.reaches(*id));

@@ -65,5 +65,8 @@ pub(crate) fn unsettled(why: SettleRefused) -> Failure {
         SettleRefused::TooManyLetters { .. } => {
             Failure::new(Code::LimitExceeded, message).with_reason("dead_letters")
         }
+        SettleRefused::StorageFull => Failure::new(Code::Overloaded, message)
+            .with_reason("storage_full")
+            .with_retry_after_ms(5_000),
     }
 }

@@ -257,6 +257,8 @@ impl Inner {
         let mut woken = false;
         let is_full = !self.group_log.space.has_room(0);
         self.core.pause_schedules(is_full);
+        self.core
+            .pause_dead_letters(self.group_log.space.is_nearly_exhausted());
         for event in events {
             let input = match event {
                 Event::Ask(ticket, ask, reply) => {
