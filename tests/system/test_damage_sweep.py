@@ -38,7 +38,8 @@ class Stream:
             self.cluster.run("group", "poll", self.name, "workers", "--ack")
 
     def contents(self):
-        return self.records(), self.cluster.json("group", "describe", self.name, "workers")
+        (position,) = self.cluster.json("group", "describe", self.name, "workers")["items"]
+        return self.records(), position["committed"]
 
     def records(self):
         return self.cluster.read(self.name, "--format", "%o %k %v\\n")
@@ -148,7 +149,6 @@ class Sweep:
         self.shards = [kind(cluster, f"{kind.__name__.lower()}-{number}-x") for number, (kind, *_) in enumerate(flips)]
         self.each(lambda shard: shard.fill())
         self.expected = self.each(lambda shard: shard.contents())
-        self.write_snapshots()
 
     def each(self, action):
         with ThreadPoolExecutor(4) as pool:
@@ -173,6 +173,7 @@ class Sweep:
     def play(self, leader, is_running, suffix):
         """Returns the longest time from asking the damaged broker to lead until it has read right."""
         cluster = self.cluster
+        self.write_snapshots()
         self.each(lambda shard: shard.move(leader))
         members = cluster.run("broker", "ls", "-o", "name"), (cluster.data(VICTIM) / OWN_FILES[2]).read_bytes()
         if not is_running:
