@@ -4,6 +4,7 @@ Each flip has a stream or cache of its own, so one restart tests them all.
 """
 
 import fnmatch
+import itertools
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -206,21 +207,22 @@ class Sweep:
         return time.monotonic() - began
 
 
-def sweep(cluster, flips):
+def sweep(cluster, flips, rounds):
     played = Sweep(cluster, flips)
-    for leader, role in ((OTHER, "follower"), (VICTIM, "leader")):
-        for is_running, state in ((True, "running"), (False, "stopped")):
-            seconds = played.play(leader, is_running, ".spare" if leader == OTHER and is_running else "")
-            print(f"{len(flips)} flips on a {state} {role}: the slowest shard read right after {seconds:.1f} s")
+    for state, role in rounds:
+        suffix = ".spare" if (state, role) == ("running", "leader") else ""
+        seconds = played.play(VICTIM if role == "leader" else OTHER, state == "running", suffix)
+        print(f"{len(flips)} flips on a {state} {role}: the slowest shard read right after {seconds:.1f} s")
 
 
 def test_a_flipped_bit_in_any_kind_of_file_changes_no_answer(cluster, capsys):
     dice = random.Random(1)
     with capsys.disabled():
-        sweep(cluster, [dice.choice(kind) for kind in all_flips()])
+        sweep(cluster, [dice.choice(kind) for kind in all_flips()], [("running", "follower"), ("stopped", "leader")])
 
 
 @pytest.mark.long
 def test_a_flipped_bit_in_any_field_changes_no_answer(cluster, capsys):
+    rounds = itertools.product(("running", "stopped"), ("follower", "leader"))
     with capsys.disabled():
-        sweep(cluster, [flipped for kind in all_flips() for flipped in kind])
+        sweep(cluster, [flipped for kind in all_flips() for flipped in kind], rounds)

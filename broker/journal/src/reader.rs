@@ -172,11 +172,19 @@ impl LogReader {
     /// # Errors
     /// See [`ReadRefused`]; the end itself is past the end. A batch whose records cannot be read is damage.
     pub fn record(&self, offset: Offset) -> Result<Option<Record>, ReadRefused> {
+        match self.find_record(offset, 1)? {
+            // A larger read checks that the record is not hidden by a damaged offset.
+            None => self.find_record(offset, READ_BYTES_MIN),
+            found => Ok(found),
+        }
+    }
+
+    fn find_record(&self, offset: Offset, max_bytes: usize) -> Result<Option<Record>, ReadRefused> {
         let end = Offset(self.shared.readable_end());
         if offset >= end {
             return Err(ReadRefused::PastEnd { end });
         }
-        let page = self.read(offset, 1, end)?;
+        let page = self.read(offset, max_bytes, end)?;
         let Some(batch) = page.batches.first() else {
             return Ok(None);
         };
@@ -224,7 +232,7 @@ impl LogReader {
         until: Offset,
     ) -> Result<Found, Refused> {
         let file = segment.file(&self.shared)?;
-        self.check_offsets(segment, file.as_ref())
+        self.check_offsets(segment, file.as_ref(), max_bytes)
             .map_err(|damage| Refused::Because(damage.into()))?;
         let mut cursor = Cursor::find(&self.shared, segment, file.as_ref(), from.0)?;
         let want = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use super::index::Index;
 use crate::disk::{Disk, DiskFile};
@@ -17,6 +18,8 @@ pub struct OpenFiles {
     capacity: usize,
     next_id: AtomicU64,
     cache: Mutex<Cache>,
+    /// When a read of a single batch may next check a whole segment.
+    next_check: Mutex<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +44,7 @@ impl OpenFiles {
             capacity: files.max(1),
             next_id: AtomicU64::new(0),
             cache: Mutex::new(Cache::default()),
+            next_check: Mutex::new(Instant::now()),
         })
     }
 
@@ -52,6 +56,20 @@ impl OpenFiles {
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
+    }
+
+    /// Whether a read of a single batch may check a segment now. If so, no other may until `pause` has passed.
+    pub(crate) fn take_check(&self, pause: Duration) -> bool {
+        let mut next = self
+            .next_check
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        let is_due = *next <= now;
+        if is_due {
+            *next = now + pause;
+        }
+        is_due
     }
 
     /// An identity for a segment, never given twice.

@@ -51,10 +51,12 @@ impl LogReader {
     }
 
     /// Checks the offsets in a replica's small compacted segment before it is read, unless that was done a moment ago.
+    /// Reads of single batches touch many segments, so they share one pause for all logs.
     pub(super) fn check_offsets(
         &self,
         segment: &Segment,
         file: &dyn DiskFile,
+        max_bytes: usize,
     ) -> Result<(), Damage> {
         let (shared, bytes) = (&self.shared, segment.bytes());
         if segment.sparse.is_none() || bytes > VERIFY_BYTES || shared.source().is_none() {
@@ -62,7 +64,9 @@ impl LogReader {
         }
         let mut checked_at = segment.checked_at();
         let pause = Duration::from_nanos(bytes * CHECK_PAUSE_NANOS_PER_BYTE);
-        if checked_at.is_some_and(|at| at.elapsed() < pause) {
+        if checked_at.is_some_and(|at| at.elapsed() < pause)
+            || (max_bytes <= 1 && !shared.files.take_check(pause))
+        {
             return Ok(());
         }
         let mut scan = segment.scan(file, 0, segment.base);

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use felix_engine::CloseReason;
-use felix_journal::OpenRefused;
+use felix_journal::{OpenRefused, ReadRefused};
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure, Retry};
 
@@ -78,6 +78,14 @@ impl OpenFailed {
             Self::NoStore(_) => unavailable.with_reason("no_storage"),
             Self::Recovery { .. } if !self.may_pass() => {
                 unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
+            }
+            // A replica mends it as soon as a peer has an intact copy.
+            Self::Recovery { source, .. }
+                if matches!(source.downcast_ref(), Some(ReadRefused::Damaged(_))) =>
+            {
+                unavailable
+                    .with_reason("corrupt")
+                    .with_retry_after_ms(1_000)
             }
             Self::Recovery { .. } | Self::Interrupted => unavailable
                 .with_reason("not_ready")
