@@ -177,21 +177,15 @@ impl Cluster {
 
     /// Why this broker's replicas do not lead a shard yet.
     fn takeover_outage(&self, key: &ShardKey) -> Outage {
-        let logs = self.logs_of(key);
-        let mut healths = logs.iter().filter_map(|log| self.replicas.health(log));
-        let found = healths.find_map(|health| match health.phase {
-            _ if health.lacks_trusted_copies => Some((Fault::Untrusted, "")),
-            Phase::Damaged => Some((Fault::Damaged, "its log does not open")),
-            Phase::Opening
-            | Phase::Waiting
-            | Phase::Following
-            | Phase::Fencing
-            | Phase::Fetching
-            | Phase::Starting
-            | Phase::Leading => None,
+        let found = self.logs_of(key).into_iter().find_map(|log| {
+            let health = self.replicas.health(&log)?;
+            if health.lacks_trusted_copies {
+                return Some((Fault::Untrusted, String::new()));
+            }
+            let unopened = (health.phase == Phase::Damaged).then(|| "its log does not open".into());
+            Some((Fault::Damaged, self.replicas.damage(&log).or(unopened)?))
         });
-        let (fault, detail) = found.unwrap_or((Fault::TakingOver, ""));
-        (fault, detail.to_owned())
+        found.unwrap_or_else(|| (Fault::TakingOver, String::new()))
     }
 
     fn logs_of(&self, key: &ShardKey) -> Vec<LogId> {

@@ -216,11 +216,13 @@ impl Subject<'_> {
 
     fn stuck_destination(self, health: &ShardHealth) -> Option<Problem> {
         let (replicas, joining) = (&self.shard.replicas, &self.shard.joining);
-        // A copy is dropped only when the whole next set holds the log.
-        let drops_copy = replicas.iter().any(|id| !joining.contains(id));
+        let leaves = |id| replicas.contains(&id) && !joining.contains(&id);
+        let newcomers = health.copies.len() - replicas.len();
+        // The change also waits for the members that stay, if it leaves fewer working copies than it found.
+        let loses_copy = health.count(CopyState::Behind, leaves) > newcomers;
         let is_awaited = |id| {
             self.shard.successor == Some(id)
-                || (joining.contains(&id) && (drops_copy || !replicas.contains(&id)))
+                || (joining.contains(&id) && (loses_copy || !replicas.contains(&id)))
         };
         let copy = health.worst(is_awaited)?;
         let is_progressing = matches!(copy.state, CopyState::Behind | CopyState::Unknown)

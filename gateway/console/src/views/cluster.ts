@@ -38,6 +38,8 @@ interface Shard extends ShardKey {
   unavailable: string[];
   state: string;
   mib?: number;
+  /** What the leader reports. */
+  health?: { problem: { reason: string } | null };
   /** Added by the gateway when the leader answered. */
   followers?: { node_id: string; lag?: number; state: string }[];
 }
@@ -56,9 +58,9 @@ interface Cluster {
 }
 
 /** The states of a shard, worst first. */
-const HEALTH = ["leader down", "no majority", "replica down", "moving", "healthy"] as const;
+const HEALTH = ["leader down", "no majority", "replica down", "needs attention", "moving", "healthy"] as const;
 type Health = (typeof HEALTH)[number];
-const TONES = ["bad", "bad", "warn", "accent", "good"];
+const TONES = ["bad", "bad", "warn", "warn", "accent", "good"];
 const SHARDS_SHOWN = 200;
 /** The free share of a disk below which its broker logs a warning. */
 const DISK_LOW = 0.1;
@@ -91,11 +93,12 @@ async function show({ root, signal }: Context): Promise<void> {
   });
 }
 
-function health({ leader, replicas, unavailable, joining, followers, state: step }: Shard): Health {
+function health({ leader, replicas, unavailable, joining, followers, state: step, health: reported }: Shard): Health {
   if (unavailable.includes(leader)) return "leader down";
   const down = replicas.filter((name) => unavailable.includes(name) || followers?.some((one) => one.node_id === name && one.state === "stalled")).length;
   if (down > 0) return down * 2 >= replicas.length + 1 ? "no majority" : "replica down";
-  return joining.length > 0 || step !== "active" ? "moving" : "healthy";
+  if (joining.length > 0 || step !== "active") return "moving";
+  return reported?.problem ? "needs attention" : "healthy";
 }
 
 function countOf(shards: readonly Shard[], ...wanted: Health[]): number {
@@ -115,11 +118,13 @@ function isFilling({ node }: Broker): boolean {
 function verdict(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
   const down = brokers.filter(isDown).map(({ node }) => node.node_id);
   const [leaderless, minority, degraded] = [countOf(shards, "leader down"), countOf(shards, "no majority"), countOf(shards, "replica down")];
+  const reported = shards.filter((shard) => health(shard) === "needs attention");
   const problems = [
     down.length > 0 && `Down: ${down.join(", ")}. Restart ${down.length === 1 ? "this broker" : "these brokers"}.`,
     leaderless > 0 && `${plural(leaderless, "shard")} cannot be read or written until a broker with a copy is back.`,
     minority > 0 && `${plural(minority, "shard")} cannot acknowledge quorum writes until a replica is back.`,
     degraded > 0 && `A copy is unreachable for ${plural(degraded, "shard")}. Reads and writes continue.`,
+    reported.length > 0 && `There is a problem with ${plural(reported.length, "shard")}: ${reported[0]?.health?.problem?.reason}. felixctl doctor says what to do.`,
     brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
   ].filter((problem) => problem !== false);
   const filling = brokers.filter(isFilling).map(({ node }) => node.node_id);
