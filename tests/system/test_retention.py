@@ -7,6 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
 from brokers import until
 from test_backup import Node
 
@@ -156,3 +157,28 @@ def test_an_upgrade_removes_nothing_until_confirmed_and_a_backup_then_has_the_st
         node.restart_from_backup()
         assert (node.run("read slow"), node.run("state ls slow order-42 --json")) == ("", state)
         assert json.loads(node.run("commit events page stroke --once request-1 --json"))["repeated"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("later", ["compact_delete", "delete"])
+def test_followers_free_a_purged_stream_with_state_that_was_compacted_to_its_end(cluster, later):
+    cluster.run("stream", "create", "ledger", "--replication", "3", "--cleanup", "compact")
+    cluster.run("commit", "ledger", "order-7", "paid", "--put", "status=paid")
+    cluster.publish("ledger", lines(2))
+    until(lambda: "compacted" not in cluster.log(cluster.leader("ledger")), "a compaction")
+    cluster.run("stream", "set", "ledger", "--cleanup", later)
+    until(lambda: cluster.attempt("stream", "purge", "ledger", "--yes").returncode, "the purge")
+    until(lambda: larger_than(0.1 * MIB, cluster, "ledger"), "every copy to free the purged records")
+    assert cluster.run("state", "get", "ledger", "order-7", "status").strip() == "paid"
+
+
+@pytest.mark.long
+def test_retention_frees_full_disks_and_keeps_the_state(start):
+    cluster = start(disk_mib=48)
+    cluster.run("stream", "create", "ledger", "--replication", "3")
+    cluster.run("commit", "ledger", "order-7", "paid", "--put", "status=paid")
+    assert "storage_full" in cluster.attempt("pub", "ledger", timeout="20s", stdin="\n".join(lines(50))).stderr
+    cluster.run("stream", "set", "ledger", "--retention-size", "8MiB")
+    until(lambda: larger_than(11 * MIB, cluster, "ledger"), "every copy to apply the limit")
+    until(lambda: cluster.attempt("pub", "ledger", "new").returncode, "writes to resume")
+    assert cluster.run("state", "get", "ledger", "order-7", "status").strip() == "paid"

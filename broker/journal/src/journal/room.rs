@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use felix_model::forms::Keyed;
-use felix_model::{BatchHeader, Records};
+use felix_model::{BatchHeader, Record, Records};
 
 use super::ballast::Ballast;
 use crate::disk::{Disk, DiskError, Doing, Space};
@@ -174,7 +174,13 @@ impl Room {
         if header.as_ref().is_ok_and(BatchHeader::is_control) {
             return true;
         }
-        if dir == data_dir::group_log_beside(dir)
+        let is_group_log = dir == data_dir::group_log_beside(dir);
+        // Retention cannot free the disk before its record is written. Only such records have no key.
+        let has_no_key = |record: Result<Record, _>| record.is_ok_and(|it| it.key.is_none());
+        if is_group_log && Records::new(batch).is_ok_and(|mut records| records.all(has_no_key)) {
+            return true;
+        }
+        if is_group_log
             || data_dir::is_internal(&self.root, dir)
             || (header.is_ok_and(|header| header.is_internal()) && only_frees(batch))
         {

@@ -190,7 +190,7 @@ pub(crate) struct SideFiles {
     saving: Mutex<()>,
     /// How far the producer snapshot reaches. Held while that is read or written.
     producers_saved: Mutex<Offset>,
-    /// How far a log that is compacted by key was sifted.
+    /// The start of the shard when it was last sifted.
     sifted_to: Mutex<Offset>,
     marked: Marked,
     standby: Standby<StateFold>,

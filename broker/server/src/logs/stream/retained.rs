@@ -75,6 +75,10 @@ impl Streams {
         let Some(change) = self.change(actor, start, due_below.map(TimeMs))? else {
             return Ok(None);
         };
+        if let Some(log) = actor.log().filter(|_| !is_replicated) {
+            // After a power cut, the record must not describe offsets that new records take.
+            log.flush()?;
+        }
         let moves_start = start > actor.retained(|retained| retained.start);
         let groups = match actor.groups() {
             Some(groups) => groups,

@@ -44,15 +44,11 @@ impl Streams {
         }
         for (recording, start, served) in begun {
             let (_, _, actor) = &served;
-            // A full disk may be why the record failed, and only removing records mends that.
-            let is_full = self.store.as_ref().is_some_and(|it| it.journal.is_full());
-            let applied = await_record(actor, recording)
-                .or_else(|error| if is_full { Ok(()) } else { Err(error) })
-                .and_then(|()| match start > actor.marks().start {
-                    true => self.raise_start(&served, start, &[]),
-                    false => free(actor),
-                });
-            if let Err(error) = applied {
+            let apply = |()| match start > actor.marks().start {
+                true => self.raise_start(&served, start, &[]),
+                false => free(actor),
+            };
+            if let Err(error) = await_record(actor, recording).and_then(apply) {
                 warn(&served, error);
             }
         }

@@ -4,15 +4,17 @@
 //! Compaction drops everything else. Followers, backups and a replay therefore need nothing but the log.
 
 use felix_engine::state::Sieve;
-use felix_journal::{CompactOptions, Keep, is_worth_freeing, limits};
+use felix_journal::{CompactOptions, Compacted, Keep, is_worth_freeing, limits};
 use felix_meta::Cleanup;
 use felix_model::forms::Commit;
 use felix_model::{BatchHeader, Offset, Record};
 
-use super::compact::NotCompacted;
+use super::log_start::trim_record;
 use super::shard::StreamActor;
 use super::{Kind, StreamSpec, Streams};
+use crate::logs::cluster::Role;
 use crate::logs::lock;
+use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
 use crate::logs::spec::OpenShard;
 
@@ -31,41 +33,53 @@ impl Streams {
         }
     }
 
-    fn sift_shard(&self, (handle, shard, actor): &Served<StreamSpec>) -> Result<(), NotCompacted> {
+    fn sift_shard(&self, served: &Served<StreamSpec>) -> Result<(), RecoveryError> {
+        let (handle, shard, actor) = served;
         let (Some(files), Some(log)) = (handle.state(*shard), actor.log()) else {
             return Ok(());
         };
-        let (reader, mut keep) = (log.reader(), NeededByState::of(actor));
-        let by_key = matches!(handle.spec().kind, Kind::Durable { cleanup, .. } if cleanup != Cleanup::Delete);
-        // Compaction by key cleans beyond the start, so its mark does not say what was sifted.
-        let sifted_to = match by_key {
-            true => *lock(&files.sifted_to),
-            false => reader.cleaned_to(),
-        };
-        let removed = reader.bytes_below(keep.start);
-        let unsifted = removed.saturating_sub(reader.bytes_below(sifted_to));
+        let (reader, start) = (log.reader(), actor.marks().start);
+        let sifted = reader.bytes_below(*lock(&files.sifted_to));
+        let unsifted = reader.bytes_below(start).saturating_sub(sifted);
         if !is_worth_freeing(unsifted, reader.bytes()) {
             return Ok(());
         }
-        if by_key {
-            self.compact_stream(actor, &log)?;
-            *lock(&files.sifted_to) = keep.start;
-            return Ok(());
+        let cleaned_to = reader.cleaned_to();
+        let done = self.compact_below(served, &log, start)?;
+        // Followers repeat a compaction only if it reached further than the last, which one by key may prevent.
+        if done.records_dropped > 0 && done.cleaned_to <= cleaned_to && log.role() != Role::Alone {
+            if actor.marks().end <= cleaned_to {
+                actor.append(trim_record(start, &[])?, None, None, Box::new(|_, _| {}));
+            }
+            self.compact_below(served, &log, log.flush()?.min(cleaned_to.plus(1)))?;
         }
-        if reader.closed_end() < keep.start {
+        *lock(&files.sifted_to) = start;
+        Ok(())
+    }
+
+    fn compact_below(
+        &self,
+        (handle, _, actor): &Served<StreamSpec>,
+        log: &Log,
+        below: Offset,
+    ) -> Result<Compacted, RecoveryError> {
+        if matches!(handle.spec().kind, Kind::Durable { cleanup, .. } if cleanup != Cleanup::Delete)
+        {
+            return Ok(self.compact_stream(actor, log)?);
+        }
+        if log.reader().closed_end() < below {
             log.roll()?;
         }
-        log.flush().map_err(felix_journal::CompactFailed::from)?;
+        log.flush()?;
         let options = CompactOptions {
-            below: keep.start,
+            below,
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
-        self.compact_log(&log, options, &mut keep)?;
-        Ok(())
+        Ok(self.compact_log(log, options, &mut NeededByState::of(actor))?)
     }
 }
 
-/// Of the records below a shard's start, keeps the commits that its state needs.
+/// Keeps the records from a shard's start on, and the earlier commits that its state needs.
 pub(super) struct NeededByState<'a> {
     actor: &'a StreamActor,
     pub(super) start: Offset,
@@ -83,7 +97,10 @@ impl<'a> NeededByState<'a> {
 }
 
 impl Keep for NeededByState<'_> {
-    fn keep(&mut self, _: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
+    fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
+        if batch.next_offset() > self.start {
+            return;
+        }
         stay.extend(records.iter().map(|record| match Commit::read(record) {
             Ok(Some(commit)) => self.actor.sift(&mut self.sieve, record.offset, &commit),
             Ok(None) => false,

@@ -71,14 +71,15 @@ impl Streams {
     /// be opened, a single copy writes down the recovered end of the log, `end`, for the later opening.
     ///
     /// # Errors
-    /// They cannot be opened, and that cannot be written down: nothing may be appended.
+    /// They cannot be opened, and that cannot be written down: nothing may be appended. Or the shard is replicated, and
+    /// only its group log says which records were removed.
     pub(crate) fn open_group_log_if_there(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         spec: &StreamSpec,
         (shard, end): (ShardIndex, Offset),
         actor: &Arc<StreamActor>,
-    ) -> Result<(), DiskError> {
+    ) -> Result<(), RecoveryError> {
         let Some(store) = &self.store else {
             return Ok(());
         };
@@ -91,6 +92,9 @@ impl Streams {
             return Ok(());
         }
         if let Err(error) = self.open_group_log(handle, spec, shard, actor) {
+            if actor.leadership().is_replicated() && self.records_retention() {
+                return Err(error.into());
+            }
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
             actor.set_owes_groups(error.may_pass());
             if self.role(spec, shard).ok() != Some(Role::Alone) {
