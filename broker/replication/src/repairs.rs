@@ -128,12 +128,13 @@ impl Mender {
         }
     }
 
-    /// Removes the files of a copy that was given up, once the log that replaces it has caught up.
+    /// Removes the files of a copy that was given up, once the log that replaces it has caught up or needs their room.
     pub(crate) async fn remove_damaged_copy(mender: Weak<Self>) {
         while let Some(repairs) = mender.upgrade().map(|this| Arc::clone(&this.repairs))
             && let Some(context) = repairs.context.upgrade()
         {
-            if context.promises.get(&repairs.id).forgotten == Forgotten::Nothing {
+            let has_caught_up = context.promises.get(&repairs.id).forgotten == Forgotten::Nothing;
+            if has_caught_up || context.options.journal.is_full() {
                 let dir = replica::damaged_copy(&repairs.dir);
                 let remove = move || durable::remove_tree(context.options.disk.as_ref(), &dir);
                 if let Err(error) = blocking(remove).await {
