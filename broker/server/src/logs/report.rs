@@ -16,6 +16,9 @@ use super::spec::{OpenShard, Spec};
 /// A follower is current while it gets each committed record within this time.
 const CURRENT_WITHIN: Duration = Duration::from_secs(1);
 
+/// On a slow link, answers are often late. A connected follower is silent only after this long without progress.
+const SILENT_AFTER: Duration = Duration::from_secs(15);
+
 /// Why a shard is not fully served, and the error behind that.
 pub(crate) type Outage = (Fault, String);
 
@@ -50,21 +53,36 @@ struct Target {
     set_at: Instant,
     is_missed: bool,
     previous_was_missed: bool,
+    /// What the follower held at the last look.
+    held: u64,
+    /// When it last answered in time or came further.
+    heard_at: Option<Instant>,
 }
 
 impl Target {
     /// The follower's target after another look at it; `None` when it has everything.
     fn next(old: Option<Self>, follower: &Follower, committed: u64, now: Instant) -> Option<Self> {
         let held = committed.saturating_sub(follower.lag);
+        let is_heard =
+            follower.state != FollowerState::Silent || old.is_some_and(|old| held > old.held);
+        let heard_at = if is_heard {
+            Some(now)
+        } else {
+            old.and_then(|old| old.heard_at)
+        };
         match old {
             _ if follower.lag == 0 => None,
             Some(old) if held < old.offset => Some(Self {
                 is_missed: now - old.set_at >= CURRENT_WITHIN,
+                held,
+                heard_at,
                 ..old
             }),
             _ => Some(Self {
                 offset: committed,
                 set_at: now,
+                held,
+                heard_at,
                 is_missed: false,
                 previous_was_missed: old.map_or(follower.state != FollowerState::Current, |old| {
                     old.is_missed
@@ -162,11 +180,17 @@ impl Cluster {
             let old = known.targets.get(&key).copied();
             let target = Target::next(old, follower, health.committed.0, now);
             targets.extend(target.map(|target| (key, target)));
+            let is_late = follower.state == FollowerState::Silent;
+            let heard_at = target.and_then(|target| target.heard_at);
+            let is_silent = is_late && heard_at.is_none_or(|at| now - at > SILENT_AFTER);
             let state = if diverged.is_some_and(|all| all.contains(&follower.member)) {
                 CopyState::Diverged
-            } else if follower.state == FollowerState::Silent || !self.reaches(broker) {
+            } else if is_silent || !self.reaches(broker) {
                 CopyState::Silent
-            } else if follower.may_have_forgotten || target.is_some_and(Target::is_behind) {
+            } else if is_late
+                || follower.may_have_forgotten
+                || target.is_some_and(Target::is_behind)
+            {
                 CopyState::Behind
             } else {
                 CopyState::Current
