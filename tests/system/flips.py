@@ -1,6 +1,7 @@
 """Finds the fields of a broker's files, and flips bits in them."""
 
 import itertools
+import os
 import struct
 
 # The sizes in bytes of the fields, as docs/reference/STORAGE.md draws them.
@@ -50,10 +51,12 @@ def batches(segment):
 
 
 def flip(path, position, bit=0):
-    """Changes the file in place, so that a broker that has it open sees the change. Returns the intact byte."""
+    """Changes the file as a failing disk does: in place, and without a new modification time. Returns the intact byte."""
+    before = path.stat()
     with open(path, "r+b") as file:
         file.seek(position)
         intact = file.read(1)
         file.seek(position)
         file.write(bytes([intact[0] ^ 1 << bit]))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
     return intact
