@@ -90,6 +90,15 @@ def stored_bytes(cluster, name, pattern):
     return total
 
 
+def wait_for_record(cluster, value, *names):
+    def is_behind(name):
+        with contextlib.suppress(FileNotFoundError):
+            return not any(value.encode() in path.read_bytes() for path in cluster.segments(name, "orders"))
+        return True
+
+    until(lambda: [name for name in names if is_behind(name)], "the copies to catch up")
+
+
 def wait_until_full(cluster, *names):
     def free_bytes(name):
         with urllib.request.urlopen(f"{cluster.nodes[name]['admin_url']}/metrics") as page:
@@ -198,9 +207,9 @@ def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(program
 
 def test_purge_and_deletion_free_disks_that_another_program_filled(small):
     for free in (["stream", "purge", "orders", "--yes"], ["stream", "rm", "orders", "--yes"]):
-        stored = records(1_000)
+        stored = [*records(1_000), f"the last before {free[1]}"]
         small.publish("orders", stored)
-        until(lambda: len(set(small.replicas("orders"))) > 1, "equal replicas")
+        wait_for_record(small, stored[-1], *small.nodes)
         for name in small.nodes:
             fill_to_the_last_byte(small.data(name))
         wait_until_full(small, *small.nodes)
@@ -253,13 +262,7 @@ def test_one_full_broker_stops_no_write_and_catches_up_once_retention_frees_its_
 
     small.run("stream", "set", "orders", "--retention-size", "4MiB")
     small.publish("orders", ["the last record"])
-
-    def is_behind():
-        with contextlib.suppress(FileNotFoundError):
-            return not any(b"the last record" in path.read_bytes() for path in small.segments(full, "orders"))
-        return True
-
-    until(is_behind, f"{full} to catch up")
+    wait_for_record(small, "the last record", full)
     until(lambda: stored_bytes(small, full, "streams/*/*/orders") > 8 * MIB, f"{full} to free its disk")
     small.kill(small.others(full)[0])
     eventually(small, "pub", "orders", "after", "--idempotent")
