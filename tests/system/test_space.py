@@ -163,7 +163,6 @@ def test_full_disks_refuse_only_new_records_until_retention_frees_them(small):
     stored = fill_with_records(small, "orders")
     before = small.json("shard", "info", "orders")["generation"]
     check_refusals(small, *small.via(small.others(small.leader("orders"))[0]))
-    check_refused(small, "pub", "orders", "new", "--idempotent")
     check_consumers(small, stored, 0)
     # A leader that fills a moment before the others may hand over once.
     assert small.json("shard", "info", "orders")["generation"] <= before + 1
@@ -203,6 +202,12 @@ def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(program
         node.run("stream", "purge", "orders", "--yes")
         eventually(node, "pub", "orders", "after the purge")
         assert node.read("orders") == ["after the purge"]
+
+
+@pytest.mark.long
+def test_an_idempotent_producer_that_waited_in_vain_names_the_full_disk(small):
+    fill_with_records(small, "orders")
+    check_refused(small, "pub", "orders", "new", "--idempotent")
 
 
 def test_purge_and_deletion_free_disks_that_another_program_filled(small):

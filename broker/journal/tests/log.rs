@@ -307,6 +307,9 @@ fn hundreds_of_resting_logs_keep_no_more_files_open_than_they_are_allowed() {
     }
     // What a log costs while it rests, its segments aside.
     assert!(size_of::<Log>() < 512);
+    // Otherwise a deleted log would keep its space.
+    drop(logs);
+    assert_eq!(files.open_now(), 0);
 }
 
 #[test]

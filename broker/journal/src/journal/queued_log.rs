@@ -351,6 +351,7 @@ impl QueuedLog {
         self.drain(&mut writer, pool);
         writer.log.take_back_chores();
         writer.rest();
+        writer.log.reader().shared().close_files();
         // The directory may be opened again from here on: nothing of this log touches it any more.
         drop(self.claim().take());
         if writer.log.is_poisoned() {

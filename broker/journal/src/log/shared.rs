@@ -50,6 +50,12 @@ pub(crate) struct Shared {
     itself: Weak<Self>,
 }
 
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.close_files();
+    }
+}
+
 impl Shared {
     pub(crate) fn new(
         dir: PathBuf,
@@ -75,6 +81,15 @@ impl Shared {
             mending: Mutex::default(),
             itself: Weak::clone(itself),
         })
+    }
+
+    /// Closes the files that were kept open for readers. An open file keeps its space after it is deleted.
+    pub(crate) fn close_files(&self) {
+        let mut segments = self.segments().clone();
+        segments.extend(self.forgotten().iter().cloned());
+        for segment in segments {
+            self.files.forget(segment.id);
+        }
     }
 
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
