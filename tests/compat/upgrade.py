@@ -47,7 +47,9 @@ def build_release() -> None:
 def await_health(host: Host) -> None:
     def trouble() -> list[object]:
         problems = [finding for finding in host.findings() if finding["status"] == "problem"]
-        return problems or [row for row in host.items("felixctl shard ls") if row["state"] != "ok"]
+        shards = host.items("felixctl shard ls")
+        # Leaders of the release do not report their shards.
+        return problems or [row for row in shards if row["state"] != "ok" and row.get("code") != "old_release"]
 
     until("the control plane", lambda: host.attempt("felixctl broker ls").returncode == 0)
     try:

@@ -136,7 +136,7 @@ def test_doctor_fails_while_a_single_copy_refuses_writes_for_lack_of_space(start
     filler = cluster.data(holder) / "filler"
     with contextlib.suppress(OSError):
         filler.write_bytes(bytes(48 << 20))
-    until(lambda: cluster.attempt("pub", "single", "x", "--idempotent", timeout="1s").returncode == 0, "a refusal")
+    until(lambda: cluster.attempt("pub", "single", "x").returncode == 0, "a refusal")
     until(lambda: f"lack of space on {holder}" not in problems(cluster), "doctor to name the disk")
     assert shard(cluster, "single")["state"] == "full"
     filler.unlink()

@@ -62,8 +62,12 @@ impl Subject<'_> {
         let leader = self.name(self.shard.leader);
         Problem::new(
             "old_release",
-            format!("leader {leader} runs a release that does not report its shards"),
-            format!("upgrade {leader}; until then, watch its felix_broker_shards_under_replicated"),
+            format!(
+                "leader {leader} or the control plane runs a release without reports on shards"
+            ),
+            format!(
+                "finish the upgrade; until then, watch felix_broker_shards_under_replicated on {leader}"
+            ),
         )
     }
 

@@ -178,8 +178,10 @@ impl Subject<'_> {
     /// Without a report, only heartbeats and the number of brokers tell anything.
     fn unreported(self, health: &ShardHealth) -> (ShardState, Problem) {
         let cluster = self.health.catalogue.cluster();
-        let leader = cluster.broker(self.shard.leader);
-        if leader.is_some_and(|leader| leader.features.contains(DISK_RECOVERY)) {
+        // During an upgrade, an older member of the control plane may not pass a newer broker's reports on.
+        let is_expected = cluster.enabled_features().contains(DISK_RECOVERY)
+            || self.health.report(self.shard.leader).is_some();
+        if is_expected {
             return (ShardState::Unknown, self.not_reported());
         }
         match health.worst(|id| self.shard.replicas.contains(&id) && !cluster.is_live(id)) {
