@@ -100,7 +100,8 @@ def test_a_stuck_move_or_drain_says_why_and_can_be_cancelled(start):
         cluster.run("broker", "restore", before[1])
         assert drain.wait() == 1
         assert cluster.output("drain") == []
-    until(lambda: cluster.json("shard", "moves")["items"] or problems(cluster), "the moves to end")
+        until(lambda: cluster.json("shard", "moves")["items"], "the moves to end")
+    until(lambda: problems(cluster), "doctor to pass")
     assert sorted(shard(cluster, "orders")["replicas"]) == sorted(before)
     assert cluster.read("orders") == ["kept"]
 
