@@ -165,7 +165,7 @@ impl Cluster {
             || keeps_a_dead_copy
             || !next.contains(&shard.leader)
             || !self.has_majority(&next)
-            || (!shard.replicas.contains(&step.to) && self.should_give_up(step))
+            || self.should_give_up(shard, step)
         {
             // The planner drops a surplus copy.
             return;
@@ -179,12 +179,15 @@ impl Cluster {
         }
     }
 
-    /// Whether a copy that the control plane started has run out of room, or served a drain that has ended.
-    fn should_give_up(&self, step: Move) -> bool {
-        match step.reason {
-            MoveReason::Operator => false,
-            MoveReason::Drain if step.replaces.is_some_and(|from| self.is_eligible(from)) => true,
-            MoveReason::Drain | MoveReason::Balance | MoveReason::Restore => self.is_full(step.to),
+    /// Whether a move that the control plane started has run out of room, or serves a drain that has ended. A copy that
+    /// has arrived is not given up.
+    fn should_give_up(&self, shard: &Assignment, step: Move) -> bool {
+        let is_drain = step.reason == MoveReason::Drain;
+        match step.replaces {
+            None => is_drain && self.is_eligible(shard.leader),
+            Some(_) if shard.replicas.contains(&step.to) => false,
+            Some(from) if is_drain && self.is_eligible(from) => true,
+            Some(_) => step.reason != MoveReason::Operator && self.is_full(step.to),
         }
     }
 
