@@ -248,7 +248,7 @@ def test_a_full_follower_of_a_cache_catches_up_once_keys_are_deleted(small):
         small.run("cache", "rm", "keys", f"key-{number}")
     until(lambda: not 6_000_000 < stored_bytes(small, full, "caches/*/*/keys") < 15 * MIB, f"{full} to get the copy")
     small.run("shard", "move", "keys", "--cache", "--to", full, "--wait")
-    assert small.run("cache", "ls-keys", "keys", "key-").split() == [f"key-{number}" for number in range(6)]
+    assert re.findall(r"key-\d+", small.run("cache", "ls-keys", "keys")) == [f"key-{number}" for number in range(6)]
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
