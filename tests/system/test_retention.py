@@ -165,7 +165,9 @@ def test_followers_free_a_purged_stream_with_state_that_was_compacted_to_its_end
     cluster.run("stream", "create", "ledger", "--replication", "3", "--cleanup", "compact")
     cluster.run("commit", "ledger", "order-7", "paid", "--put", "status=paid")
     cluster.publish("ledger", lines(2))
-    until(lambda: "compacted" not in cluster.log(cluster.leader("ledger")), "a compaction")
+    until(lambda: len(larger_than(MIB, cluster, "ledger")) < 3, "every copy to hold the records")
+    manifests = [cluster.segments(name, "ledger")[0].with_name("compacted.manifest") for name in cluster.nodes]
+    until(lambda: [path for path in manifests if not path.exists()], "every copy to be compacted")
     cluster.run("stream", "set", "ledger", "--cleanup", later)
     until(lambda: cluster.attempt("stream", "purge", "ledger", "--yes").returncode, "the purge")
     until(lambda: larger_than(0.1 * MIB, cluster, "ledger"), "every copy to free the purged records")
