@@ -78,13 +78,12 @@ class Probe:
         return result.stdout if result.returncode == 0 else None
 
     def try_stream(self, stream, token):
-        written = self.output("pub", stream, token, "--json")
-        if written is None:
+        if self.output("pub", stream, token) is None:
             return False
         self.acknowledged[stream].add(token)
         if stream == "synced":
             self.consume()
-        return token in (self.output("read", stream, "--from", str(json.loads(written)["offset"])) or "")
+        return token in (self.output("read", stream, "--last", "500") or "")
 
     def consume(self):
         poll = ["group", "poll", "synced", "workers", "--max", "1000", "--visibility", "5s", "--ack", "--json"]
@@ -138,7 +137,7 @@ class Probe:
         for stream in STREAMS:
             acknowledged = set(self.acknowledged[stream])
             assert acknowledged - set(self.cluster.read(stream)) == set(), stream
-        keys = self.cluster.run("cache", "keys", CACHE)
+        keys = self.cluster.run("cache", "ls-keys", CACHE, "--limit", "1000000")
         assert [key for key in self.acknowledged[CACHE] if key not in keys] == []
         positions = self.positions(AdminClient(self.settings), PATIENCE_SECONDS)
         assert [group for group, offset in self.committed.items() if positions[group] < offset] == []
