@@ -85,12 +85,13 @@ async fn neither_a_failover_nor_the_repair_of_a_damaged_leader_is_a_truncation()
         .position(|bytes| bytes == b"old record");
     std::fs::File::options()
         .write(true)
-        .open(segment)?
+        .open(&segment)?
         .write_all_at(b"?", at.unwrap() as u64)?;
     let read = until(async || Ok(cluster.home.payloads("orders").await?)).await?;
     assert_eq!(read, [["old record"; 3], ["new record"; 3]].concat());
     let client = cluster.client(cluster.in_sync("orders").await?).await?;
-    assert!(publish(&client, "", 0).await.log.generation > after.log.generation);
+    let mended = std::fs::read(segment)?;
+    assert!(mended[at.unwrap()..].starts_with(b"old record"));
     assert_eq!(reset_of(&client, after).await, None);
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Races that random seeds rarely reach, played against one replica message by message.
 
 use felix_engine::replica::{
-    Assignment, Body, Cause, Chunk, Downstream, Effect, Event, Extent, Forgotten, History, Input,
-    Limits, Loss, MemberId, Message, Offer, Opened, Promise, Replica, Upstream,
+    Assignment, Body, Cause, Chunk, Downstream, Effect, Event, Extent, Fault, Forgotten, History,
+    Input, Limits, Loss, MemberId, Message, Offer, Opened, Promise, Replica, Upstream,
 };
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, TimeMs};
 
@@ -88,6 +88,26 @@ fn a_leader_restored_from_a_backup_does_not_trust_that_its_generation_is_unused(
 }
 
 #[test]
+fn no_promise_without_the_mark_is_saved_after_a_restore_was_noticed() {
+    let (mut follower, _) = opened(2, Forgotten::Nothing, &[1, 2, 3], &[]);
+    let fence = Message {
+        generation: Generation(3),
+        body: Body::Down(Downstream::Fence),
+    };
+    follower.handle(TimeMs::ZERO, Input::Message(MemberId(3), fence.clone()));
+    // Its refusal of this second leader comes between the two saves.
+    follower.handle(TimeMs::ZERO, Input::Message(MemberId(1), fence));
+    let effects = step(&mut follower, Input::Failed(Fault::Restored));
+    let marks = effects.iter().filter_map(|effect| {
+        let Effect::Save(promise) = effect else {
+            return None;
+        };
+        Some(promise.forgotten)
+    });
+    assert_eq!(marks.collect::<Vec<_>>(), [Forgotten::Suffix; 2]);
+}
+
+#[test]
 fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
     let mut leader = growing_leader();
     step(&mut leader, from(2, Body::Up(Upstream::Ack(END.plus(1)))));
@@ -120,6 +140,11 @@ fn the_next_set_is_seated_only_when_it_holds_all_that_the_old_set_committed() {
 fn growing_leader() -> Replica {
     let (mut leader, _) = opened(1, Forgotten::Nothing, &[1], &[1, 2]);
     step(&mut leader, Input::Held(END.plus(1)));
+    let resume = Upstream::Resume {
+        end: END,
+        cleaned_to: Offset::ZERO,
+    };
+    step(&mut leader, from(2, Body::Up(resume)));
     leader
 }
 

@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use felix_engine::replica::Forgotten;
 use felix_journal::{Disk, DiskError, DiskFile, durable};
 use tokio::sync::{mpsc, oneshot};
 
@@ -79,10 +80,17 @@ impl Writer {
     }
 
     fn append(&mut self, mut entries: Vec<Entry>) -> Result<(), DiskError> {
-        let is_current = {
+        let (starts_progress, is_restored) = {
             let state = lock(&self.state);
-            !state.starts_progress && state.lost.is_none() && self.bytes < self.rewrite_at
+            (state.starts_progress, state.lost.is_some())
         };
+        // These promises were made before their replicas heard of the restore.
+        for (_, change) in entries.iter_mut().filter(|_| is_restored) {
+            if let Change::Promised(promise) = change {
+                promise.forgotten = promise.forgotten.max(Forgotten::Suffix);
+            }
+        }
+        let is_current = !starts_progress && !is_restored && self.bytes < self.rewrite_at;
         let file = match self.file.take() {
             Some(file) if is_current => file,
             Some(_) | None => self.rewrite()?,
