@@ -1,5 +1,7 @@
 //! A damaged log is mended from another copy of it.
 
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
+
 use std::sync::Arc;
 
 use bytes::Bytes;
