@@ -9,13 +9,14 @@ use std::sync::{Arc, Mutex, Weak, mpsc};
 use bytes::Bytes;
 use felix_engine::replica::{Assignment, Fault, Forgotten, History, Input, MemberId};
 use felix_journal::replica::{self, Generations, NotMended, Salvaged, Source};
-use felix_journal::{LogReader, durable};
+use felix_journal::{DiskError, LogReader, durable};
 use felix_model::{BatchHeader, Offset};
 use tokio::time::sleep;
 
 use crate::context::{Command, Context, Mailbox, blocking, lock};
 use crate::limits::{APPEND_BYTES, MEND_AGAIN, SALVAGE_WAIT, SWEEP};
 use crate::options::LogId;
+use crate::store::SET_ASIDE;
 use crate::{salvage, tls};
 
 /// What repairs need to know of one replica. It is kept outside the log's task.
@@ -79,6 +80,23 @@ impl Repairs {
         }
     }
 
+    /// After an accepted loss the copy is set aside instead, because it may hold the lost records. Blocking.
+    fn remove_damaged_copy(&self, context: &Context) -> Result<(), DiskError> {
+        let disk = context.options.disk.as_ref();
+        let copy = replica::damaged_copy(&self.dir);
+        if lock(&self.assignment).loss.is_none() {
+            return durable::remove_tree(disk, &copy);
+        }
+        let generation = context.promises.get(&self.id).generation;
+        let name = format!("{}.{generation}.damaged", self.id.replace(['/', ':'], "_"));
+        let set_aside = context.options.dir.join(SET_ASIDE);
+        durable::create_dirs(disk, &set_aside)?;
+        let kept = set_aside.join(name);
+        durable::rename(disk, &copy, &kept)?;
+        tracing::error!(log = &*self.id, directory = %kept.display(), "a damaged copy may hold records whose loss was accepted; it is kept until you delete it");
+        Ok(())
+    }
+
     fn history(&self) -> History {
         let context = self.context.upgrade();
         context.map_or_else(History::default, |context| {
@@ -134,9 +152,11 @@ impl Mender {
             && let Some(context) = repairs.context.upgrade()
         {
             let has_caught_up = context.promises.get(&repairs.id).forgotten == Forgotten::Nothing;
-            if has_caught_up || context.options.journal.is_full() {
-                let dir = replica::damaged_copy(&repairs.dir);
-                let remove = move || durable::remove_tree(context.options.disk.as_ref(), &dir);
+            let leader = lock(&repairs.assignment).leader;
+            let needs_room =
+                context.options.journal.is_full() && context.peers.is_connected(leader);
+            if has_caught_up || needs_room {
+                let remove = move || repairs.remove_damaged_copy(&context);
                 if let Err(error) = blocking(remove).await {
                     tracing::warn!(%error, "a damaged copy stays until its log is next opened");
                 }
@@ -196,18 +216,21 @@ impl Source for Mender {
         let (me, assignment) = (self.repairs.me, lock(&self.repairs.assignment).clone());
         // The only full copy serves what it can.
         let mut may_come = self.open.is_some() && assignment.replicas == [me];
-        let mut is_gone_from_leader = false;
+        let (mut is_gone_from_leader, mut is_last_copy) = (false, self.repairs.is_committed(from));
+        let mut has_peer_behind = false;
         for peer in assignment.members().into_iter().filter(|id| *id != me) {
             match self.repairs.ask(peer, from) {
                 Salvaged::Batches(batches) if batches.iter().any(fits) => return Ok(batches),
                 Salvaged::Batches(_) | Salvaged::Gone => {
                     is_gone_from_leader |= peer == assignment.leader;
+                    is_last_copy = false;
                 }
-                // This copy may be the last that has the records after the damaged one.
-                Salvaged::Behind => may_come |= self.repairs.is_committed(from),
+                Salvaged::Behind => has_peer_behind = true,
                 Salvaged::Unreadable => may_come = true,
             }
         }
+        // No peer has the committed records after the damaged one.
+        may_come |= has_peer_behind && is_last_copy;
         Err(if may_come && !is_gone_from_leader {
             NotMended::Unavailable
         } else {

@@ -300,7 +300,12 @@ fn cut_path(group_log: &Path) -> PathBuf {
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
-    let bytes = spare::read(store.disk.as_ref(), path, spare::is_near)?;
+    // Any two offsets share most of their bytes, so only a single bit counts as damage.
+    let is_damaged = |file: &[u8], spare: &[u8]| {
+        let bits = file.iter().zip(spare).map(|(a, b)| (a ^ b).count_ones());
+        file.len() != spare.len() || bits.sum::<u32>() == 1
+    };
+    let bytes = spare::read(store.disk.as_ref(), path, is_damaged)?;
     // It is replaced as a whole; what is no number was never written.
     let number = bytes.and_then(|bytes| bytes.as_slice().try_into().ok());
     Ok(number.map(u64::from_be_bytes).map(Offset))
