@@ -96,6 +96,16 @@ impl ClusterHealth {
         self.report(broker).is_some_and(|report| report.is_full)
     }
 
+    /// Whether a copy counts as in sync. One of unknown state does, unless its leader's report had to leave shards out.
+    #[must_use]
+    pub fn is_in_sync(&self, shard: &Assignment, copy: &CopyReport) -> bool {
+        let is_doubtful = copy.broker != shard.leader
+            && self
+                .report(shard.leader)
+                .is_some_and(|report| report.is_partial);
+        copy.state == CopyState::Current || (copy.state == CopyState::Unknown && !is_doubtful)
+    }
+
     /// Every shard with its health.
     pub fn shards(
         &self,

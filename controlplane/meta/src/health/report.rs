@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cluster::{BrokerId, Position, ResourceId, is_default};
+use crate::limits::{BROKERS_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX};
 
 /// Lists only exceptions. Any other shard that the broker led at `seen` is served, and its reachable copies are current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -38,6 +39,19 @@ pub struct BrokerReport {
     /// Whether some exceptions did not fit. The state of unlisted shards is then unknown.
     #[serde(default)]
     pub is_partial: bool,
+}
+
+impl BrokerReport {
+    /// Whether its lists are no longer than a broker makes them.
+    #[must_use]
+    pub fn is_within_limits(&self) -> bool {
+        // Two replica sets, each with one more member during a move.
+        let copies_max = 2 * (REPLICATION_FACTOR_MAX as usize + 1);
+        self.unreachable.len() <= BROKERS_MAX
+            && self.set_aside.len() <= SHARDS_REPORTED_MAX
+            && self.shards.len() <= SHARDS_REPORTED_MAX
+            && self.shards.iter().all(|it| it.copies.len() <= copies_max)
+    }
 }
 
 /// A shard that is not fully served, or has a copy that is not current.
@@ -105,7 +119,7 @@ pub enum CopyState {
     Unknown,
 }
 
-/// The copies on live brokers that are known not to be current.
+/// The copies on live brokers that do not count as in sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LaggingCopies {
     /// Each has `resource`, `shard` and `brokers`.

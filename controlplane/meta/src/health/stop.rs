@@ -20,12 +20,10 @@ pub struct Obstacle {
 }
 
 impl ClusterHealth {
-    /// The reasons why a durable shard would not be served if this broker stopped now.
+    /// The reasons why a durable shard would not be served if this broker stopped now. One that is marked down is judged
+    /// in the same way, because it may have lost only its link to the control plane.
     #[must_use]
     pub fn stop_obstacles(&self, broker: BrokerId) -> Vec<Obstacle> {
-        if !self.catalogue.cluster().is_live(broker) {
-            return Vec::new();
-        }
         self.obstacles(broker, |subject, health| {
             (self.catalogue.is_durable(subject.resource)
                 && subject.shard.replicas.contains(&broker))
@@ -120,10 +118,15 @@ impl Subject<'_> {
             return health.problem;
         }
         let is_other = |id| id != broker && replicas.contains(&id);
-        if health.count(CopyState::Current, is_other) * 2 > replicas.len() {
+        // If the shard refuses writes already, a stop changes nothing, and may be needed to grow the disk.
+        let is_full = |id| health.state != ShardState::Full && self.health.is_full(id);
+        if health.count(CopyState::Current, |id| is_other(id) && !is_full(id)) * 2 > replicas.len()
+        {
             return None;
         }
-        match health.worst(is_other) {
+        let mut copies = health.copies.iter().copied();
+        let full = copies.find(|copy| is_other(copy.broker) && is_full(copy.broker));
+        match health.worst(is_other).or(full) {
             Some(copy) if copy.state != CopyState::Unknown => Some(self.copy(copy)),
             Some(_) | None => health.problem,
         }

@@ -29,6 +29,13 @@ fn a_shard_that_a_partial_report_leaves_out_is_not_healthy() {
     };
     health.insert(world.shard().leader, partial);
     assert_eq!(code(&world, &health), Some("not_reported"));
+    let shard = world.shard();
+    for copy in health.judge(&resource("s"), ShardIndex(0), &shard).copies {
+        assert_eq!(
+            health.is_in_sync(&shard, &copy),
+            copy.broker == shard.leader
+        );
+    }
 }
 
 #[test]
@@ -65,6 +72,29 @@ fn a_broker_cannot_be_stopped_while_a_leader_cannot_reach_another_copy() {
         health.stop_obstacles(other)[0].problem.code,
         "copy_unreachable"
     );
+}
+
+#[test]
+fn a_broker_cannot_be_stopped_while_another_copy_lies_on_a_full_disk() {
+    let (world, mut health) = reported();
+    let full = BrokerReport {
+        is_full: true,
+        ..report(&world)
+    };
+    health.insert(BrokerId(3), full);
+    assert_eq!(health.stop_obstacles(BrokerId(3)), []);
+    let obstacles = health.stop_obstacles(BrokerId(2));
+    assert_eq!(obstacles[0].problem.code, "copy_full");
+}
+
+#[test]
+fn a_broker_that_is_marked_down_may_still_be_needed() {
+    let (mut world, mut health) = reported();
+    world.down(2);
+    world.down(3);
+    health.follow(&world.0);
+    let obstacles = health.stop_obstacles(BrokerId(2));
+    assert_eq!(obstacles[0].problem.code, "no_majority");
 }
 
 #[test]

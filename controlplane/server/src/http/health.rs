@@ -9,7 +9,7 @@ use felix_auth::{Action, Resource};
 use felix_meta::health::{
     BrokerReport, ClusterHealth, CopyState, LaggingCopies, LaggingShard, ShardHealth,
 };
-use felix_meta::{BrokerRecord, Cluster, DISK_RECOVERY};
+use felix_meta::{BrokerId, Cluster, DISK_RECOVERY};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -31,6 +31,11 @@ pub(crate) async fn report(
 ) -> Result<StatusCode, Refusal> {
     app.caller(&ticket)?.must_manage_node(&node)?;
     let report: BrokerReport = body.read()?;
+    if !report.is_within_limits() {
+        return Err(Refusal::invalid(
+            "the report lists too many shards, copies, brokers or directories",
+        ));
+    }
     let catalogue = app.authority.catalogue();
     let broker = with_disk(catalogue.cluster(), &node, &report.disk_id)
         .ok_or_else(|| Refusal::not_found(format!("no broker `{node}` has this disk")))?;
@@ -69,20 +74,20 @@ pub(crate) async fn lagging(
     app.caller(&ticket)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let health = app.health();
-    let items = health.shards().filter_map(|(resource, shard, _, health)| {
-        let lagging = health.copies.iter().filter(|copy| {
-            matches!(
-                copy.state,
-                CopyState::Behind | CopyState::Silent | CopyState::Diverged
-            )
+    let items = health
+        .shards()
+        .filter_map(|(resource, shard, assignment, judged)| {
+            let copies = judged.copies.iter();
+            let lagging = copies.filter(|copy| {
+                copy.state != CopyState::Down && !health.is_in_sync(assignment, copy)
+            });
+            let brokers: Vec<_> = lagging.map(|copy| copy.broker).collect();
+            (!brokers.is_empty()).then(|| LaggingShard {
+                resource: resource.clone(),
+                shard,
+                brokers,
+            })
         });
-        let brokers: Vec<_> = lagging.map(|copy| copy.broker).collect();
-        (!brokers.is_empty()).then(|| LaggingShard {
-            resource: resource.clone(),
-            shard,
-            brokers,
-        })
-    });
     Ok(Json(LaggingCopies {
         items: items.collect(),
     }))
@@ -128,26 +133,33 @@ impl App {
     /// The health by reports that were made after this call. An earlier one may have missed a quick restart.
     async fn fresh_health(&self) -> ClusterHealth {
         self.heartbeats.reports.share(&self.authority).await;
-        let before = self.health();
-        let stale = |health: &ClusterHealth| -> Vec<_> {
-            let is_fresh = |broker: &BrokerRecord| {
-                let earlier = before.report(broker.id).map_or(0, |it| it.sequence);
-                // The next report may have been on its way already.
-                let report = health.report(broker.id);
-                report.is_some_and(|report| report.sequence.abs_diff(earlier) >= 2)
-            };
-            let brokers = health.catalogue().cluster().brokers();
-            brokers
-                .filter(|it| it.is_live() && it.features.contains(DISK_RECOVERY) && !is_fresh(it))
-                .map(|broker| broker.id)
-                .collect()
-        };
-        let mut health = self
-            .health_when(FRESH_REPORTS_WAIT, |health| stale(health).is_empty())
-            .await;
-        for broker in stale(&health) {
+        let began = Instant::now();
+        let has_all =
+            |health: &ClusterHealth| reporters(health).all(|id| health.report(id).is_some());
+        let before = self.health_when(FRESH_REPORTS_WAIT, has_all).await;
+        let patience = FRESH_REPORTS_WAIT.saturating_sub(began.elapsed());
+        let is_fresh = |health: &ClusterHealth| stale(&before, health).is_empty();
+        let mut health = self.health_when(patience, is_fresh).await;
+        for broker in stale(&before, &health) {
             health.forget(broker);
         }
         health
     }
+}
+
+/// The live brokers whose release sends reports.
+fn reporters(health: &ClusterHealth) -> impl Iterator<Item = BrokerId> {
+    let brokers = health.catalogue().cluster().brokers();
+    brokers
+        .filter(|broker| broker.is_live() && broker.features.contains(DISK_RECOVERY))
+        .map(|broker| broker.id)
+}
+
+/// The brokers that have not reported twice since `before`. The first report may have been on its way already.
+fn stale(before: &ClusterHealth, now: &ClusterHealth) -> Vec<BrokerId> {
+    let is_fresh = |id: BrokerId| {
+        let reports = before.report(id).zip(now.report(id));
+        reports.is_some_and(|(old, new)| new.sequence.saturating_sub(old.sequence) >= 2)
+    };
+    reporters(now).filter(|id| !is_fresh(*id)).collect()
 }

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use felix_auth::{Action, Resource};
-use felix_meta::health::{ClusterHealth, CopyState, ShardHealth, ShardState};
+use felix_meta::health::{ClusterHealth, ShardHealth, ShardState};
 use felix_meta::{Assignment, BrokerMode, ClusterCommand, PlacementStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -59,8 +59,8 @@ pub(crate) async fn replication(
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
     let health = app.health();
     let (cluster, mut count, mut items) = (health.catalogue().cluster(), 0, Vec::new());
-    for (resource, index, shard, health) in health.shards() {
-        let (current, desired) = (current_copies(shard, &health), health.wanted);
+    for (resource, index, shard, judged) in health.shards() {
+        let (current, desired) = (current_copies(&health, shard, &judged), judged.wanted);
         count += u64::from(current < desired);
         if current < desired || !filter.under_replicated {
             let down = shard.replicas.iter().filter(|id| !cluster.is_live(**id));
@@ -118,12 +118,11 @@ async fn steer(
     Ok(Json(app.authority.catalogue().cluster().status()))
 }
 
-/// A copy on a live broker counts unless its leader reports that it is not current.
-fn current_copies(shard: &Assignment, health: &ShardHealth) -> u32 {
-    let current = health.copies.iter().filter(|copy| {
-        shard.replicas.contains(&copy.broker)
-            && matches!(copy.state, CopyState::Current | CopyState::Unknown)
-    });
+/// How many members of the replica set count as in sync.
+fn current_copies(health: &ClusterHealth, shard: &Assignment, judged: &ShardHealth) -> u32 {
+    let copies = judged.copies.iter();
+    let current = copies
+        .filter(|copy| shard.replicas.contains(&copy.broker) && health.is_in_sync(shard, copy));
     current.count() as u32
 }
 
@@ -151,13 +150,13 @@ pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
         mut moves,
         mut stuck,
     ] = [0; 6];
-    for (_, _, shard, health) in health.shards() {
-        short += usize::from(current_copies(shard, &health) < health.wanted);
-        unavailable += usize::from(health.state == ShardState::Unavailable);
-        full += usize::from(health.state == ShardState::Full);
-        unknown += usize::from(health.state == ShardState::Unknown);
+    for (_, _, shard, judged) in health.shards() {
+        short += usize::from(current_copies(health, shard, &judged) < judged.wanted);
+        unavailable += usize::from(judged.state == ShardState::Unavailable);
+        full += usize::from(judged.state == ShardState::Full);
+        unknown += usize::from(judged.state == ShardState::Unknown);
         moves += usize::from(shard.moving.is_some());
-        stuck += usize::from(health.stuck.is_some());
+        stuck += usize::from(judged.stuck.is_some());
     }
     let gauge = |name, help, value: usize| Measure {
         kind: "gauge",

@@ -92,7 +92,12 @@ impl Reports {
             let record = catalogue.cluster().broker(broker);
             let is_own = record.is_some_and(|record| record.spec.disk_id == report.disk_id);
             let mut state = self.lock();
-            if is_own && !state.unshared.contains_key(&broker) {
+            // A raft member that leads again still has its old pool. A broker whose clock went back counts again later.
+            let latest = state.latest.get(&broker);
+            let is_old = latest.is_some_and(|(sequence, at)| {
+                report.sequence <= *sequence && at.elapsed() <= REPORT_AGE_MAX
+            });
+            if is_own && !is_old && !state.unshared.contains_key(&broker) {
                 state.insert(broker, report);
             }
         }
