@@ -16,7 +16,7 @@ LEFT_OUT = [
     "var/cache/apt", "var/lib/apt/lists", "var/lib/postgresql/*", "var/log/*", "usr/bin/promtool",
 ]
 # Seconds.
-FETCH_WAIT = 400
+FETCH_WAIT = 900
 
 
 def suite():

@@ -227,6 +227,7 @@ def test_purge_and_deletion_free_disks_that_another_program_filled(small):
     assert small.read("accounts") == ["taken", "taken"]
 
 
+@pytest.mark.long
 def test_deleting_keys_frees_disks_that_a_cache_filled(small):
     keys = []
     while not (result := small.attempt("cache", "put", "keys", f"key-{len(keys)}", stdin="x" * 1_000_000)).returncode:
@@ -238,6 +239,7 @@ def test_deleting_keys_frees_disks_that_a_cache_filled(small):
     assert small.run("cache", "get", "keys", keys[1]).strip() == "x" * 1_000_000
 
 
+@pytest.mark.long
 def test_a_full_follower_of_a_cache_catches_up_once_keys_are_deleted(small):
     full = small.others(small.json("shard", "info", "keys", "--cache")["leader"])[0]
     (small.data(full) / "foreign").write_bytes(bytes(20 * MIB))
@@ -251,7 +253,7 @@ def test_a_full_follower_of_a_cache_catches_up_once_keys_are_deleted(small):
     assert re.findall(r"key-\d+", small.run("cache", "ls-keys", "keys")) == [f"key-{number}" for number in range(6)]
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", [pytest.param("leader", marks=pytest.mark.long), "follower"])
 def test_one_full_broker_stops_no_write_and_catches_up_once_retention_frees_its_disk(small, role):
     leader = small.leader("orders")
     full = leader if role == "leader" else small.others(leader)[0]
