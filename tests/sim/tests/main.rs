@@ -1,6 +1,7 @@
 //! The crate's integration tests, linked as one program.
 
 mod cluster;
+mod copies;
 mod ledger;
 mod lost_tail;
 mod readings;
