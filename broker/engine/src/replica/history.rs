@@ -60,10 +60,11 @@ impl History {
         shared.unwrap_or(Offset::ZERO)
     }
 
-    /// Whether it cannot tell what became of `generation`: that was too long ago, or the log was a single copy since.
-    pub(super) fn begins_after(&self, generation: Generation) -> bool {
+    /// Whether it says nothing about the records of `generation` below `end`: they are too old, or the log was a single
+    /// copy since. If a later generation starts below `end`, it has replaced some of them.
+    pub(super) fn begins_after(&self, generation: Generation, end: Offset) -> bool {
         let first = self.0.iter().find(|(known, _)| *known > Generation::ZERO);
-        first.is_some_and(|(known, start)| *known > generation && *start > Offset::ZERO)
+        first.is_some_and(|(known, start)| *known > generation && *start >= end)
     }
 
     fn end_of(&self, index: usize) -> Offset {

@@ -171,7 +171,8 @@ impl Local {
     /// Cuts the log to match `leader`'s history. Records that clients may have been promised are set aside.
     pub(super) fn truncate(&mut self, keep: Offset, leader: &History) {
         let last = self.answer().tip.generation;
-        let is_committed = keep < self.known_committed() && !leader.begins_after(last);
+        let committed = self.known_committed();
+        let is_committed = keep < committed && !leader.begins_after(last, committed);
         self.begin(if keep < self.end && (is_committed || last < self.loss) {
             DiskOp::SetAside(keep)
         } else {
