@@ -278,7 +278,11 @@ pub enum Command {
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Check an installation and say what to do about its problems
-    Doctor,
+    Doctor {
+        /// Check again until there is no problem, for example while copies are rebuilt
+        #[arg(long)]
+        wait: bool,
+    },
     /// Show the brokers of a cluster
     #[command(subcommand)]
     Broker(BrokerCommand),

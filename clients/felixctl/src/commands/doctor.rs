@@ -4,6 +4,7 @@ mod retention;
 mod shards;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use felix_controlplane_client::routes;
 use serde::Serialize;
@@ -21,6 +22,7 @@ use crate::settings::Settings;
 const CLOCK_SKEW_MS_MAX: i64 = 20_000;
 /// A certificate lasts 90 days and is renewed daily.
 const CERTIFICATE_DAYS_MIN: u64 = 80;
+const CHECK_AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -67,16 +69,43 @@ impl Findings {
     }
 }
 
-pub(super) async fn run(app: &App) -> Result<(), Failure> {
-    let (settings, mut findings) = (app.settings()?, Findings::default());
+pub(super) async fn run(app: &App, wait: bool) -> Result<(), Failure> {
+    let (settings, mut shown) = (app.settings()?, String::new());
+    let is_problem = |finding: &&Finding| finding.status == Status::Problem;
+    let mut findings = check_all(app, &settings).await;
+    while wait && let Some(problem) = findings.iter().find(is_problem) {
+        let advice = problem.advice.as_deref().unwrap_or_default();
+        let line = format!(
+            "Waiting for {}: {} ({advice})",
+            problem.check, problem.detail
+        );
+        if line != shown {
+            app.output.note(&line);
+            shown = line;
+        }
+        tokio::time::sleep(CHECK_AGAIN).await;
+        findings = check_all(app, &settings).await;
+    }
+    show(app, &findings)?;
+    match findings.iter().filter(is_problem).count() {
+        0 => Ok(()),
+        problems => Err(Failure::failed(format!(
+            "found {}",
+            counted(problems as u64, "problem")
+        ))),
+    }
+}
+
+async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
+    let mut findings = Findings::default();
     let ready = async {
-        let api = app.controlplane(&settings).await?;
+        let api = app.controlplane(settings).await?;
         api.call(routes::ready()).await.map(|_| api)
     };
     let advice = "check the context and `systemctl status felix`; most members must be running";
     if let Some(api) = findings.expect("control plane", ready.await, advice) {
         findings.add(Status::Ok, "control plane", "it takes writes", "");
-        let checked = check_cluster(app, &settings, &api, &mut findings).await;
+        let checked = check_cluster(app, settings, &api, &mut findings).await;
         findings.expect(
             "cluster",
             checked,
@@ -84,23 +113,11 @@ pub(super) async fn run(app: &App) -> Result<(), Failure> {
         );
     }
     let advice = "check that the broker runs and that its UDP port is open";
-    let connected = super::connect::connect(app, &settings).await;
+    let connected = super::connect::connect(app, settings).await;
     if findings.expect("clients", connected, advice).is_some() {
         findings.add(Status::Ok, "clients", "a broker accepts this context", "");
     }
-    show(app, &findings.0)?;
-    match findings
-        .0
-        .iter()
-        .filter(|finding| finding.status == Status::Problem)
-        .count()
-    {
-        0 => Ok(()),
-        problems => Err(Failure::failed(format!(
-            "found {}",
-            counted(problems as u64, "problem")
-        ))),
-    }
+    findings.0
 }
 
 async fn check_cluster(

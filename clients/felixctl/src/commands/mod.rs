@@ -109,7 +109,7 @@ impl App {
             Command::Schedule(command) => schedule::run(self, &command).await,
             Command::Pipeline(passed) => launch::pipeline(self, &passed.args),
             Command::Cluster(command) => cluster::run(self, command).await,
-            Command::Doctor => Box::pin(doctor::run(self)).await,
+            Command::Doctor { wait } => Box::pin(doctor::run(self, wait)).await,
             Command::Broker(command) => broker::run(self, command).await,
             Command::Shard(command) => shard::run(self, command).await,
             Command::ControlPlane(command) => members::run(self, command).await,
