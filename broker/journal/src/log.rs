@@ -54,6 +54,7 @@ pub(crate) use plan::{Cut, plan, read_mark, read_seal};
 pub(crate) use recover::open_existing;
 pub(crate) use retention::Sweep;
 pub(crate) use scan::{Scan, Stop, valid_after};
+pub(crate) use seal::{Seal, UNCOVERED_BYTES};
 pub(crate) use segment::{SearchFailed, Segment};
 pub(crate) use shared::Shared;
 

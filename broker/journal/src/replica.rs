@@ -17,6 +17,7 @@ use crate::log::{Log, LogOptions, OpenRefused, TruncateRefused};
 mod aside;
 mod generations;
 mod mend;
+mod moved;
 mod prefix;
 mod salvage;
 mod survivors;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_journal::replica::{self, Generations, NotMended, Salvaged, Source};
-use felix_journal::{Disk, Log, LogReader, ReadRefused, SimDisk};
+use felix_journal::{Disk, Log, LogReader, SimDisk};
 use felix_model::{Generation, Offset};
 
 use crate::common::keyed::{Written, compact, filled, read};
@@ -81,7 +81,7 @@ fn a_flip_in_any_byte_is_mended_whether_the_log_is_open_or_closed() {
 }
 
 #[test]
-fn a_flip_in_a_compacted_segment_is_mended_or_refused_and_never_read() {
+fn a_flip_in_a_compacted_segment_is_mended_whether_the_log_is_open_or_closed() {
     let peer = SimDisk::new(1);
     let (mut log, _) = filled(&peer, 9);
     compact(&mut log);
@@ -89,21 +89,14 @@ fn a_flip_in_a_compacted_segment_is_mended_or_refused_and_never_read() {
     log.close().unwrap();
     let file = &segments(&peer, &dir())[0];
     let length = peer.contents(file).unwrap().len() as u64;
-    let mut refused = 0;
-    for byte in 0..length {
-        let (disk, case) = (peer.fork(), format!("byte {byte}"));
-        let log = open_mending(&disk, &peer).unwrap();
+    for (byte, is_open) in (0..length).flat_map(|at| [(at, false), (at, true)]) {
+        let (disk, case) = (peer.fork(), format!("byte {byte}, open: {is_open}"));
+        let log = is_open.then(|| open_mending(&disk, &peer).unwrap());
         disk.flip(file, byte, (byte % 3) as u8).unwrap();
-        if let Err(ReadRefused::Damaged(_)) = log.reader().read(Offset::ZERO, 1, log.end()) {
-            assert_eq!(log.reader().mend(), Err(NotMended::Gone), "{case}");
-            refused += 1;
-        } else {
-            assert_eq!(read(&log.reader(), &case), records);
-            assert!(contents(&disk) == contents(&peer), "{case}");
-        }
+        let log = log.unwrap_or_else(|| open_mending(&disk, &peer).expect(&case));
+        assert_eq!(read(&log.reader(), &case), records);
+        assert!(contents(&disk) == contents(&peer), "{case}");
     }
-    // Only an offset that has moved within a gap needs a new copy.
-    assert!(refused < length / 20, "{refused} of {length}");
 }
 
 #[test]

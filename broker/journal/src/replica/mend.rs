@@ -13,11 +13,12 @@ use bytes::Bytes;
 use felix_model::{BatchHeader, Offset, verify_checksum};
 
 use super::generations::Generations;
+use super::moved;
 use crate::disk::{Disk, DiskError, DiskFile, Doing, read_full};
 use crate::durable;
 use crate::log::{
-    Kind, Listing, LogOptions, OpenRefused, Scan, SearchFailed, Sparse, Stop, plan, read_mark,
-    read_seal, segment_path,
+    Kind, Listing, LogOptions, OpenRefused, Scan, Seal, SearchFailed, Sparse, Stop, plan,
+    read_mark, read_seal, segment_path,
 };
 use crate::reader::LogReader;
 
@@ -91,13 +92,14 @@ impl LogReader {
             Err(SearchFailed::Gone) => return Ok(()),
             Err(SearchFailed::Io(error)) => return Err(error.into()),
         };
-        let path = segment.path(shared);
+        let (disk, path) = (shared.files.disk().as_ref(), segment.path(shared));
         let target = Target {
             file: file.as_ref(),
             path: &path,
             base: segment.base,
             bytes: segment.bytes(),
             sparse: segment.sparse,
+            seal: read_seal(disk, &shared.dir, segment.base, segment.bytes())?,
         };
         let mut is_changed = false;
         let scan = target.mend(source, &mut |batch, position| {
@@ -113,7 +115,7 @@ impl LogReader {
             let _ = segment.reindex(shared);
         }
         if segment.check_headers(shared, &scan?).is_err() {
-            // The seal does not tell which header is wrong. The source decides whether to give this copy up.
+            // The seal cannot locate more than one wrong bit. The source decides whether to give this copy up.
             source.fetch(Offset(segment.base), &|_| false)?;
         }
         Ok(())
@@ -154,6 +156,7 @@ pub fn mend(
         base: segment.base,
         bytes: segment.bytes.max(flushed.map_or(0, |mark| mark.bytes)),
         sparse: segment.sparse,
+        seal: read_seal(disk, dir, segment.base, segment.bytes)?,
     };
     let mut is_changed = false;
     let mended = target.mend(source, &mut |batch, position| {
@@ -164,7 +167,7 @@ pub fn mend(
         // What is left may be a torn tail, which recovery cuts.
         return Ok(file.sync_data().doing("sync", &path)?);
     }
-    let (scan, seal) = (mended?, read_seal(disk, dir, segment.base, segment.bytes)?);
+    let (scan, seal) = (mended?, target.seal);
     let is_proved = segment.sparse.is_none() && source.generations().is_exact(segment.base);
     if is_proved && seal.is_some_and(|seal| seal.headers_crc != scan.headers_crc) {
         // It was made from a header that has been mended since.
@@ -182,6 +185,7 @@ struct Target<'a> {
     /// Its right length. The file may be shorter.
     bytes: u64,
     sparse: Option<Sparse>,
+    seal: Option<Seal>,
 }
 
 type Write<'a> = &'a mut dyn FnMut(&Bytes, u64) -> Result<(), NotMended>;
@@ -192,12 +196,18 @@ impl<'a> Target<'a> {
         let generations = source.generations();
         let mut scan = Scan::new(self.file, 0, self.base, self.bytes).sparse(self.sparse);
         let (mut page, mut written) = (Vec::new(), None);
+        let seal = self.seal.filter(|_| self.sparse.is_some());
+        let moved = seal.and_then(|seal| moved::find(self.file, &seal));
         loop {
             let (position, expected, headers_crc) =
                 (scan.position, scan.expected, scan.headers_crc);
+            let sealed_base = moved.filter(|it| it.position == position).map(|it| it.base);
+            let is_right = |header: &BatchHeader| {
+                generations.allow(header) && sealed_base.is_none_or(|base| base == header.base().0)
+            };
             match scan.next() {
                 Ok(None) => return Ok(scan),
-                Ok(Some(found)) if generations.allow(&found.header) => continue,
+                Ok(Some(found)) if is_right(&found.header) => continue,
                 Err(Stop::Io(error)) if error.kind() != ErrorKind::UnexpectedEof => {
                     return Err(DiskError::new("read", self.path, &error).into());
                 }
@@ -209,11 +219,12 @@ impl<'a> Target<'a> {
             }
             let fits = |batch: &Bytes| {
                 BatchHeader::parse(batch).is_ok_and(|header| {
-                    generations.allow(&header) && self.fits(&header, batch, position, expected)
+                    is_right(&header) && self.fits(&header, batch, position, expected)
                 })
             };
             if !page.iter().any(fits) {
-                page = source.fetch(self.likely_base(position, expected), &fits)?;
+                let base = sealed_base.map_or_else(|| self.likely_base(position, expected), Offset);
+                page = source.fetch(base, &fits)?;
             }
             let batch = page.iter().find(|batch| fits(batch));
             write(batch.ok_or(NotMended::Unavailable)?, position)?;

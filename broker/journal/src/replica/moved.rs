@@ -1,0 +1,52 @@
+//! Finds a flipped bit in an offset of a compacted segment.
+//!
+//! A batch's CRC omits its offset, and compaction leaves gaps, so the wrong offset can look right. The seal has a CRC over
+//! all headers. If one bit differs, the difference of the two CRCs tells which.
+
+use felix_model::{BatchHeader, HEADER_BYTES};
+
+use crate::disk::{DiskFile, read_full};
+use crate::log::{Seal, UNCOVERED_BYTES};
+
+/// The polynomial of CRC-32C, reflected.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+const HEADER_BITS: usize = UNCOVERED_BYTES * 8;
+
+/// A batch whose stored offset is wrong.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moved {
+    pub(super) position: u64,
+    /// The offset that it had when the segment was sealed.
+    pub(super) base: u64,
+}
+
+/// `None` if the headers are intact, or are damaged in another way. Such damage can be mistaken for one bit, so a peer
+/// must confirm the answer.
+pub(super) fn find(file: &dyn DiskFile, seal: &Seal) -> Option<Moved> {
+    let (mut batches, mut position, mut crc) = (Vec::new(), 0, 0);
+    while position < seal.bytes {
+        let mut bytes = [0; HEADER_BYTES];
+        read_full(file, &mut bytes, position).ok()?;
+        let length = BatchHeader::parse(&bytes).ok()?.total_bytes();
+        crc = crc32c::crc32c_append(crc, bytes.get(..UNCOVERED_BYTES)?);
+        batches.push((position, u64::from_be_bytes(*bytes.first_chunk()?)));
+        position += length as u64;
+    }
+    let bit = flipped_bit(crc ^ seal.headers_crc, batches.len() * HEADER_BITS)?;
+    let (position, stored) = *batches.get(bit / HEADER_BITS)?;
+    let mut base = stored.to_be_bytes();
+    *base.get_mut(bit % HEADER_BITS / 8)? ^= 1 << (bit % 8);
+    Some(Moved {
+        position,
+        base: u64::from_be_bytes(base),
+    })
+}
+
+/// The index of the one bit, in a message of this many, that changes its CRC by `difference`. Each byte starts with its
+/// lowest bit.
+fn flipped_bit(difference: u32, bits: usize) -> Option<usize> {
+    let one_bit_earlier = |change: &u32| Some((change >> 1) ^ (POLYNOMIAL * (change & 1)));
+    let changes = std::iter::successors(Some(POLYNOMIAL), one_bit_earlier);
+    let mut candidates = (0..bits).rev().zip(changes);
+    candidates.find_map(|(bit, change)| (change == difference).then_some(bit))
+}
