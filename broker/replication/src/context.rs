@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use felix_engine::replica::{Assignment, Event, Extent, Health, Input, Status};
 use felix_journal::{Completions, LogReader};
-use felix_model::{Offset, TimeMs};
+use felix_model::{Generation, Offset, TimeMs};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -32,6 +32,8 @@ pub(crate) enum Command {
     Release(u64),
     Status(oneshot::Sender<Status>),
     Reader(oneshot::Sender<(LogReader, Offset)>),
+    /// In this opening of the log, the copy that is to remain alone in a generation has passed its check.
+    Intact(u64, Generation),
     /// The log has changed since the last sweep.
     Sweep,
     Stop,

@@ -12,6 +12,7 @@ mod cleanup;
 pub mod codec;
 mod compare;
 mod context;
+mod last_copy;
 mod leader;
 mod limits;
 mod link;

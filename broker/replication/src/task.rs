@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cleanup::Cleanup;
 use crate::context::{Assign, Command, Context, Mailbox, Running, extent, lock, wall_clock};
+use crate::last_copy;
 use crate::leader::Leader;
 use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
@@ -203,6 +204,9 @@ impl Task {
                     let _ = reply.send((log.reader(), status.committed.min(status.end)));
                 }
             }
+            Command::Intact(opening, generation) if opening == self.store.opening => {
+                self.report(Event::Seated { generation });
+            }
             Command::Sweep => {
                 if let Some(log) = &self.store.log {
                     self.replica
@@ -214,6 +218,7 @@ impl Task {
             }
             Command::Stop => return ControlFlow::Break(()),
             Command::Journal(..)
+            | Command::Intact(..)
             | Command::Write(..)
             | Command::Confirm(..)
             | Command::Release(_) => {}
@@ -259,6 +264,11 @@ impl Task {
                         .writer
                         .iter_mut()
                         .for_each(|writer| writer.confirm(round)),
+                    Effect::Event(Event::Seated { generation })
+                        if last_copy::is_next(&self.store) =>
+                    {
+                        last_copy::check(&self.store, generation);
+                    }
                     Effect::Event(event) => {
                         if matches!(event, Event::Leading { .. }) {
                             self.cleanup.cancel().await;
@@ -320,7 +330,8 @@ impl Task {
                         self.deferred.push(command);
                     }
                     Command::Input(Input::Loaded(..) | Input::Flushed(_) | Input::Failed(_))
-                    | Command::Journal(..) => self.deferred.push(command),
+                    | Command::Journal(..)
+                    | Command::Intact(..) => self.deferred.push(command),
                     Command::Input(_)
                     | Command::Lead(..)
                     | Command::Write(..)
