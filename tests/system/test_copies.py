@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 from brokers import PATIENCE_SECONDS, until
+from flips import flip
 
 RECORDS = [f"record-{number}" for number in range(100)]
 
@@ -37,3 +38,22 @@ def test_a_drain_keeps_its_copy_while_the_replacement_cannot_be_reached(start, r
     assert b"meanwhile" in b"".join(segment.read_bytes() for segment in cluster.segments(spare, "ledger"))
     until(lambda: cluster.segments(drained, "ledger"), "the drained copy to be deleted")
     assert cluster.read("ledger") == [*RECORDS, "meanwhile"]
+
+
+def test_changing_the_settings_deletes_no_copy_that_is_still_needed(cluster):
+    cluster.run("stream", "create", "ledger", "--sync", "on_commit")
+    cluster.publish("ledger", RECORDS)
+    until(lambda: len(set(cluster.replicas("ledger"))) > 1, "the replicas to be equal")
+    refused = cluster.attempt("stream", "set", "ledger", "--durable", "false")
+    assert "would_delete_copies" in refused.stderr, refused
+
+    # Damage that no read has met. The log is too large to be checked whole when it is opened.
+    cluster.publish("ledger", ["x" * 1_000_000] * 10)
+    leader = cluster.leader("ledger")
+    segment = cluster.segments(leader, "ledger")[0]
+    flip(segment, segment.read_bytes().index(b"record-50"))
+    cluster.run("stream", "set", "ledger", "--replication", "1")
+    until(lambda: [name for name in cluster.others(leader) if cluster.segments(name, "ledger")], "one copy")
+    cluster.kill(leader)
+    cluster.start(leader)
+    assert cluster.read("ledger")[: len(RECORDS)] == RECORDS

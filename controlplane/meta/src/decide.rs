@@ -364,6 +364,9 @@ impl Catalogue {
         set(&mut now.consistency, patch.consistency);
         set(&mut now.delivery, patch.delivery);
         set(&mut now.durable, patch.durable);
+        if !now.durable && self.cluster().is_replicated(held) {
+            return Err(ClusterConflict::WouldDeleteCopies.into());
+        }
         set(&mut now.sync, patch.sync);
         set(&mut now.overflow, patch.overflow);
         set(&mut now.cleanup, patch.cleanup);

@@ -97,6 +97,11 @@ pub enum ClusterConflict {
         "broker `{0}` has no room for this shard; `felixctl broker ls` shows the free space. Choose another destination, or free space there"
     )]
     NoRoom(NodeId),
+    /// A shard in memory has one copy, so the others would be deleted.
+    #[error(
+        "a replicated stream cannot become an in-memory one, because its copies would be deleted; remove it, and create it again with `--durable false`"
+    )]
+    WouldDeleteCopies,
     /// The destination leads the shard.
     #[error("broker `{0}` leads the shard already")]
     AlreadyLeader(NodeId),
@@ -133,6 +138,7 @@ impl ClusterConflict {
             Self::Removed(_) => "removed",
             Self::DestinationNotLive(_) => "destination_not_live",
             Self::NoRoom(_) => "no_room",
+            Self::WouldDeleteCopies => "would_delete_copies",
             Self::AlreadyLeader(_) => "already_leader",
             Self::AlreadyMoving => "already_moving",
             Self::LeaderUnavailable => "leader_unavailable",

@@ -65,6 +65,15 @@ impl Demand {
     }
 }
 
+impl Cluster {
+    /// Whether any shard of a stream is on several brokers.
+    pub(crate) fn is_replicated(&self, stream: &StreamRecord) -> bool {
+        let has_copies = |shard: &Assignment| shard.members().any(|id| id != shard.leader);
+        self.placement(&Demand::of_stream(stream).resource)
+            .is_some_and(|placement| placement.shards.iter().any(has_copies))
+    }
+}
+
 /// The assignments that must change to meet the demands, as many as fit one event.
 pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>) -> Vec<Assigned> {
     let mut planner = Planner {
