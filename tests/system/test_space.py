@@ -203,6 +203,17 @@ def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(program
         eventually(node, "pub", "orders", "after the purge")
         assert node.read("orders") == ["after the purge"]
 
+        # These two commands need the control plane to write.
+        for free in (["set", "orders", "--retention-size", "1MiB"], ["rm", "orders", "--yes"]):
+            node.run("stream", "set", "orders", "--retention-size", "16MiB")
+            node.publish("orders", records(300))
+            foreign = node.data("dev") / "foreign"
+            size = foreign.stat().st_size
+            fill_to_the_last_byte(node.data("dev"))
+            node.run("stream", *free)
+            until(lambda: stored_bytes(node, "dev", "felix/broker/streams/*/*/orders") > 2 * MIB, "the freed space")
+            os.truncate(foreign, size)
+
 
 @pytest.mark.long
 def test_an_idempotent_producer_that_waited_in_vain_names_the_full_disk(small):

@@ -35,6 +35,7 @@ mod queued_log;
 mod retain;
 mod room;
 
+pub use metered::disk_with_ballast;
 use pool::Pool;
 use queued_log::QueuedLog;
 pub use room::Room;

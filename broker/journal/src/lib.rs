@@ -28,7 +28,10 @@ pub mod spare;
 pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
-pub use journal::{Completions, Journal, JournalOptions, LogHandle, Room, SyncMode, WriteFailure};
+pub use journal::{
+    Completions, Journal, JournalOptions, LogHandle, Room, SyncMode, WriteFailure,
+    disk_with_ballast,
+};
 pub use log::{
     AppendFailed, CompactFailed, CompactJob, CompactOptions, Compacted, Damage, DamageKind, Keep,
     Log, LogOptions, OpenFiles, OpenRefused, PrepareJob, Recovered, RetainJob, RetentionPolicy,

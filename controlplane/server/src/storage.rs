@@ -4,7 +4,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use felix_journal::{DataDir, RealDisk};
+use felix_journal::{DataDir, DataDirRefused, Disk, RealDisk, disk_with_ballast};
 use felix_model::{ClusterId, NodeId};
 
 use crate::config::{Config, StorageBackend};
@@ -31,13 +31,13 @@ pub(crate) fn open_with_member(config: &Config, kind: StorageBackend) -> Result<
         StorageBackend::Memory => (Box::new(MemoryLedger::new()), None),
         StorageBackend::Disk => {
             no_raft_in(&config.data_dir)?;
-            let ledger = open_dir(&config.data_dir, &config.cluster_id)?;
-            (Box::new(ledger), None)
+            let dir = data_dir(&config.data_dir, &config.cluster_id)?;
+            (Box::new(DiskLedger::open(disk_of(&dir)?, dir)?), None)
         }
         StorageBackend::Raft => {
             let (options, peers) = raft_config::member(config)?;
             let dir = data_dir(&config.data_dir, &config.cluster_id)?;
-            let ledger = RaftLedger::open(Arc::new(RealDisk), dir, options, peers)?;
+            let ledger = RaftLedger::open(disk_of(&dir)?, dir, options, peers)?;
             let core = Arc::clone(ledger.core());
             (Box::new(ledger), Some(core))
         }
@@ -57,6 +57,11 @@ pub(crate) fn open_dir(dir: &Path, cluster: &ClusterId) -> Result<DiskLedger, Ru
         Arc::new(RealDisk),
         data_dir(dir, cluster)?,
     )?)
+}
+
+/// Deleting a stream or lowering its retention is a write, so it must work when another program has filled the disk.
+fn disk_of(dir: &DataDir) -> Result<Arc<dyn Disk>, DataDirRefused> {
+    Ok(disk_with_ballast(Arc::new(RealDisk), dir.root())?)
 }
 
 /// A directory whose ledger was taken over by a raft ledger has nothing that counts beside it, and what was written there

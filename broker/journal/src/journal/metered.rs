@@ -7,7 +7,7 @@ use std::sync::Arc;
 use felix_model::TimeMs;
 
 use super::room::Room;
-use crate::disk::{Boot, Disk, DiskFile, Entry, Space, is_full};
+use crate::disk::{Boot, Disk, DiskError, DiskFile, Entry, Space, is_full};
 use crate::durable;
 
 /// Passes every call on to another disk. Paths outside the data directory may lie on any disk, and are left alone.
@@ -23,6 +23,16 @@ struct MeteredFile {
     room: Arc<Room>,
     is_in_shard: bool,
     is_temporary: bool,
+}
+
+/// The disk for a data directory without a journal. It keeps a small ballast there, which writes may use. Blocking.
+///
+/// # Errors
+/// The disk's, if it cannot be measured.
+pub fn disk_with_ballast(inner: Arc<dyn Disk>, root: &Path) -> Result<Arc<dyn Disk>, DiskError> {
+    let room = Arc::new(Room::new(Arc::clone(&inner), root, false)?);
+    room.keep_ballast();
+    Ok(Arc::new(MeteredDisk { inner, room }))
 }
 
 /// Repeats a call that found no space, as long as there is ballast to release. Never use it for a sync.

@@ -55,7 +55,7 @@ impl Pool {
         root: &Path,
         options: JournalOptions,
     ) -> Result<Arc<Self>, DiskError> {
-        let room = Arc::new(Room::new(Arc::clone(&disk), root)?);
+        let room = Arc::new(Room::new(Arc::clone(&disk), root, true)?);
         let disk = Arc::new(MeteredDisk {
             inner: disk,
             room: Arc::clone(&room),

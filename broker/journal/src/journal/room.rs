@@ -27,6 +27,8 @@ use crate::{data_dir, limits};
 pub struct Room {
     disk: Arc<dyn Disk>,
     root: PathBuf,
+    /// False for the control plane, which refuses no write for lack of space and has no timer that measures the disk.
+    holds_records: bool,
     /// Held while the disk is measured.
     ballast: Mutex<Ballast>,
     total: AtomicU64,
@@ -66,11 +68,16 @@ impl Drop for Claim<'_> {
 }
 
 impl Room {
-    pub(super) fn new(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, DiskError> {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        holds_records: bool,
+    ) -> Result<Self, DiskError> {
         let space = disk.space(root).doing("measure", root)?;
         Ok(Self {
             disk,
             root: root.to_path_buf(),
+            holds_records,
             ballast: Mutex::default(),
             total: space.total.into(),
             available: space.available.into(),
@@ -145,7 +152,7 @@ impl Room {
     /// Whether a file lies as deep in the data directory as those of shards. The broker's own files do not.
     pub(super) fn is_in_shard(&self, path: &Path) -> bool {
         let below = path.strip_prefix(&self.root);
-        below.is_ok_and(|below| below.components().count() > 3)
+        self.holds_records && below.is_ok_and(|below| below.components().count() > 3)
     }
 
     /// Claims space for the first batches of a group, as many as may be written to the log in `dir`.
@@ -218,6 +225,9 @@ impl Room {
 
     /// Counts bytes that were written or allocated, and measures the disk when the estimate is not good enough.
     pub(super) fn note_used(&self, bytes: u64) {
+        if !self.holds_records {
+            return self.look();
+        }
         let unmeasured = self.unmeasured.fetch_add(bytes, Relaxed) + bytes;
         let reserve = self.reserve();
         if unmeasured > reserve / 16 || (!self.is_full() && self.free() < reserve) {
@@ -266,6 +276,9 @@ impl Room {
         self.total.store(total, Relaxed);
         self.available.store(available, Relaxed);
         self.measured.store(free, Relaxed);
+        if !self.holds_records {
+            return;
+        }
         // The margin keeps a disk at the threshold from changing its state with every small file.
         let margin = u64::from(self.is_full()) * reserve(total) / 16;
         // A quota does not show in the measurement, but it keeps the ballast from being restored.
@@ -294,7 +307,8 @@ impl Room {
     }
 
     fn ballast_bytes(&self) -> u64 {
-        (self.reserve() / 2).min(limits::BALLAST_BYTES_MAX)
+        let bytes = (self.reserve() / 2).min(limits::BALLAST_BYTES_MAX);
+        if self.holds_records { bytes } else { bytes / 4 }
     }
 
     fn ballast(&self) -> MutexGuard<'_, Ballast> {
