@@ -64,8 +64,10 @@ pub enum TransferFailed {
         /// How many.
         found: Revision,
     },
-    /// There are no records to move.
-    #[error("the ledger of kind `{0}` is empty; nothing was moved")]
+    /// There are no records to copy.
+    #[error(
+        "the ledger of kind `{0}` is empty; nothing was moved. Check that the configuration names the right one"
+    )]
     Nothing(StorageBackend),
     /// From and to are the same.
     #[error("`{0}` is where the records are already")]
@@ -108,6 +110,9 @@ pub struct Transferred {
 pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFailed> {
     let ledger = storage::open(config, config.backend())?;
     let revision = ledger.confirm()?;
+    if revision == Revision(0) {
+        return Err(TransferFailed::Nothing(config.backend()));
+    }
     let mut writing = Writing::create(file, &config.cluster_id, revision)?;
     let done = for_all(&*ledger, revision, |record| writing.record(record))?;
     writing.finish()?;

@@ -31,6 +31,14 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
 }
 
 #[test]
+fn a_backup_of_the_wrong_directory_is_not_reported_as_good() {
+    let place = Scratch::new();
+    let refused = backup(&place.config("mistyped"), &place.file("backup"));
+    assert!(matches!(refused, Err(TransferFailed::Nothing(_))));
+    assert!(!place.file("backup").exists());
+}
+
+#[test]
 fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
     let place = Scratch::new();
     let broker = serde_json::json!({
