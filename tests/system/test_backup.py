@@ -14,6 +14,7 @@ import pytest
 from brokers import PATIENCE_SECONDS, until
 from protocol import Member, Partition, batch
 from robot import Wire
+from system import private_mounts
 
 READERS = Member("readers")
 
@@ -144,12 +145,31 @@ def test_every_kind_of_data_is_restored(node):
     assert [json.loads(line)["value"] for line in polled] == ["c", "d"]
 
 
+def test_a_node_with_a_damaged_identity_is_restored_onto_a_new_volume(node):
+    node.run("pub orders record")
+    identity = node.data / "broker/identity.json"
+    flip(identity, identity.read_bytes().rindex(b"dev"))
+    node.run(f"backup {node.backup}")
+    node.stop()
+    private_mounts()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", node.data], check=True)
+    node.cleanup.callback(subprocess.run, ["umount", "--lazy", node.data], check=True)
+    (node.data / "lost+found").mkdir()
+    node.run(f"restore {node.backup} --data-dir {node.data}")
+    assert sorted(entry.name for entry in node.data.iterdir()) == ["broker", "controlplane", "lost+found"]
+    assert (node.data / "controlplane").stat().st_mode & 0o077 == 0
+    node.start()
+    assert node.run("read orders") == "record\n"
+
+
 def test_a_backup_that_lost_part_of_itself_is_not_restored(node):
     node.run("commit orders order-7 paid --put status=paid")
     node.run("group poll orders workers --wait 60s --ack")
     node.run(f"backup {node.backup}")
     for damage in (
         lambda shard: flip(only(shard, "group/*.log"), -1),
+        # The generation of a batch, which its checksum leaves out.
+        lambda shard: flip(only(shard, "data/*.log"), 15),
         lambda shard: only(shard, "group/*.log").unlink(),
         lambda shard: shutil.rmtree(shard / "group"),
         lambda shard: (shard / "commits").unlink(),

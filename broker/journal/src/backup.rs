@@ -281,6 +281,9 @@ fn boundary(
             Ok(Some(found)) if found.next() > until => return Ok(end),
             Ok(Some(found)) => end.grow(&found, &scan),
             Ok(None) => {
+                // The copy gets no seal, so a wrong offset could never be found in it.
+                let checked = segment.check_headers(shared, &scan);
+                checked.map_err(|damage| Failed::Because(damage.into()))?;
                 end.next = scan.expected.min(until);
                 return Ok(end);
             }

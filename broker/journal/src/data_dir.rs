@@ -223,6 +223,17 @@ pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, D
     bytes.map(|bytes| parse_identity(root, &bytes)).transpose()
 }
 
+/// Gives a backup the identity of a data directory, from the spare if the file is damaged.
+///
+/// # Errors
+/// The disk's.
+pub fn copy_identity(disk: &dyn Disk, root: &Path, to: &Path) -> Result<(), DiskError> {
+    match spare::read(disk, &root.join(IDENTITY), is_damaged)? {
+        Some(bytes) => durable::replace(disk, &to.join(IDENTITY), &bytes),
+        None => Ok(()),
+    }
+}
+
 fn is_damaged(file: &[u8], spare: &[u8]) -> bool {
     spare::is_near(file, spare) || serde_json::from_slice::<Format>(file).is_err()
 }

@@ -23,6 +23,9 @@ pub struct Contents {
     pub logs: BTreeMap<PathBuf, (u64, u64)>,
     /// The CRC-32C of each file outside a log.
     pub files: BTreeMap<PathBuf, u32>,
+    /// The CRC-32C of each segment. The checksums of its batches leave out their offsets and generations.
+    #[serde(default)]
+    pub segments: BTreeMap<PathBuf, u32>,
     /// The size of all files.
     pub bytes: u64,
 }
@@ -31,7 +34,9 @@ impl Contents {
     /// The first log or file of `expected` that is missing here, or differs.
     #[must_use]
     pub fn first_difference<'a>(&self, expected: &'a Self) -> Option<&'a Path> {
-        differing(&self.logs, &expected.logs).or_else(|| differing(&self.files, &expected.files))
+        differing(&self.logs, &expected.logs)
+            .or_else(|| differing(&self.segments, &expected.segments))
+            .or_else(|| differing(&self.files, &expected.files))
     }
 }
 
@@ -95,11 +100,13 @@ impl Walk<'_> {
         }
         // The mark counts too, so that a log that lost all its segments is refused.
         let mark = mark_file(folder);
-        let is_log = files
-            .iter()
-            .any(|(path, _)| *path == mark || path.extension().is_some_and(|it| it == "log"));
-        if is_log {
+        let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "log");
+        if files.iter().any(|(it, _)| *it == mark || is_segment(it)) {
             self.log(folder)?;
+            for (segment, _) in files.iter().filter(|(path, _)| is_segment(path)) {
+                let crc = checksum(&self.root.join(segment))?;
+                self.found.segments.insert(segment.clone(), crc);
+            }
             self.count(files.iter().map(|(_, bytes)| bytes).sum());
         } else {
             if let Some(to) = self.restore_to {
@@ -143,6 +150,13 @@ impl Walk<'_> {
         self.found.bytes += bytes;
         (self.progress)(bytes);
     }
+}
+
+fn checksum(path: &Path) -> Result<u32, DiskError> {
+    let mut crc = crc32c::Crc32cWriter::new(io::sink());
+    let copied = fs::File::open(path).and_then(|mut file| io::copy(&mut file, &mut crc));
+    copied.doing("read", path)?;
+    Ok(crc.crc32c())
 }
 
 fn unreadable(path: &Path, why: &str) -> CopyRefused {

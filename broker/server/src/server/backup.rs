@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_journal::durable;
+use felix_journal::{data_dir, durable};
 use felix_meta::{Catalogue, ResourceId};
 use felix_model::{ShardIndex, StreamId};
 use serde::Serialize;
@@ -14,9 +14,6 @@ use super::shard_copy::{Copied, CopyFailed, copy_shard};
 use crate::logs::log::Store;
 use crate::logs::spec::Spec;
 use crate::operations::shared::Shared;
-
-/// The file in which the journal keeps whose data a directory is.
-const IDENTITY: &str = "identity.json";
 
 /// What a backup holds.
 #[derive(Debug, Serialize)]
@@ -88,10 +85,7 @@ fn prepare(store: &Store, to: &Path) -> Result<(), BackupRefused> {
         return Err(directory(format!("{} is not empty", to.display())));
     }
     durable::create_dirs(disk, to).map_err(directory)?;
-    if let Some(identity) = durable::read(disk, &store.root.join(IDENTITY)).map_err(directory)? {
-        durable::replace(disk, &to.join(IDENTITY), &identity).map_err(directory)?;
-    }
-    Ok(())
+    data_dir::copy_identity(disk, &store.root, to).map_err(directory)
 }
 
 /// Copies the `wanted` shards of one kind that are on disk and in the catalogue. `find` looks a name up.

@@ -150,16 +150,22 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
 }
 
 fn must_be_empty(to: &Path) -> Result<(), Failure> {
-    match fs::read_dir(to) {
-        Ok(mut entries) => match entries.next() {
-            None => Ok(()),
-            Some(_) => Err(
-                Failure::new(Exit::Conflict, format!("{} is not empty", to.display()))
-                    .with_hint("a backup goes into a new directory"),
-            ),
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+    match is_empty(to) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(
+            Failure::new(Exit::Conflict, format!("{} is not empty", to.display()))
+                .with_hint("a backup goes into a new directory"),
+        ),
         Err(error) => Err(Failure::failed(format!("{}: {error}", to.display()))),
+    }
+}
+
+/// Whether a directory is missing, or holds only what a new file system does.
+pub(super) fn is_empty(directory: &Path) -> std::io::Result<bool> {
+    match fs::read_dir(directory) {
+        Ok(mut entries) => Ok(entries.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found"))),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use felix_journal::backup::tree::{self, Contents};
@@ -11,7 +12,7 @@ use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 use serde_json::json;
 
 use super::App;
-use super::backup::{BROKER, CONTROLPLANE, FORMAT, MANIFEST, Manifest, Shard};
+use super::backup::{BROKER, CONTROLPLANE, FORMAT, MANIFEST, Manifest, Shard, is_empty};
 use crate::cli::Restore;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
@@ -21,15 +22,19 @@ use crate::progress::{self, Unit};
 pub(super) fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     let manifest = manifest(&restore.from)?;
     must_be_empty(&restore.data_dir)?;
-    // Everything goes into a directory beside it, which gets its name when all of it was good: what
-    // has the name of a data directory can be started from. A check does the same and stops there.
+    // Nothing is moved into place until all of it was good. A check does the same and stops there.
     let scratch = scratch(&restore.data_dir)?;
     must_be_empty(&scratch)?;
+    // It will hold private keys.
+    let mut private = fs::DirBuilder::new();
+    let created = private.recursive(true).mode(0o700);
+    let created = created.create(scratch.join(CONTROLPLANE));
+    created.map_err(|error| Failure::failed(format!("{}: {error}", scratch.display())))?;
     let done = read(&restore.from, &manifest, Some(&scratch))
         .map_err(|failure| failure.with_hint("nothing was restored"))
         .and_then(|contents| {
             if !restore.dry_run {
-                name(&scratch, &restore.data_dir)?;
+                move_into_place(&scratch, &restore.data_dir)?;
             }
             Ok(contents)
         });
@@ -118,21 +123,23 @@ fn log_of(shard: &Shard) -> Option<PathBuf> {
 }
 
 fn must_be_empty(directory: &Path) -> Result<(), Failure> {
-    match fs::read_dir(directory).map(|mut entries| entries.next().is_none()) {
+    match is_empty(directory) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Failure::new(
             Exit::Conflict,
             format!("{} is not empty", directory.display()),
         )
         .with_hint("a restore never overwrites; name a new directory")),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(Failure::failed(format!("{}: {error}", directory.display()))),
     }
 }
 
-/// The directory that a data directory is while it is not finished.
+/// The directory for the unfinished restore. An existing data directory may be a mounted volume, so it then lies inside.
 fn scratch(data_dir: &Path) -> Result<PathBuf, Failure> {
     let data_dir = std::path::absolute(data_dir)?;
+    if data_dir.exists() {
+        return Ok(data_dir.join(".restoring"));
+    }
     match data_dir.file_name() {
         Some(name) => Ok(data_dir.with_file_name(format!(".{}.restoring", name.to_string_lossy()))),
         None => Err(Failure::usage(format!(
@@ -142,11 +149,17 @@ fn scratch(data_dir: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Gives the finished directory its name, for good.
-fn name(scratch: &Path, data_dir: &Path) -> Result<(), Failure> {
+fn move_into_place(scratch: &Path, data_dir: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::failed(format!("{}: {error}", data_dir.display()));
-    fs::rename(scratch, data_dir).map_err(failed)?;
-    match std::path::absolute(data_dir)?.parent() {
+    if data_dir.exists() {
+        for part in [BROKER, CONTROLPLANE] {
+            fs::rename(scratch.join(part), data_dir.join(part)).map_err(failed)?;
+        }
+        fs::remove_dir(scratch).map_err(failed)?;
+    } else {
+        fs::rename(scratch, data_dir).map_err(failed)?;
+    }
+    match scratch.parent() {
         Some(parent) => RealDisk.sync_dir(parent).map_err(failed),
         None => Ok(()),
     }
