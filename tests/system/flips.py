@@ -30,7 +30,11 @@ HEADERS = {
     "append.times": [8, 8, 4],
     "start": [8, 4],
     "index": [8, 4, 8, 4, 1, 4, 4],
+    "state": [8, 4, 8, 4, 1, 4, 4],
+    "producers.snapshot": [4, 4, 8, 8],
 }
+# The first block of `promises`, as docs/REPLICATION.md draws it.
+PROMISES = [4, 4, 4, 16, 8, 8]
 
 
 def ranges(sizes):

@@ -6,13 +6,14 @@ Each flip has a stream or cache of its own, so one restart tests them all.
 import fnmatch
 import itertools
 import random
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 import pytest
 from brokers import PATIENCE_SECONDS, until
-from flips import FIELDS, HEADERS, batches, flip, ranges
+from flips import FIELDS, HEADERS, PROMISES, batches, flip, ranges
 
 VICTIM, OTHER = "dev", "dev-2"
 SEGMENT = "[0-9]*.log"
@@ -100,21 +101,36 @@ class Cache(Stream):
 
 
 class KafkaGroup(Stream):
-    """The shard of `_groups` that holds a group's position."""
+    """The shard of `_groups` that holds a group's position. No two groups of a sweep share one."""
+
+    choosing, taken = threading.Lock(), set()
 
     def fill(self):
         self.create()
         self.cluster.publish(self.name, "abc")
+        with self.choosing:
+            shards = (self.commit_as(f"{self.name}-{number}-x") for number in itertools.count())
+            self.shard = next(shard for shard in shards if shard not in self.taken)
+            self.taken.add(self.shard)
+
+    def commit_as(self, group):
+        """Returns the directory of the group's shard."""
+        self.group = group
         consumer = self.consumer()
         for offset in (1, 2):
             consumer.commit(offsets=[kafka.TopicPartition(self.name, 0, offset)], asynchronous=False)
         consumer.close()
-        logs = self.cluster.data(VICTIM).glob(f"streams/_felix/_system/_groups@*/*/data/{SEGMENT}")
-        (self.shard,) = (log.parents[1] for log in logs if self.name.encode() in log.read_bytes())
+
+        def shards():
+            logs = self.cluster.data(VICTIM).glob(f"streams/_felix/_system/_groups@*/*/data/{SEGMENT}")
+            return [log.parents[1] for log in logs if group.encode() in log.read_bytes()]
+
+        until(lambda: not shards(), f"{VICTIM} to copy the position")
+        return shards()[0]
 
     def consumer(self):
         addresses = self.cluster.ready["kafka_bootstrap"]
-        return kafka.Consumer({"bootstrap.servers": addresses, "group.id": self.name, "log_level": 0})
+        return kafka.Consumer({"bootstrap.servers": addresses, "group.id": self.group, "log_level": 0})
 
     def contents(self):
         consumer = self.consumer()
@@ -132,15 +148,15 @@ class KafkaGroup(Stream):
 
 def all_flips():
     """For each kind of file, a list of: the kind of shard, the file's pattern, and the bytes to choose from."""
-    logs = [(Stream, "data"), (Stream, "group"), (Cache, "data"), (Compacted, "data")]
+    logs = [(Stream, "data"), (Stream, "group"), (Cache, "data"), (Compacted, "data"), (KafkaGroup, "data")]
     kinds = [[(kind, f"{log}/{SEGMENT}", field) for field in FIELDS.values()] for kind, log in logs]
-    kinds.append([(KafkaGroup, f"data/{SEGMENT}", None)])
-    owners = {"start": (Purged, "start"), "index": (Cache, "index")}
+    owners = {"start": (Purged, "start"), "index": (Cache, "index"), "state": (Entities, "state")}
+    owners["producers.snapshot"] = Stream, "producers.snapshot"
     owners |= {name: (Stream, f"data/{name}") for name in ("durable.mark", "append.times")}
     for name, sizes in HEADERS.items():
         kind, pattern = owners.get(name, (Compacted, f"data/{name}"))
         kinds.append([(kind, pattern, field) for field in ranges(sizes)])
-    whole = [(Stream, "producers.snapshot"), (Entities, "state"), (Purged, "start.spare"), (Compacted, "data/*.spare")]
+    whole = [(Purged, "start.spare"), (Compacted, "data/*.spare")]
     return kinds + [[(kind, pattern, None)] for kind, pattern in whole]
 
 
@@ -226,3 +242,18 @@ def test_a_flipped_bit_in_any_field_changes_no_answer(cluster, capsys):
     rounds = itertools.product(("running", "stopped"), ("follower", "leader"))
     with capsys.disabled():
         sweep(cluster, [flipped for kind in all_flips() for flipped in kind], rounds)
+
+
+@pytest.mark.long
+def test_a_flipped_bit_in_any_field_of_the_promises_changes_no_answer(cluster):
+    played = Sweep(cluster, [(Stream,), (Cache,)])
+    promises, brokers = cluster.data(VICTIM) / OWN_FILES[3], cluster.run("broker", "ls", "-o", "name")
+    for field, leader, is_running in itertools.product(ranges(PROMISES), (VICTIM, OTHER), (True, False)):
+        played.each(lambda shard, leader=leader: shard.move(leader))
+        if not is_running:
+            cluster.kill(VICTIM)
+        flip(promises, played.dice.choice(field), played.dice.randrange(8))
+        cluster.kill(VICTIM)
+        cluster.start(VICTIM)
+        played.each(played.lead_and_read)
+    assert cluster.run("broker", "ls", "-o", "name") == brokers

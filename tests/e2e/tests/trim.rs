@@ -9,6 +9,8 @@ use felix_e2e::raw::Wire;
 use felix_e2e::{Home, Node};
 use serde_json::{Value, json};
 
+const KEPT: &str = r#""available":2,"trim_headers":"aGVsbG8=""#;
+
 #[tokio::test]
 async fn a_trim_is_conditional_survives_a_restart_and_gives_late_readers_its_headers() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
@@ -36,9 +38,22 @@ async fn a_trim_is_conditional_survives_a_restart_and_gives_late_readers_its_hea
         json!({"type": "stream_read", "from": 1, "max_records": 0, "max_bytes": 0}),
         json!({"type": "subscribe", "start": {"offset": 1}}),
     ] {
-        check(&node, late, r#""available":2,"trim_headers":"aGVsbG8=""#).await;
+        check(&node, late, KEPT).await;
     }
     node.stop().await.unwrap();
+
+    // A flipped bit in the file's offset, its headers or its checksum.
+    let segment = home.segments("orders@").unwrap().remove(0);
+    let file = segment.parent().unwrap().with_file_name("trim-headers");
+    for byte in [7, 8, 13] {
+        let mut content = std::fs::read(&file).unwrap();
+        content[byte] ^= 1;
+        std::fs::write(&file, content).unwrap();
+        let node = home.start().await.unwrap();
+        let late = json!({"type": "subscribe", "start": {"offset": 1}});
+        check(&node, late, KEPT).await;
+        node.stop().await.unwrap();
+    }
 }
 
 /// Sends a request about `orders` and looks for `part` in the answer's JSON.
