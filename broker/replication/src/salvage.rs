@@ -75,3 +75,38 @@ impl Field for Salvaged {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use felix_model::Generation;
+    use felix_model::batch::control_batch;
+
+    use super::*;
+
+    fn check<T: Field + PartialEq + std::fmt::Debug>(message: &T) {
+        let mut intact = Vec::new();
+        message.put(&mut intact);
+        assert_eq!(
+            get(&mut Bytes::from(intact.clone())).as_ref(),
+            Some(message)
+        );
+        for bit in 0..intact.len() * 8 {
+            let mut damaged = intact.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            get::<T>(&mut Bytes::from(damaged));
+            let cut = &mut Bytes::copy_from_slice(&intact[..bit / 8]);
+            assert_ne!(get(cut).as_ref(), Some(message));
+        }
+    }
+
+    #[test]
+    fn a_message_decodes_only_when_whole_and_no_flipped_bit_panics() {
+        let history = History(vec![(Generation(1), Offset(0)), (Generation(4), Offset(7))]);
+        check::<Request>(&(LogId::from("log"), (Offset(9), history)));
+        let batch = control_batch(2, 0, b"value").unwrap();
+        check(&Salvaged::Batches(vec![batch.clone(), batch]));
+        for answer in [Salvaged::Gone, Salvaged::Behind, Salvaged::Unreadable] {
+            check(&answer);
+        }
+    }
+}

@@ -13,5 +13,6 @@ pub(crate) fn replication(data: &[u8]) {
         encode(&log, &message, &mut frame);
         assert!(data[..data.len() - input.len()].ends_with(&frame));
         decode_revision(&mut input);
+        decode_disk_state(&mut input);
     }
 }
