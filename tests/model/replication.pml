@@ -114,12 +114,13 @@ hidden byte k;
 #define IS_HELD(by) (MAJORITY(by, my.replicas) && (!my.joint || MAJORITY(by, my.joining)))
 #endif
 
+/* A member of both sets may be passed over, because it is silent. The newcomer may not. */
 #if defined(TWIN_SEATS_EARLY)
 #define IS_SEATED true
 #elif defined(TWIN_SEATS_WITHOUT_NEWCOMER)
 #define IS_SEATED MAJORITY(my.holders[my.mark - 1], my.joining)
 #else
-#define IS_SEATED (MAJORITY(my.holders[my.mark - 1], my.joining) && (my.holders[my.start_end - 1] & my.joining) == my.joining)
+#define IS_SEATED (MAJORITY(my.holders[my.mark - 1], my.joining) && IN(my.holders[my.start_end - 1], 3))
 #endif
 
 /* The other twins must be caught by a lost record, not by this check. */
