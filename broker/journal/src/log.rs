@@ -263,7 +263,7 @@ impl Log {
                     max_timestamp: header.max_timestamp,
                 });
             }
-            let uncovered = batch.get(..seal::UNCOVERED_BYTES).unwrap_or_default();
+            let uncovered = batch.get(..UNCOVERED_BYTES).unwrap_or_default();
             self.headers_crc = self
                 .headers_crc
                 .map(|crc| crc32c::crc32c_append(crc, uncovered));

@@ -27,6 +27,10 @@ const TRY: Duration = Duration::from_millis(1500);
 /// A small disk keeps a sixteenth, so that a broker that shares it stops first and can still be told to free space.
 pub(crate) const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
+/// Appends up to this size, such as the deletion of a stream, leave only a quarter of the reserve. That is half of the
+/// ballast, so they go on when another program has filled the disk.
+const SMALL_APPEND_BYTES: u64 = 64 * 1024;
+
 /// What one try of an append came to.
 enum Tried {
     Decided(Answer),
@@ -173,7 +177,9 @@ impl Core {
         let needed = bytes.saturating_mul(2);
         match self.raft_dir.disk.space(&self.raft_dir.root) {
             Ok(space) => {
-                space.available >= needed.saturating_add(RESERVE_BYTES.min(space.total / 16))
+                let share = if bytes <= SMALL_APPEND_BYTES { 4 } else { 1 };
+                let reserve = RESERVE_BYTES.min(space.total / 16) / share;
+                space.available >= needed.saturating_add(reserve)
             }
             // The write itself will say what is wrong.
             Err(_) => true,
