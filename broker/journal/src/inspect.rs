@@ -4,15 +4,56 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use bytes::Bytes;
 use felix_model::Offset;
 use serde::Serialize;
 
 use crate::disk::{Disk, DiskError, Doing};
 use crate::durable;
 use crate::log::{
-    Cut, Damage, DamageKind, Index, Kind, ListedSegment, Listing, OpenRefused, Scan, Stop, plan,
-    read_mark, read_seal, segment_path, valid_after,
+    Cut, Damage, DamageKind, Index, Kind, ListedSegment, Listing, OpenRefused, Scan, Sparse, Stop,
+    plan, read_mark, read_seal, segment_path, valid_after,
 };
+
+/// Passes each batch of the segment files in `dir` to `each`. Gaps between offsets are allowed, so it also reads records
+/// that were set aside.
+///
+/// # Errors
+/// The disk's, or that of `each`. A damaged batch, or a directory without segments, is `InvalidData`.
+pub fn read_batches(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut each: impl FnMut(&Bytes) -> io::Result<()>,
+) -> io::Result<()> {
+    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+    let segments = Listing::read(disk, dir).map_err(io::Error::other)?.logs;
+    if segments.is_empty() {
+        return Err(invalid(format!("{} has no segment files", dir.display())));
+    }
+    for segment in segments {
+        let (path, bytes) = (segment.path(dir), segment.bytes);
+        let file = disk.open_read_only(&path)?;
+        let gaps = Sparse {
+            bytes,
+            next: u64::MAX,
+        };
+        let mut scan = Scan::new(file.as_ref(), 0, segment.base, bytes).sparse(Some(gaps));
+        loop {
+            match scan.next() {
+                Ok(Some(found)) => each(&scan.batch(&found))?,
+                Ok(None) => break,
+                Err(Stop::Io(error)) => return Err(error),
+                Err(Stop::Bad(why)) => {
+                    let (path, position) = (path.display(), scan.position);
+                    return Err(invalid(format!(
+                        "{path} is damaged at byte {position}: {why}"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(())
+}
 
 /// What an open of the log would do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

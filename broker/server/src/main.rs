@@ -1,13 +1,18 @@
 //! `felix-broker`: serves streams, and looks at logs offline.
 
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Parser, Subcommand};
 use felix_broker::{Config, Embedding, start};
 use felix_controlplane_client::Held;
 use felix_journal::RealDisk;
+use felix_model::{Record, Records};
 use felix_process::{log_to_stderr, stop_signal};
+use serde_json::{Value, json};
 
 /// A broker of a Felix cluster.
 #[derive(Debug, Parser)]
@@ -32,12 +37,24 @@ enum Command {
         /// One JSON object a log, a line each, instead of text.
         #[arg(long)]
         json: bool,
+        /// Prints the records of one log instead, as JSON lines.
+        #[arg(long)]
+        records: bool,
     },
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    if let Some(Command::Inspect { directory, json }) = cli.command {
+    if let Some(Command::Inspect {
+        directory,
+        json,
+        records,
+    }) = cli.command
+    {
+        if records {
+            return print_records(&directory)
+                .map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS);
+        }
         return inspect(&directory, json);
     }
     let config = match Config::load(cli.config.as_deref()) {
@@ -96,7 +113,7 @@ async fn run(config: Config) -> ExitCode {
     }
 }
 
-fn inspect(directory: &std::path::Path, json: bool) -> ExitCode {
+fn inspect(directory: &Path, json: bool) -> ExitCode {
     let disk = RealDisk;
     let looked = if directory.join("streams").is_dir() {
         felix_journal::inspect::inspect_all(&disk, directory)
@@ -121,6 +138,47 @@ fn inspect(directory: &std::path::Path, json: bool) -> ExitCode {
         }
         Err(error) => failed(&error),
     }
+}
+
+fn print_records(directory: &Path) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    felix_journal::inspect::read_batches(&RealDisk, directory, |batch| {
+        let mut records = Records::new(batch).map_err(io::Error::other)?;
+        if records.header().is_control() {
+            return Ok(());
+        }
+        records.try_for_each(|record| {
+            writeln!(out, "{}", record_json(&record.map_err(io::Error::other)?))
+        })
+    })
+}
+
+/// The same fields as in `felixctl read --json`.
+fn record_json(record: &Record) -> Value {
+    let headers = record.headers.iter().map(|(name, value)| {
+        let ((name, name_encoding), (value, encoding)) = (encode(Some(&name)), encode(value.as_deref()));
+        json!({ "name": name, "name_encoding": name_encoding, "value": value, "value_encoding": encoding })
+    });
+    let (key, key_encoding) = encode(record.key.as_deref());
+    let (value, value_encoding) = encode(record.value.as_deref());
+    json!({
+        "offset": record.offset.0,
+        "timestamp_ms": record.timestamp_ms,
+        "key": key,
+        "key_encoding": key_encoding,
+        "value": value,
+        "value_encoding": value_encoding,
+        "headers": headers.collect::<Vec<_>>(),
+    })
+}
+
+/// Returns the text and the name of its encoding.
+fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<&'static str>) {
+    let encoded = bytes.map(|bytes| match std::str::from_utf8(bytes) {
+        Ok(text) => (text.to_owned(), "utf-8"),
+        Err(_) => (STANDARD.encode(bytes), "base64"),
+    });
+    encoded.unzip()
 }
 
 fn failed(error: &dyn std::error::Error) -> ExitCode {

@@ -100,7 +100,7 @@ impl Subject<'_> {
                 "copies_untrusted",
                 "too many copies may have lost acknowledged records",
                 format!(
-                    "start the brokers that are down with their own disks; if those are lost, run {}",
+                    "if brokers are down, start them with their own disks; otherwise stop those whose logs say that they lost records, and run {}",
                     self.promote()
                 ),
             ),

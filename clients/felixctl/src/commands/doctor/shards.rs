@@ -100,7 +100,13 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
     let items = |pointer| broker.pointer(pointer).and_then(Value::as_array);
     let free = number("/node/status/disk/free_bytes").unwrap_or_default();
     let total = number("/node/status/disk/total_bytes").unwrap_or_default();
-    if broker.pointer("/node/status/disk_full") == Some(&Value::Bool(true)) {
+    let is_full = broker.pointer("/node/status/disk_full") == Some(&Value::Bool(true));
+    // The reserve is at most a quarter of the disk.
+    if is_full && free > total / 3 {
+        let detail = format!("its disk is full, although {} is free", show_size(free));
+        let advice = "check its inodes with `df -i`, and its quota";
+        findings.add(Status::Problem, check, detail, advice);
+    } else if is_full {
         findings.add(Status::Problem, check, "its disk is full", FREE_SPACE);
     } else if free < total / 100 * DISK_FREE_PERCENT_MIN {
         let detail = format!("its disk has {} free", show_size(free));
@@ -111,7 +117,7 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
             Status::Problem,
             check,
             format!("it cut acknowledged records from a log and set them aside in {}", text(directory, "")),
-            "read them with `felix-broker inspect DIR`, publish again what you need, then delete the directory",
+            "read them with `felix-broker inspect --records DIR`, publish again what you need, then delete the directory; a `group` log holds only positions and schedules",
         );
     }
     for obstacle in items("/placement/stuck").into_iter().flatten() {
