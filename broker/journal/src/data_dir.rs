@@ -82,7 +82,7 @@ pub enum DataDirRefused {
         supported: u32,
     },
     /// It holds files and does not say whose they are.
-    #[error("{} holds {entry:?} but no {IDENTITY}: it is not a data directory, or has lost its identity", root.display())]
+    #[error("{} holds {entry:?} but no {IDENTITY}: it is not a data directory, or has lost its identity. A broker whose shards all have other copies can start with an empty directory instead", root.display())]
     NoIdentity {
         /// The directory.
         root: PathBuf,
@@ -221,6 +221,23 @@ impl DataDir {
 pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, DataDirRefused> {
     let bytes = spare::read(disk, &root.join(IDENTITY), is_damaged)?;
     bytes.map(|bytes| parse_identity(root, &bytes)).transpose()
+}
+
+/// Writes the identity of a directory that is in use again if it was removed, because no process could start from it.
+///
+/// # Errors
+/// The disk's.
+pub fn keep_identity(
+    disk: &dyn Disk,
+    root: &Path,
+    identity: &Identity,
+) -> Result<(), DataDirRefused> {
+    if durable::read(disk, &root.join(IDENTITY))?.is_some() {
+        return Ok(());
+    }
+    tracing::error!(root = %root.display(), "files were removed from the data directory; {IDENTITY} is written again");
+    durable::create_dirs(disk, root)?;
+    write_identity(disk, root, identity)
 }
 
 /// Gives a backup the identity of a data directory, from the spare if the file is damaged.
@@ -508,6 +525,12 @@ fn claim(
     let entries = disk.list(root).doing("list", root)?;
     let unfinished = format!("{IDENTITY}{}", durable::TEMPORARY);
     let ours = [LOCK, FILE_SYSTEM_OWN, unfinished.as_str()];
+    if let Some(bytes) = spare::read_spare(disk, &root.join(IDENTITY))? {
+        let identity = check(parse_identity(root, &bytes)?, root, cluster, node)?;
+        tracing::warn!(root = %root.display(), "{IDENTITY} was missing, and is restored from its spare");
+        durable::replace(disk, &root.join(IDENTITY), &bytes)?;
+        return Ok(identity);
+    }
     if let Some(foreign) = entries
         .into_iter()
         .find(|entry| !ours.contains(&entry.name.as_str()))
@@ -522,13 +545,16 @@ fn claim(
         cluster: cluster.clone(),
         node: node.clone(),
     };
-    let text =
-        serde_json::to_vec_pretty(&identity).map_err(|error| DataDirRefused::Unreadable {
-            file: root.join(IDENTITY),
-            why: error.to_string(),
-        })?;
-    spare::replace(disk, &root.join(IDENTITY), &text)?;
+    write_identity(disk, root, &identity)?;
     Ok(identity)
+}
+
+fn write_identity(disk: &dyn Disk, root: &Path, identity: &Identity) -> Result<(), DataDirRefused> {
+    let text = serde_json::to_vec_pretty(identity).map_err(|error| DataDirRefused::Unreadable {
+        file: root.join(IDENTITY),
+        why: error.to_string(),
+    })?;
+    Ok(spare::replace(disk, &root.join(IDENTITY), &text)?)
 }
 
 #[cfg(test)]

@@ -46,17 +46,23 @@ pub fn read(
     let Some(file) = durable::read(disk, path)? else {
         return Ok(None);
     };
-    let stored = durable::read(disk, &spare_path(path))?.unwrap_or_default();
-    if let Some((spare, sum)) = stored.split_last_chunk()
-        && crc32c::crc32c(spare).to_be_bytes() == *sum
-        && !spare.is_empty()
+    if let Some(spare) = read_spare(disk, path)?
         && spare != file
-        && is_damaged(&file, spare)
+        && is_damaged(&file, &spare)
     {
         tracing::warn!(file = %path.display(), "a damaged file is read from its spare; check this disk");
-        return Ok(Some(spare.to_vec()));
+        return Ok(Some(spare));
     }
     Ok(Some(file))
+}
+
+/// The bytes in a file's spare, if that is intact.
+pub(crate) fn read_spare(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+    let stored = durable::read(disk, &spare_path(path))?.unwrap_or_default();
+    let intact = stored
+        .split_last_chunk()
+        .filter(|(spare, sum)| !spare.is_empty() && crc32c::crc32c(spare).to_be_bytes() == **sum);
+    Ok(intact.map(|(spare, _)| spare.to_vec()))
 }
 
 /// Whether a file without a checksum of its own is its spare with a few changed bytes.

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use felix_controlplane_client::{CallFailed, Held};
-use felix_journal::{DataDir, DataDirRefused, Journal, JournalOptions, RealDisk};
+use felix_journal::{DataDir, DataDirRefused, Journal, JournalOptions, RealDisk, data_dir};
 use felix_model::{ClusterId, NodeId};
 use quinn::{Endpoint, VarInt};
 use tokio_util::sync::CancellationToken;
@@ -126,7 +126,7 @@ pub struct Running {
     stop_heartbeats: CancellationToken,
     tasks: TaskTracker,
     connections: TaskTracker,
-    _data_dir: Option<DataDir>,
+    data_dir: Option<DataDir>,
 }
 
 /// How a broker stopped.
@@ -229,7 +229,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         tasks: TaskTracker::new(),
         connections: TaskTracker::new(),
         shared,
-        _data_dir: data_dir,
+        data_dir,
     };
     running.spawn(configs, admin);
     if let Some(member) = member {
@@ -287,6 +287,14 @@ fn open_store(
         data_dir,
         Store::new(journal, disk, directory, Arc::clone(metrics)),
     ))
+}
+
+fn keep_identity(shared: &Shared, identity: &felix_journal::Identity) {
+    if let Some(store) = &shared.shards.store
+        && let Err(error) = data_dir::keep_identity(store.disk.as_ref(), &store.root, identity)
+    {
+        tracing::error!(%error, "the data directory has no identity, so this broker will not start from it again");
+    }
 }
 
 fn update_standbys(shared: &Shared) {
@@ -392,6 +400,11 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.save_all_producers()
         });
+        if let Some(identity) = self.data_dir.as_ref().map(|dir| dir.identity().clone()) {
+            self.every(RETENTION_INTERVAL, move |shared| {
+                keep_identity(shared, &identity)
+            });
+        }
         self.every(STANDBY_INTERVAL, update_standbys);
         self.every(REPAIR_INTERVAL, |shared| {
             shared.shards.close_left_behind();
