@@ -1,5 +1,7 @@
 """While each record is intact on some replica, the shard is served and every copy is repaired without an operator."""
 
+import shutil
+
 import pytest
 from brokers import until
 from flips import flip
@@ -79,3 +81,37 @@ def test_two_damaged_copies_wait_for_the_one_that_has_the_record(cluster):
     assert cluster.attempt("read", "payments", *cluster.via("dev"), timeout="3s").returncode != 0
     cluster.start("dev-3")
     assert_served_and_repaired(cluster, "payments")
+
+
+def test_files_that_are_removed_from_one_broker_are_copied_again(cluster):
+    # Retention by size makes the segments small.
+    cluster.run("stream", "create", "oldest", "--retention-size", "16MiB")
+    large = [record.ljust(900_000, "x") for record in RECORDS]
+    cluster.publish("oldest", large)
+    for stream in ("idle", "shrinking"):
+        fill(cluster, stream)
+    for stream in ("oldest", "shrinking"):
+        cluster.make_leader("dev", stream)
+    cluster.make_leader("dev-2", "idle")
+    until(lambda: not list(cluster.data("dev").glob("streams/*/*/oldest@*/0/data/first.0")), "the marker")
+    oldest, *later = cluster.segments("dev", "oldest")
+    assert later
+
+    oldest.unlink()
+    for stream in ("idle", "shrinking"):
+        shutil.rmtree(cluster.segments("dev", stream)[0].parents[2])
+    for identity in cluster.data("dev").glob("identity.json*"):
+        identity.unlink()
+    cluster.run("stream", "set", "shrinking", "--replication", "1")
+
+    until(lambda: not oldest.exists() or not cluster.segments("dev", "idle"), "the copies to be rebuilt")
+    until(lambda: len(cluster.json("shard", "info", "shrinking")["replicas"]) > 1, "one copy")
+    until(lambda: not (cluster.data("dev") / "identity.json.spare").exists(), "the identity")
+    cluster.kill("dev")
+    (cluster.data("dev") / "identity.json").unlink()
+    cluster.start("dev")
+    cluster.run("doctor", "--wait")
+    for stream, records in (("oldest", large), ("idle", RECORDS)):
+        cluster.make_leader("dev", stream)
+        assert cluster.read(stream) == records
+    assert cluster.read("shrinking") == RECORDS

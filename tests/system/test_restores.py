@@ -1,5 +1,6 @@
 """A data directory that went back in time never outvotes acknowledged records."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -19,6 +20,11 @@ def restore_with_rsync(backup, directory):
 def restore_in_place(backup, directory):
     """Like the rollback of a volume, this keeps every inode and its times."""
     subprocess.run(["rsync", "-a", "--delete", "--inplace", f"{backup}/", directory], check=True)
+
+
+def restore_one_stream(backup, directory):
+    (stream,) = backup.glob("streams/*/*/ledger@*")
+    restore_with_rsync(stream, directory / stream.relative_to(backup))
 
 
 def ledger(cluster, copies=3):
@@ -51,7 +57,7 @@ def all_records_return(cluster, records):
     assert cluster.read("ledger") == records
 
 
-@pytest.mark.parametrize("restore", [restore_with_rsync, restore_in_place])
+@pytest.mark.parametrize("restore", [restore_with_rsync, restore_in_place, restore_one_stream])
 def test_a_restored_follower_does_not_outvote_acknowledged_records(cluster, restore):
     leader, restored, behind = ledger(cluster)
     backup = back_up(cluster, restored)
@@ -103,7 +109,7 @@ def test_going_down_to_one_copy_needs_only_one_that_is_complete(cluster):
     assert cluster.read("ledger", *cluster.via(follower)) == OLD + NEW
 
 
-def test_records_whose_loss_was_accepted_are_kept_when_their_broker_returns(cluster):
+def test_records_whose_loss_was_accepted_are_kept_when_their_broker_returns(cluster, programs):
     leader, other, survivor = ledger(cluster)
     cluster.kill(survivor)
     cluster.publish("ledger", NEW, *cluster.via(leader))
@@ -115,8 +121,9 @@ def test_records_whose_loss_was_accepted_are_kept_when_their_broker_returns(clus
     cluster.publish("ledger", ["after"], *cluster.via(survivor))
     cluster.start(leader)
     until(lambda: not holds(cluster, leader, "after"), "the former leader to catch up")
-    (kept,) = cluster.data(leader).glob("replication/set-aside/*ledger*data*/*.log")
-    assert all(value.encode() in kept.read_bytes() for value in NEW)
+    (kept,) = cluster.data(leader).glob("replication/set-aside/*ledger*data*")
+    printed = subprocess.check_output([programs / "felix-broker", "inspect", "--records", kept], text=True)
+    assert [json.loads(line)["value"] for line in printed.splitlines()][-len(NEW) :] == NEW
     assert cluster.read("ledger", *cluster.via(survivor)) == [*OLD, "after"]
 
 

@@ -24,6 +24,7 @@ mod mark;
 mod names;
 mod outcome;
 mod plan;
+mod presence;
 mod recover;
 mod retain;
 mod retention;
@@ -40,6 +41,7 @@ pub use files::OpenFiles;
 pub use outcome::{
     AppendFailed, Damage, DamageKind, LogOptions, OpenRefused, Recovered, SyncFailed,
 };
+pub use presence::missing_start;
 pub use retain::TruncateRefused;
 pub use retention::{RetainJob, RetentionPolicy, is_worth_freeing};
 pub use sync::SyncJob;

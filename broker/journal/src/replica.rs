@@ -22,6 +22,7 @@ mod prefix;
 mod salvage;
 mod survivors;
 
+pub use crate::log::missing_start;
 pub use aside::set_aside;
 pub use generations::Generations;
 pub use mend::{NotMended, Source, mend};

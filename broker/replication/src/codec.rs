@@ -210,6 +210,7 @@ variants! { Change:
     4 => Committed(end),
     5 => Progressed(progress),
     6 => PeerProgressed(peer, value),
+    7 => Held(end),
 }
 variants! { Downstream:
     0 => Fence,

@@ -18,6 +18,7 @@ use crate::peers::Peers;
 use crate::progress;
 use crate::promises::Promises;
 use crate::repairs::Repairs;
+use crate::watch;
 
 /// A request to the task of one log. Dropping a reply channel refuses the request.
 pub(crate) enum Command {
@@ -32,7 +33,7 @@ pub(crate) enum Command {
     Release(u64),
     Status(oneshot::Sender<Status>),
     Reader(oneshot::Sender<(LogReader, Offset)>),
-    /// In this opening of the log, the copy that is to remain alone in a generation has passed its check.
+    /// In this opening of the log, the leader's copy has passed the check before a generation shrinks the set.
     Intact(u64, Generation),
     /// The log has changed since the last sweep.
     Sweep,
@@ -79,6 +80,8 @@ pub(crate) struct Context {
     pub(crate) disk_jobs: Semaphore,
     /// Held by the one follower that compacts.
     pub(crate) compaction: Semaphore,
+    /// Held by the one leader that reads its log before the set shrinks.
+    pub(crate) scrub: Semaphore,
     pub(crate) open_logs: Mutex<HashMap<LogId, Watched>>,
 }
 
@@ -117,9 +120,13 @@ impl Context {
             runtime: Handle::current(),
             disk_jobs: Semaphore::new(DISK_JOBS),
             compaction: Semaphore::new(1),
+            scrub: Semaphore::new(1),
             open_logs: Mutex::default(),
         });
         tokio::spawn(sweep(Arc::downgrade(&context)));
+        context
+            .peers
+            .spawn_until_stopped(watch::run(Arc::downgrade(&context)));
         let saving =
             progress::keep_saving(Arc::clone(&context.promises), Arc::clone(&context.peers));
         context.peers.spawn_until_stopped(saving);

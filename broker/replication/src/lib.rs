@@ -12,7 +12,6 @@ mod cleanup;
 pub mod codec;
 mod compare;
 mod context;
-mod last_copy;
 mod leader;
 mod limits;
 mod link;
@@ -24,9 +23,11 @@ mod reads;
 mod repairs;
 mod replicas;
 mod salvage;
+mod shrink;
 mod store;
 mod task;
 mod tls;
+mod watch;
 
 pub use compare::Compared;
 pub use felix_engine::replica::{

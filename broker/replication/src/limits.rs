@@ -50,6 +50,9 @@ pub(crate) const SALVAGE_WAIT: Duration = Duration::from_secs(10);
 /// The first and the longest pause before damage that could not be mended is tried again.
 pub(crate) const MEND_AGAIN: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(8));
+/// How often the files of open logs are looked for.
+pub(crate) const WATCH_FILES: Duration = Duration::from_secs(10);
+
 /// How often open logs are checked for retention and compaction.
 pub(crate) const SWEEP: Duration = Duration::from_secs(1);
 /// A log that stayed the same for this many sweeps is checked only once in as many, which keeps idle logs cheap.

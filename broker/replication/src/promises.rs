@@ -70,7 +70,8 @@ pub(crate) struct Promises {
 /// Facts that are saved a moment later, and that no answer waits for.
 #[derive(Debug, Default)]
 struct Notes {
-    committed: HashMap<LogId, Offset>,
+    /// How far each log is held, and how far it is committed.
+    marks: HashMap<LogId, (Offset, Offset)>,
     peers: HashMap<MemberId, u64>,
 }
 
@@ -126,6 +127,12 @@ impl Promises {
         table.committed.get(log).copied().unwrap_or_default()
     }
 
+    /// How far the log was held when that was last saved.
+    pub(crate) fn held(&self, log: &str) -> Offset {
+        let table = &lock(&self.state).table;
+        table.held.get(log).copied().unwrap_or_default()
+    }
+
     /// Writes a change and waits for the flush.
     pub(crate) async fn save(&self, log: &LogId, change: Change) -> Result<(), DiskError> {
         self.write(vec![(Arc::clone(log), change)]).await
@@ -166,9 +173,9 @@ impl Promises {
         is_news
     }
 
-    /// Notes that a log has changed, and how far it is committed.
-    pub(crate) fn note_committed(&self, log: &LogId, end: Offset) {
-        let earlier = lock(&self.notes).committed.insert(Arc::clone(log), end);
+    /// Notes that a log has changed, and how far it is held and committed.
+    pub(crate) fn note_marks(&self, log: &LogId, marks: (Offset, Offset)) {
+        let earlier = lock(&self.notes).marks.insert(Arc::clone(log), marks);
         if earlier.is_none() {
             self.noted.notify_one();
         }
@@ -190,14 +197,17 @@ impl Promises {
     }
 
     pub(crate) async fn save_notes(&self) {
-        let Notes { committed, peers } = std::mem::take(&mut *lock(&self.notes));
-        let committed = committed
-            .into_iter()
-            .map(|(log, end)| (log, Change::Committed(end)));
+        let Notes { marks, peers } = std::mem::take(&mut *lock(&self.notes));
+        let marks = marks.into_iter().flat_map(|(log, (held, committed))| {
+            // A closed log holds nothing.
+            let held = (held > Offset::ZERO).then(|| (Arc::clone(&log), Change::Held(held)));
+            held.into_iter()
+                .chain([(log, Change::Committed(committed))])
+        });
         let peers = peers
             .into_iter()
             .map(|(peer, value)| Change::PeerProgressed(peer, value));
-        let mut entries: Vec<_> = committed
+        let mut entries: Vec<_> = marks
             .chain(peers.map(|change| (LogId::default(), change)))
             .collect();
         if self.progress() == 0 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use felix_engine::replica::{Chunk, DiskOp, Fault, Forgotten, Input, Opened};
 use felix_journal::backup::CopyRefused;
-use felix_journal::replica::{self, CutFailed, NotMended, Prefix};
+use felix_journal::replica::{self, CutFailed, NotMended, Prefix, Source};
 use felix_journal::{
     Completions, DiskError, LogHandle, OpenRefused, SyncMode, TruncateRefused, WriteFailure,
     durable,
@@ -15,6 +15,7 @@ use crate::context::{Command, Context, Mailbox, Watched, blocking, extent, lock}
 use crate::limits::{RETRY, SILENCE};
 use crate::options::{LogId, Options, Storage};
 use crate::repairs::{Mender, Repairs};
+use crate::watch;
 
 /// The directory, inside [`Options::dir`], for acknowledged records that were cut from a log.
 pub(crate) const SET_ASIDE: &str = "set-aside";
@@ -131,6 +132,7 @@ impl Store {
                         "flushed records are missing".to_owned(),
                     ));
                 }
+                self.check_start()?;
             }
             DiskOp::Truncate(end) => {
                 tracing::info!(log = &*self.id, %end, "truncating a replica to match its leader");
@@ -152,7 +154,32 @@ impl Store {
                 replica::replace(disk.as_ref(), dir)?;
             }
         }
-        self.open().map(Input::Opened)
+        let opened = self.open()?;
+        let promises = &self.context.promises;
+        let held = promises.held(&self.id);
+        if matches!(op, DiskOp::OpenIntact)
+            && opened.end < held
+            && promises.get(&self.id).forgotten == Forgotten::Nothing
+        {
+            let why = format!("the log ends at {}, but it once reached {held}", opened.end);
+            return Err(Failure(Fault::Restored, why));
+        }
+        Ok(Input::Opened(opened))
+    }
+
+    /// Fails if the oldest segments were removed by hand and the peers still have them. As a leader, this replica would
+    /// make them remove theirs.
+    fn check_start(&self) -> Result<(), Failure> {
+        let disk = self.context.options.disk.as_ref();
+        let Some(start) = replica::missing_start(disk, &self.storage.dir)? else {
+            return Ok(());
+        };
+        let missing = format!("the segment from offset {start} is missing");
+        match Mender::new(&self.repairs, None).fetch(start, &|_| true) {
+            Ok(_) => Err(Failure(Fault::Missing, missing)),
+            Err(NotMended::Gone) => Ok(()),
+            Err(why) => Err(Failure(Fault::Refused, format!("{missing}; {why}"))),
+        }
     }
 
     /// Fails if the rest of a copy would take over half of what a full disk has left. A log that is larger than the
@@ -232,6 +259,7 @@ impl Store {
             self.context.runtime.spawn(removal);
         }
         reader.set_source(Some(mender));
+        watch::mark_first(&self.context, &reader);
         *lock(&self.repairs.waiting) = None;
         if self.context.promises.get(&self.id).forgotten != Forgotten::Nothing {
             // Other records may take the offsets of those that were lost.

@@ -18,13 +18,13 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cleanup::Cleanup;
 use crate::context::{Assign, Command, Context, Mailbox, Running, extent, lock, wall_clock};
-use crate::last_copy;
 use crate::leader::Leader;
 use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
 use crate::promises::Change;
 use crate::reads::Reads;
 use crate::repairs::Repairs;
+use crate::shrink;
 use crate::store::{Failure, Store};
 
 struct Task {
@@ -265,9 +265,9 @@ impl Task {
                         .iter_mut()
                         .for_each(|writer| writer.confirm(round)),
                     Effect::Event(Event::Seated { generation })
-                        if last_copy::is_next(&self.store) =>
+                        if shrink::is_shrinking(&self.store) =>
                     {
-                        last_copy::check(&self.store, generation);
+                        shrink::check(&self.store, generation);
                     }
                     Effect::Event(event) => {
                         if matches!(event, Event::Leading { .. }) {
@@ -281,10 +281,10 @@ impl Task {
         self.reads.release_copies(&self.replica);
         self.hand_out_leader();
         self.replica.update_health(&mut lock(&self.health));
-        let marks @ (_, committed) = self.replica.held_and_committed();
+        let marks = self.replica.held_and_committed();
         if std::mem::replace(&mut self.noted, marks) != marks {
             let Store { context, id, .. } = &self.store;
-            context.promises.note_committed(id, committed);
+            context.promises.note_marks(id, marks);
         }
         ControlFlow::Continue(())
     }

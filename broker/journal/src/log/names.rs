@@ -9,6 +9,7 @@
 //! next.log                         an empty segment prepared for the next roll
 //! append.times                     when the log reached which offset
 //! 00000000000000000900.start       the segment of this base replaces all older ones
+//! first.900                        a replica's oldest segment has this base
 //! compacted.manifest               which segments compaction wrote
 //! compacted.manifest.spare         its second copy
 //! 00000000000000000000.7.cleaned   a segment that compaction writes, or has written and not yet put into its place

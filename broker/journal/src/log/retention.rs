@@ -143,6 +143,7 @@ impl RetainJob {
         let disk = self.shared.files.disk().as_ref();
         let mut forgotten = self.shared.forgotten();
         while let Some(segment) = forgotten.first().map(Arc::clone) {
+            self.shared.unmark(&segment)?;
             durable::unlink(disk, &segment.path(&self.shared))?;
             forgotten.remove(0);
             self.shared.files.forget(segment.id);

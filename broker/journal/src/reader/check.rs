@@ -1,6 +1,7 @@
 //! Checks whole segments.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,20 @@ impl LogReader {
             pause(checked.bytes);
         }
         Ok(total)
+    }
+
+    /// The file of a segment that has been removed under a replica's open log.
+    #[must_use]
+    pub fn missing_segment(&self) -> Option<PathBuf> {
+        self.shared.missing_segment()
+    }
+
+    /// Notes which segment of a replica's open log is the oldest, for [`crate::replica::missing_start`].
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn mark_first(&self) -> Result<(), DiskError> {
+        self.shared.mark_first()
     }
 
     /// Checks the segments of the compacted prefix that begin in `range`. A batch's own checks cannot tell that its offset

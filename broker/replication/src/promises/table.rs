@@ -11,7 +11,7 @@ use crate::options::{LogId, Sets};
 /// A change, and its log. The id is empty for a change that concerns the whole broker.
 pub(super) type Entry = (LogId, Change);
 
-/// What an entry says. The last three are written only once the broker's progress has been started.
+/// What an entry says. The last four are written only once the broker's progress has been started.
 #[derive(Debug)]
 pub(crate) enum Change {
     DropPromise,
@@ -21,6 +21,7 @@ pub(crate) enum Change {
     Committed(Offset),
     Progressed(Progress),
     PeerProgressed(MemberId, u64),
+    Held(Offset),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -28,6 +29,7 @@ pub(super) struct Table {
     pub(super) promises: BTreeMap<LogId, Promise>,
     pub(super) sets: BTreeMap<LogId, Sets>,
     pub(super) committed: BTreeMap<LogId, Offset>,
+    pub(super) held: BTreeMap<LogId, Offset>,
     pub(super) progress: Progress,
     pub(super) peers: BTreeMap<MemberId, u64>,
     /// The promise of a log that has none in the file.
@@ -40,6 +42,7 @@ impl Table {
             Change::DropPromise => {
                 self.promises.remove(&log);
                 self.committed.remove(&log);
+                self.held.remove(&log);
             }
             Change::Promised(promise) => drop(self.promises.insert(log, promise)),
             Change::Learned(sets) => drop(self.sets.insert(log, sets)),
@@ -47,11 +50,9 @@ impl Table {
                 self.sets.remove(&log);
                 self.apply((log, Change::DropPromise));
             }
-            Change::Committed(end) => {
-                if self.promises.contains_key(&log) {
-                    self.committed.insert(log, end);
-                }
-            }
+            Change::Committed(_) | Change::Held(_) if !self.promises.contains_key(&log) => {}
+            Change::Committed(end) => drop(self.committed.insert(log, end)),
+            Change::Held(end) => drop(self.held.insert(log, end)),
             Change::Progressed(progress) => self.progress = progress,
             Change::PeerProgressed(peer, value) => {
                 let known = self.peers.entry(peer).or_default();
@@ -81,6 +82,9 @@ impl Table {
             put((LogId::default(), Change::Progressed(self.progress)));
             for (log, end) in self.committed {
                 put((log, Change::Committed(end)));
+            }
+            for (log, end) in self.held {
+                put((log, Change::Held(end)));
             }
             for (peer, value) in self.peers {
                 put((LogId::default(), Change::PeerProgressed(peer, value)));

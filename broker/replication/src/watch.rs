@@ -1,0 +1,43 @@
+//! Notices files that were removed under an open log. Without this, an idle copy would count as current for ever.
+
+use std::sync::{Arc, Weak};
+
+use felix_engine::replica::{Fault, Input};
+use felix_journal::LogReader;
+
+use crate::context::{Command, Context, Watched, blocking, lock};
+use crate::limits::WATCH_FILES;
+
+/// Has each replica that lacks a segment open its log again, which finds out what it has lost.
+pub(crate) async fn run(context: Weak<Context>) {
+    loop {
+        tokio::time::sleep(WATCH_FILES).await;
+        let Some(context) = context.upgrade() else {
+            return;
+        };
+        blocking(move || check_all(&context)).await;
+    }
+}
+
+fn check_all(context: &Context) {
+    let parts =
+        |(id, log): (_, &Watched)| (Arc::clone(id), log.reader.clone(), log.mailbox.clone());
+    let logs: Vec<_> = lock(&context.open_logs).iter().map(parts).collect();
+    for (id, reader, task) in logs {
+        if let Some(file) = reader.missing_segment() {
+            tracing::error!(log = &*id, file = %file.display(), "a segment was removed from the disk; the replica is compared with its peers");
+            task.post(Command::Input(Input::Failed(Fault::Refused)));
+        } else {
+            mark_first(context, &reader);
+        }
+    }
+}
+
+/// An earlier release would remove segments without moving the marker, so it waits for `cluster finalize`.
+pub(crate) fn mark_first(context: &Context, log: &LogReader) {
+    if context.promises.progress() > 0
+        && let Err(error) = log.mark_first()
+    {
+        tracing::warn!(%error, "the oldest segment is not marked, so its loss would look like retention");
+    }
+}
