@@ -60,6 +60,7 @@ impl<'a> Connector<'a> {
     pub(crate) fn source(&self) -> Outcome<Arc<dyn Source>> {
         Ok(match &self.plan.input {
             Input::Topics(cluster, topics) => {
+                kafka::try_login(cluster, &self.plan.directory)?;
                 Arc::new(TopicSource::new(self.plan, cluster, topics)?)
             }
             Input::Streams(streams) => {
@@ -77,7 +78,10 @@ impl<'a> Connector<'a> {
 
     async fn open_sink(&self, target: &Target, name: &str) -> Outcome<Arc<dyn Sink>> {
         Ok(match target {
-            Target::Topic(topic) => Arc::new(TopicSink::connect(self.plan, topic).await?),
+            Target::Topic(topic) => {
+                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                Arc::new(TopicSink::connect(self.plan, topic).await?)
+            }
             Target::Stream(stream, partitioning) => {
                 Arc::new(StreamSink::connect(self.felix()?, stream, *partitioning, name).await?)
             }
@@ -142,7 +146,10 @@ impl<'a> Connector<'a> {
     /// Reads everything that a topic, stream or file holds now.
     pub(crate) async fn scan(&self, target: &Target) -> Outcome<Box<dyn Feed>> {
         match target {
-            Target::Topic(topic) => kafka::scan(topic, &self.plan.directory).await,
+            Target::Topic(topic) => {
+                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                kafka::scan(topic, &self.plan.directory).await
+            }
             Target::Stream(stream, _) => felix::scan(self.felix()?, stream).await,
             Target::File(path, format) if !file::is_standard(path) => Ok(file::scan(path, *format)),
             Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => Err(

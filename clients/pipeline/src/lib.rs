@@ -12,6 +12,7 @@
 pub mod commands;
 pub mod config;
 mod connect;
+pub mod cutover;
 mod dead_letter;
 pub mod engine;
 mod expression;

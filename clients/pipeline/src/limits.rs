@@ -24,6 +24,8 @@ pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
 /// A request to a broker or a webhook.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first login to a Kafka cluster, or a request for a token.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A send without an answer counts as blocked after this long.
 pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);
 /// The longest wait between attempts to reach a broker or a webhook that is down.

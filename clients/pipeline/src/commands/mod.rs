@@ -1,6 +1,7 @@
 //! The command line of `felix-pipeline`.
 
 mod admin;
+mod cutover;
 mod dlq;
 mod offline;
 mod run;
@@ -57,6 +58,8 @@ enum Command {
     /// List, show, replay or drop dead letters
     #[command(subcommand)]
     Dlq(dlq::Command),
+    /// Move consumer groups from the source topics to their copies, without skipping a record
+    Cutover(cutover::Cutover),
     /// Convert a StreamForge file. What cannot be carried over is named on standard error
     Migrate {
         /// The StreamForge file, as YAML or JSON
@@ -120,6 +123,7 @@ async fn execute(command: Command) -> Result<(), Exit> {
         }
         Command::Skip { instance, id } => status::skip(&instance.plan()?, &id).await,
         Command::Dlq(command) => command.run().await,
+        Command::Cutover(cutover) => cutover.run().await,
         Command::Migrate { file } => {
             let migrated = crate::migrate::migrate(&read(&file)?)
                 .map_err(|problem| invalid(&file, &[problem]))?;

@@ -141,6 +141,9 @@ impl Checker<'_> {
                     self.refuse(cluster.place, format!("kafka.{name}.properties: {why}"));
                 }
             }
+            if let Err(why) = crate::kafka::check_sasl(&cluster.value) {
+                self.refuse(cluster.place, format!("kafka.{name}.sasl: {why}"));
+            }
             if cluster.value.sasl.is_some() && cluster.value.tls.is_none() {
                 self.warn(
                     cluster.place,

@@ -48,7 +48,8 @@ impl Checker<'_> {
             value: written,
             place,
         } = at;
-        let transform = self.transform(written, *place);
+        let mut transform = self.transform(written, *place);
+        transform.headers.extend(self.cutover_header(at, input));
         let on_error = match (&written.on_error, &self.file.dead_letters) {
             (
                 Some(At {
@@ -97,6 +98,7 @@ impl Checker<'_> {
             target,
             transform,
             on_error,
+            cutover: written.cutover == Some(true),
             concurrency: concurrency.try_into().unwrap_or(1),
         })
     }
@@ -125,6 +127,7 @@ impl Checker<'_> {
             &[
                 ("cluster", to.cluster.is_some(), &["topic"]),
                 ("create", to.create.is_some(), &["topic"]),
+                ("cutover", to.cutover.is_some(), &["topic"]),
                 ("partition", to.partition.is_some(), &["topic", "stream"]),
                 ("ttl", to.ttl.is_some(), &["cache"]),
                 ("secret_file", to.secret_file.is_some(), &["url"]),
@@ -146,6 +149,12 @@ impl Checker<'_> {
                 );
             }
             let cluster = self.cluster(to.cluster.as_ref(), place)?;
+            if to.create == Some(true) && cluster.settings.uses_tokens() {
+                self.refuse(
+                    place,
+                    "a pipeline cannot create topics with an OAUTHBEARER login; create the topic, and remove `create`",
+                );
+            }
             let topic = Topic {
                 cluster,
                 name: name.clone(),

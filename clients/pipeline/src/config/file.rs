@@ -93,6 +93,14 @@ pub(crate) struct KafkaCluster {
     pub(crate) properties: BTreeMap<String, String>,
 }
 
+impl KafkaCluster {
+    /// Whether the login is OAUTHBEARER, with which rdkafka's admin client cannot log in.
+    pub(crate) fn uses_tokens(&self) -> bool {
+        let sasl = self.sasl.as_ref();
+        sasl.is_some_and(|sasl| sasl.mechanism == Mechanism::OAuthBearer)
+    }
+}
+
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
@@ -110,11 +118,23 @@ pub(crate) struct Tls {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sasl {
     pub(crate) mechanism: Mechanism,
-    pub(crate) username: String,
-    pub(crate) password_file: PathBuf,
+    /// For PLAIN and SCRAM.
+    pub(crate) username: Option<String>,
+    /// Holds the password for PLAIN and SCRAM.
+    pub(crate) password_file: Option<PathBuf>,
+    /// Holds the token for OAUTHBEARER. It is read again every few seconds.
+    pub(crate) token_file: Option<PathBuf>,
+    /// The OAuth endpoint that issues tokens for OAUTHBEARER, by the client credentials grant.
+    pub(crate) token_url: Option<String>,
+    /// The client's id at `token_url`.
+    pub(crate) client_id: Option<String>,
+    /// Holds the client's secret.
+    pub(crate) client_secret_file: Option<PathBuf>,
+    /// The scopes to ask `token_url` for, separated by spaces.
+    pub(crate) scope: Option<String>,
 }
 
-#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 pub(crate) enum Mechanism {
     #[serde(rename = "PLAIN")]
     Plain,
@@ -122,6 +142,8 @@ pub(crate) enum Mechanism {
     ScramSha256,
     #[serde(rename = "SCRAM-SHA-512")]
     ScramSha512,
+    #[serde(rename = "OAUTHBEARER")]
+    OAuthBearer,
 }
 
 #[derive(Clone, Default, Deserialize, JsonSchema)]
@@ -196,6 +218,8 @@ pub(crate) struct Destination {
     pub(crate) stream: Option<String>,
     /// How a record picks its partition or shard; `key` by default.
     pub(crate) partition: Option<Partitioning>,
+    /// Marks each copy with its source offset, so that `pipeline cutover` can move consumer groups to this topic.
+    pub(crate) cutover: Option<bool>,
     /// A Felix cache. The record's key is set to its value; a tombstone deletes it.
     pub(crate) cache: Option<String>,
     /// How long a cache entry lives.

@@ -1,6 +1,7 @@
 //! Reads a pipeline file and turns it into a checked [`Plan`].
 
 mod check;
+mod cutover;
 mod destination;
 pub(crate) mod file;
 mod problem;
@@ -87,6 +88,8 @@ pub(crate) struct Destination {
     pub(crate) target: Target,
     pub(crate) transform: Transform,
     pub(crate) on_error: OnError,
+    /// Whether `pipeline cutover` moves groups to it.
+    pub(crate) cutover: bool,
     pub(crate) concurrency: usize,
 }
 

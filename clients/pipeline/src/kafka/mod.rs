@@ -1,5 +1,9 @@
 //! Reads and writes the topics of any Kafka broker, through librdkafka.
 
+mod cutover;
+mod login;
+mod oauth;
+mod offsets;
 mod sink;
 mod source;
 
@@ -11,10 +15,11 @@ use bytes::Bytes;
 use rdkafka::ClientConfig;
 use rdkafka::message::{BorrowedMessage, Headers, Message};
 
+pub(crate) use self::cutover::{GroupMove, Moved};
+pub(crate) use self::login::{check_sasl, try_login};
 pub(crate) use self::sink::TopicSink;
 pub(crate) use self::source::{TopicSource, scan};
 use crate::config::Cluster;
-use crate::config::file::Mechanism;
 use crate::connect::read_secret;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
@@ -105,18 +110,7 @@ fn client_config(
         }
     }
     if let Some(sasl) = &settings.sasl {
-        let mechanism = match sasl.mechanism {
-            Mechanism::Plain => "PLAIN",
-            Mechanism::ScramSha256 => "SCRAM-SHA-256",
-            Mechanism::ScramSha512 => "SCRAM-SHA-512",
-        };
-        config
-            .set("sasl.mechanism", mechanism)
-            .set("sasl.username", &sasl.username);
-        config.set(
-            "sasl.password",
-            read_secret(&directory.join(&sasl.password_file))?,
-        );
+        login::set_sasl(&mut config, sasl, directory)?;
     }
     config.extend(
         defaults

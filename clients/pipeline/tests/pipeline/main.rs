@@ -6,6 +6,7 @@
     reason = "a test's helpers may panic"
 )]
 
+mod cutover;
 mod files;
 mod migration;
 mod parsers;

@@ -1,0 +1,64 @@
+//! Translates a consumer group's offset in a source partition into an offset in its copy.
+//!
+//! Each copy names its source record in a header. The group starts where it already is in the copy, and passes a record
+//! only if the header proves that the group has read it at the source. So it never moves back and skips nothing, whatever
+//! gaps, repeats or foreign records the copy has. No state is kept outside the records.
+
+use std::ops::ControlFlow;
+
+use crate::record::{Partition, Record};
+
+/// Holds `PIPELINE/TOPIC/PARTITION/OFFSET`.
+pub const SOURCE_HEADER: &str = "x-felix-source";
+
+/// The expression that gives [`SOURCE_HEADER`] its value.
+pub(crate) fn header_expression(pipeline: &str) -> String {
+    format!("'{pipeline}/' + topic + '/' + string(partition) + '/' + string(offset)")
+}
+
+/// A group's way through one partition of a copy.
+pub struct Translation {
+    /// The header's value without the offset.
+    prefix: String,
+    /// The group's offset in the source.
+    committed: u64,
+    /// The group's offset in the copy so far.
+    pub offset: u64,
+    /// The greatest source offset among the records that were passed.
+    pub passed: Option<u64>,
+}
+
+/// The record that a group must read next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// The copy of the record at this source offset.
+    Unread(u64),
+    /// A record that does not name this pipeline and source partition.
+    Foreign,
+}
+
+impl Translation {
+    /// Starts at the offset `from` of the copy, for a group that has committed `committed` in `source`.
+    pub fn new(pipeline: &str, source: &Partition, committed: u64, from: u64) -> Self {
+        Self {
+            prefix: format!("{pipeline}/{source}/"),
+            committed,
+            offset: from,
+            passed: None,
+        }
+    }
+
+    /// Passes the copy's next record if the group has read it. After `Break`, the translation is complete.
+    pub fn advance(&mut self, record: &Record) -> ControlFlow<Next> {
+        let header = record.header(SOURCE_HEADER);
+        match header.and_then(|header| header.strip_prefix(&self.prefix)?.parse().ok()) {
+            None => ControlFlow::Break(Next::Foreign),
+            Some(source) if source >= self.committed => ControlFlow::Break(Next::Unread(source)),
+            Some(source) => {
+                self.offset = self.offset.max(record.offset.saturating_add(1));
+                self.passed = self.passed.max(Some(source));
+                ControlFlow::Continue(())
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads and sets a consumer group's offsets without joining the group. Every call blocks.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::Instant;
+
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::{ClientContext, Offset, TopicPartitionList};
+
+use super::{client_config, login, missing_topic, record_of, unavailable};
+use crate::config::Cluster;
+use crate::failure::{Failure, Outcome};
+use crate::limits::REQUEST_TIMEOUT;
+use crate::record::{Partition, Record};
+
+/// One group on one cluster.
+pub(super) struct GroupOffsets(BaseConsumer<Quiet>);
+
+/// Errors are returned by the calls, so they are not logged too.
+struct Quiet;
+
+impl GroupOffsets {
+    pub(super) fn open(cluster: &Cluster, directory: &Path, group: &str) -> Outcome<Self> {
+        let defaults = [
+            ("fetch.wait.max.ms", "10"),
+            ("fetch.queue.backoff.ms", "10"),
+        ];
+        let mut config = client_config(cluster, directory, &defaults)?;
+        config
+            .set("group.id", group)
+            .set("enable.auto.commit", "false")
+            .set("auto.offset.reset", "earliest")
+            .set("enable.partition.eof", "true");
+        login::consumer(&config, Quiet).map(Self)
+    }
+
+    pub(super) fn committed(&self, partitions: &[Partition]) -> Outcome<Vec<Option<u64>>> {
+        if partitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let asked = list(partitions.iter().map(|partition| (partition, 0)));
+        let answers = self.0.committed_offsets(asked, REQUEST_TIMEOUT);
+        let answers = answers.map_err(unavailable)?;
+        let answer = |partition: &Partition| {
+            let found = answers.find_partition(&partition.topic, partition.index.cast_signed());
+            let found = found.ok_or_else(|| unavailable("the broker left out a partition"))?;
+            found
+                .error()
+                .map_err(|error| missing_topic(&partition.topic, error))?;
+            Ok(found.offset().to_raw().and_then(|raw| raw.try_into().ok()))
+        };
+        partitions.iter().map(answer).collect()
+    }
+
+    /// Brokers refuse this while the group has members.
+    pub(super) fn commit(&self, offsets: &[(&Partition, u64)]) -> Outcome {
+        let offsets = list(offsets.iter().copied());
+        self.0.commit(&offsets, CommitMode::Sync).map_err(|error| {
+            let has_members = matches!(
+                error.rdkafka_error_code(),
+                Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress)
+            );
+            if has_members {
+                group_active()
+            } else {
+                unavailable(error)
+            }
+        })
+    }
+
+    /// The oldest offset of a partition, and its end.
+    pub(super) fn bounds(&self, partition: &Partition) -> Outcome<(u64, u64)> {
+        let index = partition.index.cast_signed();
+        let bounds = self
+            .0
+            .fetch_watermarks(&partition.topic, index, REQUEST_TIMEOUT);
+        let (oldest, end) = bounds.map_err(|error| missing_topic(&partition.topic, error))?;
+        Ok((oldest.max(0).cast_unsigned(), end.max(0).cast_unsigned()))
+    }
+
+    /// Shows records to `visit` until it breaks. Returns `None` at the end of the partition.
+    pub(super) fn read<T>(
+        &self,
+        partition: &Partition,
+        from: u64,
+        mut visit: impl FnMut(&Record) -> ControlFlow<T>,
+    ) -> Outcome<Option<T>> {
+        self.0
+            .assign(&list([(partition, from)]))
+            .map_err(unavailable)?;
+        let mut last_record = Instant::now();
+        let found = loop {
+            match self.0.poll(REQUEST_TIMEOUT) {
+                Some(Ok(message)) => match visit(&record_of(&message)) {
+                    ControlFlow::Break(found) => break Some(found),
+                    ControlFlow::Continue(()) => last_record = Instant::now(),
+                },
+                Some(Err(KafkaError::PartitionEOF(_))) => break None,
+                // One broker may be down while another leads the partition.
+                Some(Err(KafkaError::MessageConsumption(
+                    Code::BrokerTransportFailure | Code::Resolve | Code::AllBrokersDown,
+                ))) if last_record.elapsed() < REQUEST_TIMEOUT => {}
+                Some(Err(error)) => return Err(unavailable(error)),
+                None => return Err(unavailable("the broker does not answer")),
+            }
+        };
+        self.0.unassign().map_err(unavailable)?;
+        Ok(found)
+    }
+
+    /// The offset of the first record within `from..to`. Compaction and transactions leave offsets without one.
+    pub(super) fn first_record(
+        &self,
+        partition: &Partition,
+        from: u64,
+        to: u64,
+    ) -> Outcome<Option<u64>> {
+        if from >= to {
+            return Ok(None);
+        }
+        let first = self.read(partition, from, |record| ControlFlow::Break(record.offset))?;
+        Ok(first.filter(|first| *first < to))
+    }
+}
+
+impl ClientContext for Quiet {
+    super::oauth::token_callback!();
+
+    fn error(&self, _: KafkaError, _: &str) {}
+}
+
+impl ConsumerContext for Quiet {}
+
+pub(super) fn group_active() -> Failure {
+    Failure::rejected(
+        "group_active",
+        "the group already reads the copy, so it was not moved; stop its consumers there to move it forward",
+    )
+}
+
+fn list<'a>(offsets: impl IntoIterator<Item = (&'a Partition, u64)>) -> TopicPartitionList {
+    let entry = |(partition, offset): (&Partition, u64)| {
+        (
+            partition.topic.to_string(),
+            partition.index.cast_signed(),
+            Offset::Offset(offset.cast_signed()),
+        )
+    };
+    offsets.into_iter().map(entry).collect()
+}
