@@ -142,12 +142,7 @@ fn read_lines(
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let parsed = (format == Format::Records).then(|| {
-            let sample = serde_json::from_slice::<Sample>(&line);
-            sample
-                .map_err(|_| "the line is not a JSON object with key, value and headers")?
-                .record()
-        });
+        let parsed = (format == Format::Records).then(|| Sample::read_line(&line));
         let record = match parsed {
             Some(Ok(record)) => record,
             other => Record {

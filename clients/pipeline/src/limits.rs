@@ -20,8 +20,12 @@ pub(crate) const EXPRESSION_BYTES_MAX: usize = 16 << 10;
 pub(crate) const PARSER_STACK_BYTES: usize = 256 << 20;
 /// Evaluation is recursive too.
 pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
+/// Enough to evaluate an expression of that depth in a build that is not optimised.
+pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
 /// How many lookups may depend on each other's results.
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
+/// A task delivers what it has once evaluation has cost this much. That bounds its memory, and lets it be stopped.
+pub(crate) const SLICE_COST: u64 = 2_000_000;
 /// A request to a broker or a webhook.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first login to a Kafka cluster, or a request for a token.

@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 
-/// Holds `LINEAGE:DESTINATION:OFFSET`.
+/// Holds `LINEAGE:DESTINATION:OFFSET`, and `.PART` after it for a part of a split record.
 pub const POSITION_HEADER: &str = "x-felix-position";
 /// How many offsets a search for a position goes back at a time.
 const STEP_BACK: u64 = 4096;
@@ -23,6 +23,9 @@ const STEP_BACK: u64 = 4096;
 const CATCH_UP_MAX: u64 = 16 * STEP_BACK;
 /// After this many refusals in a row, the task waits before it tries again.
 const REFUSALS_MAX: u32 = 16;
+
+/// A source offset and a part. A record that is not split counts as the last part.
+type SourcePosition = (u64, u32);
 
 /// One shard of a stream.
 pub trait Log: Send + Sync {
@@ -50,8 +53,8 @@ pub trait Log: Send + Sync {
 pub struct Writer {
     /// The offsets that were read.
     range: Option<(u64, u64)>,
-    /// The greatest source offset of each producer, among the records read or appended.
-    positions: BTreeMap<String, u64>,
+    /// The greatest source position of each producer, among the records read or appended.
+    positions: BTreeMap<String, SourcePosition>,
     /// Each producer's next sequence. Every record before it was appended by us or lies below the end of `range`.
     sequences: BTreeMap<String, u32>,
 }
@@ -64,14 +67,15 @@ impl Writer {
             let written = self.position(log, producer).await?;
             let missing = records
                 .iter()
-                .filter(|record| written.is_none_or(|written| record.offset > written));
+                .filter(|record| written.is_none_or(|written| position_of(record) > written));
             let missing: Vec<Record> = missing.map(|record| stamped(record, producer)).collect();
             let Some(last) = missing.last() else {
                 return Ok(());
             };
             let sequence = self.sequences.get(producer).copied().unwrap_or(0);
             let Some(reached) = log.append(producer, sequence, &missing).await? else {
-                self.positions.insert(producer.to_owned(), last.offset);
+                self.positions
+                    .insert(producer.to_owned(), position_of(last));
                 self.sequences
                     .insert(producer.to_owned(), after(sequence, missing.len()));
                 return Ok(());
@@ -86,7 +90,7 @@ impl Writer {
     }
 
     /// Reads backwards until it finds a record of the producer. An instance reads no offset twice in this way.
-    async fn position(&mut self, log: &dyn Log, producer: &str) -> Outcome<Option<u64>> {
+    async fn position(&mut self, log: &dyn Log, producer: &str) -> Outcome<Option<SourcePosition>> {
         let (mut low, end) = match self.range {
             Some(range) => range,
             None => log.tail().await.map(|tail| (tail, tail))?,
@@ -130,17 +134,17 @@ impl Writer {
                 let position = record
                     .header(POSITION_HEADER)
                     .and_then(|position| position.rsplit_once(':'));
-                if let Some((producer, Ok(offset))) =
-                    position.map(|(producer, offset)| (producer, offset.parse::<u64>()))
+                if let Some((producer, position)) = position
+                    && let Some(position) = parse_position(position)
                 {
-                    found.insert(producer.to_owned(), offset);
+                    found.insert(producer.to_owned(), position);
                 }
             }
             from = next;
         }
-        for (producer, offset) in found {
+        for (producer, position) in found {
             let known = self.positions.entry(producer).or_default();
-            *known = offset.max(*known);
+            *known = position.max(*known);
         }
         Ok(())
     }
@@ -156,9 +160,23 @@ pub fn after(sequence: u32, records: usize) -> u32 {
     u32::try_from((u64::from(sequence) + records as u64) % (1 << 31)).unwrap_or(0)
 }
 
+fn position_of(record: &Record) -> SourcePosition {
+    (record.offset, record.part.unwrap_or(u32::MAX))
+}
+
+fn parse_position(text: &str) -> Option<SourcePosition> {
+    Some(match text.split_once('.') {
+        Some((offset, part)) => (offset.parse().ok()?, part.parse().ok()?),
+        None => (text.parse().ok()?, u32::MAX),
+    })
+}
+
 fn stamped(record: &Record, producer: &str) -> Record {
     let mut record = record.clone();
     record.headers.retain(|(name, _)| name != POSITION_HEADER);
-    record.push_header(POSITION_HEADER, format!("{producer}:{}", record.offset));
+    record.push_header(
+        POSITION_HEADER,
+        format!("{producer}:{}{}", record.offset, record.part_suffix()),
+    );
     record
 }

@@ -10,6 +10,8 @@ use bytes::Bytes;
 pub struct Record {
     /// Its offset in the source partition.
     pub offset: u64,
+    /// For a record that `split` made, the index of its item. The parts of a source record share its offset.
+    pub part: Option<u32>,
     /// Unix milliseconds.
     pub timestamp_ms: Option<i64>,
     /// An empty key differs from none.
@@ -37,6 +39,12 @@ impl Record {
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().rfind(|(own, _)| own == name)?;
         std::str::from_utf8(value.as_ref()?).ok()
+    }
+
+    /// What follows the offset in the id of a part: `.PART`. It is empty for a whole record.
+    pub(crate) fn part_suffix(&self) -> String {
+        self.part
+            .map_or_else(String::new, |part| format!(".{part}"))
     }
 
     pub(crate) fn push_header(&mut self, name: &str, value: impl Into<Bytes>) {

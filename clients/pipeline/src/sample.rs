@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use crate::record::{Partition, Record};
 
@@ -28,6 +29,9 @@ pub(crate) struct Sample {
     /// The value, as a JSON document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) json: Option<serde_json::Value>,
+    /// Whether it has no value. In `expect`, this checks for a deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tombstone: Option<bool>,
     /// Pairs of name and value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) headers: Option<Vec<(Blob, Option<Blob>)>>,
@@ -56,6 +60,28 @@ impl Sample {
         }
     }
 
+    /// Reads a line of a file. A `json` field keeps its bytes.
+    pub(crate) fn read_line(line: &[u8]) -> Result<Record, &'static str> {
+        #[derive(Deserialize)]
+        struct Line<'a> {
+            #[serde(borrow)]
+            json: &'a RawValue,
+        }
+        let unreadable = |_| "the line is not a JSON object with key, value and headers";
+        let mut sample: Self = serde_json::from_slice(line).map_err(unreadable)?;
+        if sample.json.take().is_some() {
+            let Line { json } = serde_json::from_slice(line).map_err(unreadable)?;
+            if sample
+                .value
+                .replace(Blob::Text(json.get().to_owned()))
+                .is_some()
+            {
+                return Err("the line has both `value` and `json`; keep one");
+            }
+        }
+        sample.record()
+    }
+
     pub(crate) fn source(&self, default_topic: &str) -> Partition {
         Partition::new(
             self.topic.as_deref().unwrap_or(default_topic),
@@ -64,6 +90,9 @@ impl Sample {
     }
 
     pub(crate) fn record(&self) -> Result<Record, &'static str> {
+        if self.tombstone == Some(true) && (self.value.is_some() || self.json.is_some()) {
+            return Err("a tombstone has no `value` or `json`");
+        }
         let bytes = |blob: &Option<Blob>| blob.as_ref().map(Blob::bytes).transpose();
         let headers = self
             .headers
@@ -78,6 +107,7 @@ impl Sample {
                 .or_else(|| self.json.as_ref().map(|json| json.to_string().into())),
             headers: headers.collect::<Result<_, &'static str>>()?,
             flaw: None,
+            part: None,
         })
     }
 

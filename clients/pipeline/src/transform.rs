@@ -1,17 +1,25 @@
-//! Filters and reshapes a record for one destination.
+//! Filters, splits and reshapes a record for one destination.
 
 use bytes::Bytes;
 
-use crate::config::file::Tombstones;
-use crate::expression::{Evaluator, Expression, Subject, json};
+use crate::config::file::{NullValue, Tombstones};
+use crate::expression::{
+    Evaluator, Expression, LOOKUP_LIMIT, Limits, Subject, is_over_limit, json,
+};
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 
+/// The cost of each item of `split`, beyond its expressions and its bytes.
+const ITEM_COST: usize = 10;
+
 /// The steps of a destination, in the order in which they apply.
 pub(crate) struct Transform {
+    pub(crate) limits: Limits,
     pub(crate) tombstones: Tombstones,
+    pub(crate) split: Option<Expression>,
     pub(crate) filter: Option<Expression>,
     pub(crate) value: Option<NewValue>,
+    pub(crate) null_value: NullValue,
     pub(crate) set: Vec<(Vec<String>, Expression)>,
     pub(crate) remove: Vec<Vec<String>>,
     pub(crate) key: Option<Expression>,
@@ -32,11 +40,18 @@ pub(crate) struct Fault {
     pub(crate) failure: Failure,
 }
 
-/// The record to send; `None` if it was filtered out.
-pub(crate) type Transformed = Result<Option<Record>, Fault>;
+/// The records to send; none if the source record was filtered out.
+pub(crate) type Transformed = Result<Vec<Record>, Fault>;
 
 impl Transform {
-    pub(crate) fn apply(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> Transformed {
+    /// Returns the result and its cost.
+    pub(crate) fn apply(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> (Transformed, u64) {
+        evaluator
+            .meter
+            .within(self.limits, || self.records(evaluator, subject))
+    }
+
+    fn records(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> Transformed {
         let record = subject.record;
         if let Some(flaw) = record.flaw {
             return Err(Fault {
@@ -44,15 +59,45 @@ impl Transform {
                 failure: Failure::rejected("unreadable", flaw),
             });
         }
-        if !self
-            .passes(evaluator, subject)
-            .map_err(|failure| Fault::at("filter", failure))?
-        {
-            return Ok(None);
+        if record.value.is_none() && self.tombstones == Tombstones::Drop {
+            return Ok(Vec::new());
         }
-        self.reshape(evaluator, subject)
-            .map(Some)
-            .map_err(|failure| Fault::at("transform", failure))
+        let split = self.split.as_ref().filter(|split| !subject.lacks(split));
+        let is_for_items =
+            split.is_some() && self.filter.as_ref().is_some_and(Expression::reads_item);
+        if !is_for_items && !self.passes(evaluator, subject)? {
+            return Ok(Vec::new());
+        }
+        let Some(split) = split else {
+            return Ok(vec![
+                self.reshape(evaluator, subject)
+                    .map_err(Fault::in_transform)?,
+            ]);
+        };
+        let items = items(split, evaluator, subject).map_err(Fault::in_transform)?;
+        let (mut parts, mut bytes, mut unanswered) = (Vec::new(), 0, None);
+        let mut add_part = |subject: &Subject<'_>| -> Result<(), Fault> {
+            if is_for_items && !self.passes(evaluator, subject)? {
+                return Ok(());
+            }
+            let part = self
+                .reshape(evaluator, subject)
+                .map_err(Fault::in_transform)?;
+            bytes += part.bytes();
+            let charged = evaluator.meter.charge(0, part.bytes());
+            parts.push(part);
+            charged
+                .and_then(|()| evaluator.meter.check_size(bytes))
+                .map_err(Fault::in_transform)
+        };
+        for (index, item) in (0..).zip(&items) {
+            match add_part(&subject.with_item(index, item)) {
+                // Going on notes the lookups of all items, so that they are fetched together.
+                Err(fault) if fault.failure.code == LOOKUP_LIMIT => unanswered = Some(fault),
+                result => result?,
+            }
+        }
+        unanswered.map_or(Ok(parts), Err)
     }
 
     /// Every expression, with the key that holds it.
@@ -63,6 +108,7 @@ impl Transform {
                 .iter()
                 .map(|filter| ("filter".to_owned(), filter)),
         );
+        all.extend(self.split.iter().map(|split| ("split".to_owned(), split)));
         match &self.value {
             Some(NewValue::Whole(value)) => all.push(("value".to_owned(), value)),
             Some(NewValue::Fields(fields)) => all.extend(
@@ -97,27 +143,23 @@ impl Transform {
             .any(|(_, expression)| expression.looks_up())
     }
 
-    fn passes(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> Outcome<bool> {
-        let is_tombstone = subject.record.value.is_none();
-        if is_tombstone && self.tombstones == Tombstones::Drop {
-            return Ok(false);
-        }
+    fn passes(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> Result<bool, Fault> {
         let Some(filter) = &self.filter else {
             return Ok(true);
         };
         match evaluator.is_true(filter, subject) {
             // The filter may have passed an earlier record of this key, so its deletion must pass too.
-            Err(_) if is_tombstone && filter.reads_value() => Ok(true),
-            result => result.map_err(|failure| failure.during(&filter.text)),
+            Err(failure) if subject.lacks(filter) && !is_over_limit(&failure) => Ok(true),
+            result => result.map_err(|failure| Fault::at("filter", failure.during(&filter.text))),
         }
     }
 
     fn reshape(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> Outcome<Record> {
         let mut record = subject.record.clone();
-        let is_tombstone = record.value.is_none();
-        let applies = |expression: &&Expression| !(is_tombstone && expression.reads_value());
-        if !is_tombstone && let Some(value) = self.new_value(evaluator, subject)? {
-            record.value = Some(value.into());
+        record.part = subject.item.as_ref().map(|(index, _)| *index);
+        let applies = |expression: &&Expression| !subject.lacks(expression);
+        if let Some(old) = &subject.record.value {
+            record.value = self.new_value(evaluator, subject, old)?;
         }
         if let Some(key) = &self.key {
             record.key = evaluator
@@ -143,9 +185,16 @@ impl Transform {
         Ok(record)
     }
 
-    /// `None` when the value stays as it is.
-    fn new_value(&self, evaluator: &Evaluator, subject: &Subject<'_>) -> Outcome<Option<Vec<u8>>> {
-        let mut value = match &self.value {
+    /// `None` is a tombstone.
+    fn new_value(
+        &self,
+        evaluator: &Evaluator,
+        subject: &Subject<'_>,
+        old: &Bytes,
+    ) -> Outcome<Option<Bytes>> {
+        let deletes =
+            |value: &[u8]| self.null_value == NullValue::Tombstone && value.trim_ascii() == b"null";
+        let mut value: Vec<u8> = match &self.value {
             Some(NewValue::Whole(whole)) => evaluator
                 .whole(whole, subject)
                 .map_err(|failure| failure.during("value"))?,
@@ -159,27 +208,57 @@ impl Transform {
                 })?;
                 out
             }
-            None if self.set.is_empty() && self.remove.is_empty() => return Ok(None),
-            None => subject.document.text()?.into(),
+            None => match &subject.item {
+                Some((_, item)) => item.text()?.into(),
+                None if self.set.is_empty() && self.remove.is_empty() => {
+                    return Ok((!deletes(old)).then(|| old.clone()));
+                }
+                None => subject.document.text()?.into(),
+            },
         };
+        if deletes(&value) {
+            return Ok(None);
+        }
+        evaluator.meter.charge(0, value.len())?;
         for (path, field) in &self.set {
             let (mut new, mut out) = (Vec::new(), Vec::with_capacity(value.len()));
             evaluator
                 .write(field, subject, &mut new)
                 .map_err(|failure| failure.during(&field.text))?;
             json::set(json::utf8(&value)?.trim_ascii(), path, &new, &mut out)?;
+            evaluator.meter.charge(0, out.len())?;
             value = out;
         }
         for path in &self.remove {
             let mut out = Vec::with_capacity(value.len());
             json::remove(json::utf8(&value)?.trim_ascii(), path, &mut out)?;
+            evaluator.meter.charge(0, out.len())?;
             value = out;
         }
-        Ok(Some(value))
+        Ok(Some(value.into()))
     }
 }
 
+/// The JSON of each item that `split` gives.
+pub(crate) fn items(
+    split: &Expression,
+    evaluator: &Evaluator,
+    subject: &Subject<'_>,
+) -> Outcome<Vec<String>> {
+    let mut list = Vec::new();
+    let items = evaluator.write(split, subject, &mut list).and_then(|()| {
+        let items = json::items(json::utf8(&list)?)?;
+        evaluator.meter.charge(items.len() * ITEM_COST, 0)?;
+        Ok(items.into_iter().map(str::to_owned).collect())
+    });
+    items.map_err(|failure| failure.during("split"))
+}
+
 impl Fault {
+    fn in_transform(failure: Failure) -> Self {
+        Self::at("transform", failure)
+    }
+
     fn at(stage: &'static str, failure: Failure) -> Self {
         let stage = if failure.code == "invalid_json" {
             "decode"

@@ -244,10 +244,8 @@ impl<'a> DeadLetterReader<'a> {
         )
         .await?;
         for output in outputs.into_iter().flatten() {
-            if let Some(record) = output
-                .map_err(|fault| fault.failure)?
-                .filter(|_| !change.dry_run)
-            {
+            let records = output.map_err(|fault| fault.failure)?;
+            for record in records.into_iter().filter(|_| !change.dry_run) {
                 self.send(
                     Some(&destination.name),
                     &destination.target,

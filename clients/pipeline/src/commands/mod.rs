@@ -92,6 +92,7 @@ pub fn main() -> ! {
     let cli = Cli::parse();
     felix_process::log_to_stderr();
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_stack_size(crate::limits::TASK_STACK_BYTES)
         .enable_all()
         .build();
     // The runtime is never dropped, because that would wait for calls to brokers that are down.

@@ -12,12 +12,12 @@ use crate::config::file::{OnError, Test};
 use crate::config::{Input, Plan, Target, nearest, parse_yaml};
 use crate::connect::{Connector, secrets};
 use crate::engine::transform_all;
-use crate::expression::{Evaluator, Subject};
+use crate::expression::{Evaluator, Expression, Subject};
 use crate::failure::Outcome;
 use crate::record::{Partition, Record};
 use crate::sample::Sample;
 use crate::sink::{Lookup, Table};
-use crate::transform::Transformed;
+use crate::transform::{Transform, Transformed, items};
 
 #[derive(Args)]
 pub(super) struct Check {
@@ -154,6 +154,7 @@ fn differences(plan: &Plan, test: &Test, outputs: &[Transformed]) -> Vec<String>
     let unknown = test
         .expect
         .keys()
+        .chain(test.expect_parts.keys())
         .chain(test.fails.keys())
         .filter(|name| !names.contains(&name.as_str()));
     let mut differences: Vec<String> = unknown
@@ -165,13 +166,22 @@ fn differences(plan: &Plan, test: &Test, outputs: &[Transformed]) -> Vec<String>
         })
         .collect();
     for (name, output) in names.iter().zip(outputs) {
-        let wanted = match (test.expect.get(*name), test.fails.get(*name), output) {
-            (Some(sample), None, Ok(Some(record))) if fits(sample, record) => continue,
-            (None, Some(code), Err(fault)) if *code == fault.failure.code => continue,
-            (None, None, Ok(None)) => continue,
-            (Some(sample), ..) => sample.line(),
-            (None, Some(code), _) => format!("the error {code}"),
-            (None, None, _) => "no record".to_owned(),
+        let parts = test.expect_parts.get(*name).into_iter().flatten();
+        let samples: Vec<&Sample> = test.expect.get(*name).into_iter().chain(parts).collect();
+        let all_fit = |records: &[Record]| {
+            samples.len() == records.len()
+                && samples
+                    .iter()
+                    .zip(records)
+                    .all(|(sample, record)| fits(sample, record))
+        };
+        let wanted = match (test.fails.get(*name), output) {
+            (None, Ok(records)) if all_fit(records) => continue,
+            (Some(code), Err(fault)) if samples.is_empty() && *code == fault.failure.code => {
+                continue;
+            }
+            (Some(code), _) if samples.is_empty() => format!("the error {code}"),
+            _ => list(samples.iter().map(|sample| sample.line())),
         };
         differences.push(format!(
             "{name}: expected {wanted}, got {}",
@@ -191,6 +201,9 @@ fn fits(sample: &Sample, record: &Record) -> bool {
         .and_then(|value| serde_json::from_slice::<serde_json::Value>(value).ok());
     (sample.key.is_none() || wanted.key == record.key)
         && (sample.value.is_none() || wanted.value == record.value)
+        && sample
+            .tombstone
+            .is_none_or(|wanted| wanted == record.value.is_none())
         && (sample.json.is_none() || sample.json == json)
         && (sample.headers.is_none() || wanted.headers == record.headers)
         && (sample.timestamp_ms.is_none() || wanted.timestamp_ms == record.timestamp_ms)
@@ -212,30 +225,62 @@ impl Explain {
         let subject = Subject::new(&partition, &record);
         for (destination, output) in plan.destinations.iter().zip(&outputs) {
             say(&destination.name);
-            let steps = destination.transform.expressions();
-            for (step, expression) in steps.iter().take(if matches!(output, Ok(None)) {
-                1
-            } else {
-                steps.len()
-            }) {
-                let mut json = Vec::new();
-                let result = evaluator.write(expression, &subject, &mut json);
-                let result = result.map_or_else(
-                    |failure| failure.to_string(),
-                    |()| String::from_utf8_lossy(&json).into_owned(),
-                );
-                say(&format!("  {step}: {} => {result}", expression.text.trim()));
-            }
-            let action = match (output, destination.on_error) {
-                (Ok(_), _) => "delivers",
-                (Err(_), OnError::DeadLetter) => "writes a dead letter for",
-                (Err(_), OnError::Halt) => "halts at",
-                (Err(_), OnError::Skip) => "skips",
+            let is_filtered = output.as_ref().is_ok_and(Vec::is_empty);
+            explain_steps(&destination.transform, &evaluator, &subject, is_filtered);
+            let on_error = output
+                .as_ref()
+                .err()
+                .map(|fault| plan.on_error(destination, &fault.failure));
+            let action = match on_error {
+                None => "delivers",
+                Some(OnError::DeadLetter) => "writes a dead letter for",
+                Some(OnError::Halt) => "halts at",
+                Some(OnError::Skip) => "skips",
             };
             say(&format!("  {action} {}", describe(output)));
         }
         Ok(())
     }
+}
+
+/// Prints the result of each step: once, or for each item if the step reads it.
+fn explain_steps(
+    transform: &Transform,
+    evaluator: &Evaluator,
+    subject: &Subject<'_>,
+    is_filtered: bool,
+) {
+    let show = |step: &str, expression: &Expression, subject: &Subject<'_>| {
+        let mut json = Vec::new();
+        let result = evaluator.write(expression, subject, &mut json).map_or_else(
+            |failure| failure.to_string(),
+            |()| String::from_utf8_lossy(&json).into_owned(),
+        );
+        say(&format!("  {step}: {} => {result}", expression.text.trim()));
+    };
+    evaluator.meter.within(transform.limits, || {
+        let mut steps = transform.expressions();
+        steps.retain(|(step, _)| !is_filtered || step == "filter" || step == "split");
+        let (for_items, once): (Vec<_>, Vec<_>) = steps
+            .into_iter()
+            .partition(|(_, expression)| expression.reads_item());
+        for (step, expression) in &once {
+            show(step, expression, subject);
+        }
+        let items = transform
+            .split
+            .as_ref()
+            .and_then(|split| items(split, evaluator, subject).ok());
+        for (index, item) in (0..).zip(items.iter().flatten()) {
+            for (step, expression) in &for_items {
+                show(
+                    &format!("item {index}, {step}"),
+                    expression,
+                    &subject.with_item(index, item),
+                );
+            }
+        }
+    });
 }
 
 async fn evaluate(
@@ -265,10 +310,15 @@ async fn evaluate(
 
 fn describe(output: &Transformed) -> String {
     match output {
-        Ok(Some(record)) => Sample::of(record).line(),
-        Ok(None) => "no record".to_owned(),
+        Ok(records) => list(records.iter().map(|record| Sample::of(record).line())),
         Err(fault) => format!("the error in {}: {}", fault.stage, fault.failure),
     }
+}
+
+fn list(records: impl Iterator<Item = String>) -> String {
+    records
+        .reduce(|all, record| all + ", " + &record)
+        .unwrap_or_else(|| "no record".to_owned())
 }
 
 impl Lookup for Given {

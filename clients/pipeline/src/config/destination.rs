@@ -1,11 +1,9 @@
-//! Checks the destinations of a pipeline file and compiles their expressions.
+//! Checks the destinations of a pipeline file.
 
 use super::check::{Checker, is_name};
-use super::file::{self, At, Delivery, Entries, LineColumn, OnError};
+use super::file::{self, At, Delivery, LineColumn, OnError};
 use super::{Destination, Input, SOURCE_TOPIC, Target, Topic, Webhook};
-use crate::expression::Expression;
-use crate::expression::json::field_path;
-use crate::transform::{NewValue, Transform};
+use crate::expression::Limits;
 use crate::webhook::Targets;
 
 impl Checker<'_> {
@@ -18,8 +16,9 @@ impl Checker<'_> {
             self.refuse(*place, "give at least one destination");
         }
         let mut destinations: Vec<Destination> = Vec::new();
+        let limits = self.limits();
         for at in written {
-            let Some(destination) = self.destination(at, input) else {
+            let Some(destination) = self.destination(at, input, limits) else {
                 continue;
             };
             if destinations
@@ -43,12 +42,13 @@ impl Checker<'_> {
         &mut self,
         at: &At<file::Destination>,
         input: Option<&Input>,
+        limits: Limits,
     ) -> Option<Destination> {
         let At {
             value: written,
             place,
         } = at;
-        let mut transform = self.transform(written, *place);
+        let mut transform = self.transform(written, *place, limits);
         transform.headers.extend(self.cutover_header(at, input));
         let on_error = match (&written.on_error, &self.file.dead_letters) {
             (
@@ -74,12 +74,13 @@ impl Checker<'_> {
                 self.refuse(*place, "effectively_once needs a stream or a cache, because other destinations cannot store \
                     the source position with the record; use ordered_at_least_once");
             }
-            if transform
-                .key
-                .as_ref()
-                .is_some_and(|key| key.looks_up() || key.calls("now"))
-            {
-                self.refuse(*place, "effectively_once needs a `key` that is the same on every attempt; remove now(), cache() and counter()");
+            for (step, expression) in [("key", &transform.key), ("split", &transform.split)] {
+                if expression
+                    .as_ref()
+                    .is_some_and(|own| own.looks_up() || own.calls("now"))
+                {
+                    self.refuse(*place, format!("effectively_once needs a `{step}` that is the same on every attempt; remove now(), cache() and counter()"));
+                }
             }
         }
         let concurrency = self.within(written.concurrency.as_ref(), &(1..=1024));
@@ -209,53 +210,6 @@ impl Checker<'_> {
             parsed.host_str().unwrap_or_default().to_owned(),
             Target::Webhook(webhook),
         ))
-    }
-
-    fn transform(&mut self, written: &file::Destination, place: LineColumn) -> Transform {
-        if written.value.is_some() && written.select.is_some() {
-            self.refuse(
-                place,
-                "`value` and `select` both replace the value; keep one",
-            );
-        }
-        let whole = self.expression(written.value.as_ref()).map(NewValue::Whole);
-        let fields = written
-            .select
-            .as_ref()
-            .map(|fields| NewValue::Fields(self.entries(fields)));
-        let set = self.entries(&written.set).into_iter();
-        Transform {
-            filter: self.expression(written.filter.as_ref()),
-            value: whole.or(fields),
-            set: set
-                .map(|(name, expression)| (field_path(&name), expression))
-                .collect(),
-            remove: written.remove.iter().map(|name| field_path(name)).collect(),
-            key: self.expression(written.key.as_ref()),
-            headers: self.entries(&written.headers),
-            timestamp: self.expression(written.timestamp.as_ref()),
-            tombstones: written.tombstones.unwrap_or_default(),
-        }
-    }
-
-    fn entries(&mut self, entries: &Entries<At<String>>) -> Vec<(String, Expression)> {
-        entries
-            .0
-            .iter()
-            .filter_map(|(name, at)| Some((name.clone(), self.expression(Some(at))?)))
-            .collect()
-    }
-
-    fn expression(&mut self, at: Option<&At<String>>) -> Option<Expression> {
-        let at = at?;
-        let secrets: Vec<&str> = self.file.secrets.keys().map(String::as_str).collect();
-        let expression = Expression::compile(&at.value, &secrets)
-            .map_err(|why| self.refuse(at.place, why))
-            .ok()?;
-        if expression.calls("sha256") || expression.calls("sha512") {
-            self.warn(at.place, "anyone can reverse the plain hash of a guessable value; use hmac_sha256 for personal data");
-        }
-        Some(expression)
     }
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct PipelineFile {
     pub(crate) dead_letters: Option<At<DeadLetters>>,
     /// How a record that a destination refused is tried again. An outage is always waited out.
     pub(crate) retry: Option<At<Retry>>,
+    /// Bounds the work of one destination on one record. A record over a limit is never skipped.
+    pub(crate) limits: Option<Limits>,
     /// Records of one partition that may be read and not committed; 10000 by default.
     pub(crate) max_in_flight: Option<At<u64>>,
     /// How often offsets are committed; `1s` by default.
@@ -241,6 +243,11 @@ pub(crate) struct Destination {
     /// Only records for which this is true are delivered.
     #[serde(default, deserialize_with = "present")]
     pub(crate) filter: Option<At<String>>,
+    /// Makes one record of each item of this list. The other steps see `item` and `index`.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) split: Option<At<String>>,
+    /// What is written when the value is JSON's `null`; `keep` by default.
+    pub(crate) null_value: Option<NullValue>,
     /// Replaces the value.
     #[serde(default, deserialize_with = "present")]
     pub(crate) value: Option<At<String>>,
@@ -286,6 +293,25 @@ pub(crate) enum Tombstones {
     Pass,
     /// Tombstones are filtered out.
     Drop,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NullValue {
+    /// The text `null`.
+    #[default]
+    Keep,
+    /// A tombstone, which deletes its key.
+    Tombstone,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Limits {
+    /// Operations, where 16 bytes that are read or written count as one; 10000000 by default.
+    pub(crate) cost: Option<At<u64>>,
+    /// The largest value that a step reads or builds, and all parts of a split record together; `64MiB` by default.
+    pub(crate) size: Option<At<String>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -351,6 +377,9 @@ pub(crate) struct Test {
     /// The record that each destination gets. Only the parts given are compared. Other destinations must filter it out.
     #[serde(default)]
     pub(crate) expect: BTreeMap<String, Sample>,
+    /// The records that each destination with `split` gets, in order.
+    #[serde(default)]
+    pub(crate) expect_parts: BTreeMap<String, Vec<Sample>>,
     /// The error code of each destination that must fail.
     #[serde(default)]
     pub(crate) fails: BTreeMap<String, String>,

@@ -5,6 +5,7 @@ mod cutover;
 mod destination;
 pub(crate) mod file;
 mod problem;
+mod steps;
 mod values;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,8 @@ use self::file::{
 };
 pub use self::problem::Problem;
 pub(crate) use self::problem::{nearest, parse_yaml};
+use crate::expression::is_over_limit;
+use crate::failure::Failure;
 use crate::transform::Transform;
 
 /// A pipeline whose file has passed every check that needs no broker.
@@ -121,6 +124,19 @@ impl Retry {
 }
 
 impl Plan {
+    /// What happens to a record that failed at a destination. One that is over a limit is never skipped.
+    pub(crate) fn on_error(&self, destination: &Destination, failure: &Failure) -> OnError {
+        match (
+            destination.on_error,
+            is_over_limit(failure),
+            &self.dead_letters,
+        ) {
+            (OnError::Skip, true, Some(_)) => OnError::DeadLetter,
+            (OnError::Skip, true, None) => OnError::Halt,
+            (chosen, ..) => chosen,
+        }
+    }
+
     /// Whether the pipeline needs a connection to Felix.
     pub(crate) fn uses_felix(&self) -> bool {
         let targets = self

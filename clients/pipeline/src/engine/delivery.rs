@@ -7,6 +7,7 @@ use metrics::{counter, histogram};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Engine;
+use super::parts::{End, Parts};
 use super::status::{Alarm, DEAD_LETTERS};
 use crate::config::file::{Delivery, OnError};
 use crate::config::{Destination, Input};
@@ -31,6 +32,7 @@ pub(super) struct Route<'a> {
 }
 
 /// What is known about a record that is being sent.
+#[derive(Clone, Copy)]
 struct Sending<'a> {
     number: u64,
     source: &'a Record,
@@ -52,18 +54,19 @@ impl Route<'_> {
         let (mut queue, mut filtered, mut failed) = (Queue::new(), Vec::new(), Vec::new());
         for ((number, source), output) in (first..).zip(batch).zip(outputs) {
             match output {
-                Ok(Some(record)) => queue.push_back((
-                    Sending {
+                Ok(records) if records.is_empty() => filtered.push(number),
+                Ok(records) => {
+                    let sending = Sending {
                         number,
                         source,
                         attempts: 0,
                         first_failed_ms: None,
-                    },
-                    record,
-                )),
-                Ok(None) => filtered.push(number),
+                    };
+                    queue.extend(records.into_iter().map(|record| (sending, record)));
+                }
                 Err(fault) => {
                     count_error(&fault);
+                    let halts = self.on_error(&fault) == OnError::Halt;
                     failed.push(Failed {
                         source,
                         number,
@@ -71,7 +74,7 @@ impl Route<'_> {
                         attempts: 1,
                         first_failed_ms: now_ms(),
                     });
-                    if self.destination.on_error == OnError::Halt {
+                    if halts {
                         self.finish(
                             "felix_pipeline_filtered_total",
                             &std::mem::take(&mut filtered),
@@ -92,6 +95,15 @@ impl Route<'_> {
         let alarm = Alarm::new(self.engine, &self.origin.partition, name);
         counter!("felix_pipeline_records_out_total", "destination" => name.clone())
             .increment(queue.len() as u64);
+        let mut parts = Parts::default();
+        for same in queue
+            .make_contiguous()
+            .chunk_by(|a, b| a.0.number == b.0.number)
+        {
+            if let [(first, _), _, ..] = same {
+                parts.expect(first.number, same.len());
+            }
+        }
         let mut failed_waves = 0;
         while !queue.is_empty() {
             let size = if self.sink.keeps_order() {
@@ -116,12 +128,11 @@ impl Route<'_> {
                 "a sink answers for every record"
             );
 
-            let (mut delivered, mut again, mut failed, mut blocker) =
-                (Vec::new(), Vec::new(), Vec::new(), None);
+            let (mut ended, mut again, mut blocker) = (Vec::new(), Vec::new(), None);
             let mut oldest_ms = None;
             for ((mut sending, record), outcome) in wave.into_iter().zip(records).zip(outcomes) {
                 let Err(failure) = outcome else {
-                    delivered.push(sending.number);
+                    ended.push((sending.number, End::Delivered));
                     oldest_ms = oldest_ms.or(sending.source.timestamp_ms);
                     continue;
                 };
@@ -145,33 +156,31 @@ impl Route<'_> {
                         attempts,
                         ..
                     } = sending;
-                    failed.push(Failed {
+                    let failed = Failed {
                         source,
                         number,
                         fault,
                         attempts,
                         first_failed_ms,
-                    });
+                    };
+                    ended.push((number, End::Failed(failed)));
                 }
             }
-            self.finish("felix_pipeline_records_delivered_total", &delivered);
             if let Some(ms) = oldest_ms {
                 histogram!("felix_pipeline_e2e_latency_seconds")
                     .record(now_ms().saturating_sub(ms).max(0) as f64 / 1000.0);
             }
-            self.give_up(failed).await?;
+            self.end(&mut parts, ended).await?;
             if let Some((offset, failure)) = blocker {
                 failed_waves += 1;
                 counter!("felix_pipeline_retries_total", "destination" => name.clone())
                     .increment(again.len() as u64);
                 if self.wait(&alarm, offset, &failure, failed_waves).await {
                     let skipped = again.extract_if(.., |(_, record)| record.offset == offset);
-                    self.drop_records(
-                        "operator",
-                        &skipped
-                            .map(|(sending, _)| sending.number)
-                            .collect::<Vec<_>>(),
-                    );
+                    let skipped = skipped
+                        .map(|(sending, _)| (sending.number, End::Skipped))
+                        .collect();
+                    self.end(&mut parts, skipped).await?;
                 }
             } else {
                 failed_waves = 0;
@@ -182,6 +191,25 @@ impl Route<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Settles each record whose last part is among these.
+    async fn end<'a>(&self, parts: &mut Parts<'a>, ended: Vec<(u64, End<'a>)>) -> Outcome {
+        let (mut delivered, mut failed) = (Vec::new(), Vec::new());
+        for (number, end) in ended {
+            match parts.end(number, end) {
+                Some(End::Delivered) => delivered.push(number),
+                Some(End::Skipped) => self.drop_records("operator", &[number]),
+                Some(End::Failed(record)) => failed.push(record),
+                None => {}
+            }
+        }
+        self.finish("felix_pipeline_records_delivered_total", &delivered);
+        self.give_up(failed).await
+    }
+
+    fn on_error(&self, fault: &Fault) -> OnError {
+        self.engine.plan.on_error(self.destination, &fault.failure)
     }
 
     /// Counts a failed attempt and decides whether another follows.
@@ -202,9 +230,11 @@ impl Route<'_> {
     }
 
     async fn give_up(&self, failed: Vec<Failed<'_>>) -> Outcome {
-        if self.destination.on_error == OnError::DeadLetter {
-            self.dead_letter(failed).await;
-            return Ok(());
+        let (letters, failed): (Vec<_>, Vec<_>) = failed
+            .into_iter()
+            .partition(|failed| self.on_error(&failed.fault) == OnError::DeadLetter);
+        if !letters.is_empty() {
+            self.dead_letter(letters).await;
         }
         for Failed {
             source,
@@ -216,7 +246,7 @@ impl Route<'_> {
             let id = self.origin.partition.record_id(source.offset);
             let is_lost =
                 self.engine.plan.delivery == Delivery::AtMostOnce && fault.stage == "send";
-            if self.destination.on_error == OnError::Skip || is_lost {
+            if self.on_error(&fault) == OnError::Skip || is_lost {
                 tracing::warn!(id, destination = self.destination.name, failure = %fault.failure, "dropped a record");
                 self.drop_records(if is_lost { "at_most_once" } else { "on_error" }, &[number]);
             } else if self.has_end() {

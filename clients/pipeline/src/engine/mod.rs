@@ -4,6 +4,7 @@
 
 mod delivery;
 mod partition_task;
+mod parts;
 pub(crate) mod status;
 
 use std::collections::{BTreeMap, HashSet};

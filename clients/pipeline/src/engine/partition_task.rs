@@ -17,7 +17,7 @@ use crate::config::Destination;
 use crate::config::file::Delivery;
 use crate::expression::{Evaluator, Subject};
 use crate::failure::{Class, Failure, Outcome};
-use crate::limits::{LOOKUP_ROUNDS_MAX, OUTAGE_DELAY_MAX};
+use crate::limits::{LOOKUP_ROUNDS_MAX, OUTAGE_DELAY_MAX, SLICE_COST};
 use crate::lock;
 use crate::record::{Partition, Position, Record};
 use crate::sink::{Lookup, Origin};
@@ -69,8 +69,6 @@ impl PartitionTask {
                 break;
             }
             self.process(&batch).await?;
-            // A feed that is always ready would starve the other tasks.
-            tokio::task::yield_now().await;
         }
         Ok(())
     }
@@ -163,15 +161,34 @@ impl PartitionTask {
         } else if plan.delivery == Delivery::AtMostOnce {
             self.commit().await;
         }
-        let outputs = self.transform(batch).await;
-        let routes = plan
+        let (mut first, mut rest) = (first, batch);
+        while !rest.is_empty() {
+            let outputs = self.transform(rest).await;
+            let (slice, after) = rest.split_at(outputs.first().map_or(rest.len(), Vec::len));
+            self.deliver(first, slice, outputs).await?;
+            (first, rest) = (first + slice.len() as u64, after);
+            // Costly records and a feed that is always ready would starve the other tasks, and delay a shutdown.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn deliver(
+        &self,
+        first: u64,
+        batch: &[Record],
+        outputs: Vec<Vec<Transformed>>,
+    ) -> Outcome {
+        let engine = &self.engine;
+        let routes = engine
+            .plan
             .destinations
             .iter()
             .zip(&engine.endpoints.sinks)
             .zip(outputs);
         let deliveries = routes.map(|((destination, sink), outputs)| {
             let route = Route {
-                engine: &engine,
+                engine,
                 ticket: &self.ticket,
                 origin: &self.origin,
                 destination,
@@ -223,12 +240,14 @@ impl PartitionTask {
 }
 
 /// What each destination makes of each record. Fails only if a lookup cannot be answered.
+///
+/// It stops after the record at which the work reaches [`SLICE_COST`], and gives no results for the rest.
 pub(crate) async fn transform_all(
     destinations: &[Destination],
     evaluator: &Evaluator,
     lookup: Option<&dyn Lookup>,
     partition: &Partition,
-    batch: &[Record],
+    mut batch: &[Record],
 ) -> Outcome<Vec<Vec<Transformed>>> {
     lock(&evaluator.lookups).known.clear();
     let mut round = 0;
@@ -237,12 +256,20 @@ pub(crate) async fn transform_all(
             .iter()
             .map(|_| Vec::with_capacity(batch.len()))
             .collect();
+        let (mut count, mut spent) = (0, 0_u64);
         for record in batch {
             let subject = Subject::new(partition, record);
             for (destination, outputs) in destinations.iter().zip(&mut outputs) {
-                outputs.push(destination.transform.apply(evaluator, &subject));
+                let (output, cost) = destination.transform.apply(evaluator, &subject);
+                outputs.push(output);
+                spent = spent.saturating_add(cost);
+            }
+            count += 1;
+            if spent >= SLICE_COST {
+                break;
             }
         }
+        (batch, _) = batch.split_at(count);
         let wanted = std::mem::take(&mut lock(&evaluator.lookups).wanted);
         let Some(lookup) = lookup.filter(|_| !wanted.is_empty() && round < LOOKUP_ROUNDS_MAX)
         else {

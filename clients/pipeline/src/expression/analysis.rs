@@ -12,7 +12,11 @@ use crate::limits::EXPRESSION_DEPTH_MAX;
 const VARIABLES: &str = "value raw key headers topic partition offset time";
 const TYPES: &str =
     "int uint double bool string bytes list map type null_type optional_type google";
+const ITEM_VARIABLES: &str = "item index";
 const NAMESPACES: &str = "math lists strings optional";
+const NAMESPACED: &str = "math.ceil math.floor math.round math.trunc math.isInf math.isNaN math.isFinite math.abs \
+    math.sign math.bitAnd math.bitOr math.bitXor math.bitNot math.bitShiftLeft math.bitShiftRight math.sqrt \
+    math.greatest math.least lists.range strings.quote optional.none optional.of optional.ofNonZeroValue";
 /// The functions of CEL and of its string and list extensions.
 const STANDARD: &str = "size contains startsWith endsWith matches int uint double bool string bytes dyn type timestamp \
     duration getFullYear getMonth getDayOfYear getDayOfMonth getDate getDayOfWeek getHours getMinutes getSeconds \
@@ -26,21 +30,29 @@ pub(super) struct Needs {
     /// The top-level fields of `value` that are used. Only these are converted.
     pub(super) fields: BTreeSet<String>,
     pub(super) functions: BTreeSet<String>,
+    pub(super) warnings: Vec<&'static str>,
+}
+
+/// The names that only some expressions may use.
+#[derive(Clone, Copy)]
+pub(super) struct Names<'a> {
+    pub(super) secrets: &'a [&'a str],
+    pub(super) has_item: bool,
 }
 
 struct Walk<'a> {
     needs: Needs,
-    secrets: &'a [&'a str],
+    names: Names<'a>,
     /// The variables of the enclosing macros.
     bound: Vec<&'a str>,
     depth: usize,
 }
 
 impl Needs {
-    pub(super) fn of(expression: &IdedExpr, secrets: &[&str]) -> Result<Self, String> {
+    pub(super) fn of(expression: &IdedExpr, names: Names<'_>) -> Result<Self, String> {
         let mut walk = Walk {
             needs: Self::default(),
-            secrets,
+            names,
             bound: Vec::new(),
             depth: 0,
         };
@@ -108,7 +120,12 @@ impl<'a> Walk<'a> {
         if self.bound.contains(&name) || is_among(name, TYPES) {
             return Ok(());
         }
-        if !is_among(name, VARIABLES) {
+        if is_among(name, ITEM_VARIABLES) && !self.names.has_item {
+            return Err(format!(
+                "`{name}` exists only in the steps after `split` (a field is `value.{name}`)"
+            ));
+        }
+        if !is_among(name, VARIABLES) && !is_among(name, ITEM_VARIABLES) {
             let choice = nearest(name, VARIABLES.split(' '));
             return Err(format!(
                 "unknown variable `{name}`; {choice} (a field is `value.{name}`, and text is `'{name}'`)"
@@ -121,9 +138,15 @@ impl<'a> Walk<'a> {
     fn call(&mut self, call: &'a CallExpr) -> Result<(), String> {
         let name = call.func_name.as_str();
         let target = call.target.as_deref();
-        let is_namespaced = target.is_some_and(
-            |target| matches!(&target.expr, Expr::Ident(name) if is_among(name, NAMESPACES)),
-        );
+        let namespace = namespace(call).filter(|namespace| !self.bound.contains(namespace));
+        let is_namespaced = namespace.is_some();
+        if let Some(full) = namespace.map(|namespace| format!("{namespace}.{name}"))
+            && !is_among(&full, NAMESPACED)
+        {
+            let choice = nearest(&full, NAMESPACED.split(' '));
+            return Err(format!("unknown function `{full}`; {choice}"));
+        }
+        self.needs.warnings.extend(warning(call));
         let is_operator = !name.starts_with(char::is_alphabetic) || name.contains(['@', '.']);
         if let Some(arity) = functions::arity(name) {
             if target.is_some() || !arity.contains(&call.args.len()) {
@@ -145,11 +168,11 @@ impl<'a> Walk<'a> {
             return Err(format!("`{pattern}` is not a regular expression"));
         }
         if let ("hmac_sha256", Some(secret)) = (name, call.args.first().and_then(literal))
-            && !self.secrets.contains(&secret)
+            && !self.names.secrets.contains(&secret)
         {
             return Err(format!(
                 "the first argument names an entry of `secrets`; {}",
-                nearest(secret, self.secrets.iter().copied())
+                nearest(secret, self.names.secrets.iter().copied())
             ));
         }
         self.needs.functions.insert(name.to_owned());
@@ -161,17 +184,52 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// The field names of an expression that is only `value.a.b` or `value["a"]`.
-pub(super) fn path(node: &IdedExpr) -> Option<Vec<&str>> {
-    let is_plain = match &node.expr {
-        Expr::Select(select) => !select.test,
-        Expr::Call(call) => call.func_name == operators::INDEX,
-        _ => return is_value(node).then(Vec::new),
+fn warning(call: &CallExpr) -> Option<&'static str> {
+    let is_optional = |node: &IdedExpr| {
+        let optional = [operators::OPT_INDEX, operators::OPT_SELECT, "first", "last"];
+        matches!(&node.expr, Expr::Call(call) if optional.contains(&call.func_name.as_str()))
     };
-    let (operand, field) = selection(node).filter(|_| is_plain)?;
-    let mut fields = path(operand)?;
-    fields.push(field);
-    Some(fields)
+    let is_literal = |node: &IdedExpr| matches!(node.expr, Expr::Literal(_));
+    match (call.func_name.as_str(), call.args.as_slice()) {
+        (operators::EQUALS | operators::NOT_EQUALS, both) => (both.iter().any(is_optional)
+            && both.iter().any(is_literal))
+        .then_some("an optional value never equals a plain one; add .orValue(null)"),
+        (
+            "format",
+            [
+                IdedExpr {
+                    expr: Expr::List(list),
+                    ..
+                },
+            ],
+        ) => {
+            let text = literal(call.target.as_deref()?)?;
+            (text.replace("%%", "").matches('%').count() < list.elements.len())
+                .then_some("format() has more arguments than `%` clauses, and leaves the rest out")
+        }
+        _ => None,
+    }
+}
+
+/// The `math` of `math.abs(x)`.
+pub(super) fn namespace(call: &CallExpr) -> Option<&str> {
+    match &call.target.as_ref()?.expr {
+        Expr::Ident(name) if is_among(name, NAMESPACES) => Some(name),
+        _ => None,
+    }
+}
+
+/// The variable and the field names of an expression such as `value.a.b`, `value["a"]` or `item.?a`.
+pub(super) fn path(node: &IdedExpr) -> Option<(&str, Vec<String>)> {
+    match &node.expr {
+        Expr::Ident(name) => return Some((name, Vec::new())),
+        Expr::Select(select) if select.test => return None,
+        _ => {}
+    }
+    let (operand, field) = selection(node)?;
+    let (variable, mut fields) = path(operand)?;
+    fields.push(field.to_owned());
+    Some((variable, fields))
 }
 
 pub(super) fn literal(node: &IdedExpr) -> Option<&str> {

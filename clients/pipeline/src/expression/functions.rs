@@ -7,15 +7,18 @@ use std::sync::{Arc, Mutex};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cel::common::types::{CelList, CelOptional, LIST_TYPE};
+use cel::common::value::CowVal;
 use cel::extractors::Arguments;
-use cel::{Context, ExecutionError, Value};
+use cel::{Context, DeclarationError, Env, ExecutionError, Value};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use regex::Regex;
 use ring::{digest, hmac};
 
-use super::{json, text_or_bytes};
-use crate::failure::Outcome;
+use super::meter::{LOOKUP_LIMIT, Meter};
+use super::patterns::Patterns;
+use super::{decode, json, raise, required, text_or_bytes};
+use crate::failure::{Failure, Outcome};
 use crate::sink::Table;
 use crate::{hex, lock};
 
@@ -41,9 +44,6 @@ const FUNCTIONS: [(&str, &str); 18] = [
     ("counter", "name, key"),
 ];
 
-/// Compiled patterns kept by one task.
-const PATTERNS_MAX: usize = 64;
-
 /// The keys of `hmac_sha256`, by name.
 pub(crate) type Secrets = BTreeMap<String, hmac::Key>;
 
@@ -58,7 +58,8 @@ pub(crate) struct Lookups {
 struct State {
     secrets: Arc<Secrets>,
     lookups: Arc<Mutex<Lookups>>,
-    patterns: Mutex<BTreeMap<String, Regex>>,
+    meter: Arc<Meter>,
+    patterns: Arc<Patterns>,
 }
 
 pub(super) fn names<'a>() -> impl Iterator<Item = &'a str> {
@@ -86,18 +87,21 @@ pub(super) fn add(
     context: &mut Context<'static, 'static>,
     secrets: &Arc<Secrets>,
     lookups: &Arc<Mutex<Lookups>>,
+    meter: &Arc<Meter>,
+    patterns: &Arc<Patterns>,
 ) {
     let state = Arc::new(State {
         secrets: secrets.clone(),
         lookups: lookups.clone(),
-        patterns: Mutex::default(),
+        meter: meter.clone(),
+        patterns: patterns.clone(),
     });
     for (name, _) in FUNCTIONS {
         let state = state.clone();
         let function = move |Arguments(arguments): Arguments| -> Result<Value, ExecutionError> {
             state
                 .call(name, &arguments)
-                .map_err(|why| ExecutionError::function_error(name, why))
+                .map_err(|failure| raise(failure.during(format_args!("{name}()"))))
         };
         assert!(
             context.add_function(name, function).is_ok(),
@@ -106,17 +110,35 @@ pub(super) fn add(
     }
 }
 
+/// Adds `first()` and `last()`. As CEL defines them, they give an optional value.
+pub(super) fn list_ends(env: &mut Env) -> Result<(), DeclarationError> {
+    env.add_member_overload("first", "list.first()", LIST_TYPE, vec![], |list| {
+        Ok(item_at(&list, |_| 0))
+    })?;
+    env.add_member_overload("last", "list.last()", LIST_TYPE, vec![], |list| {
+        Ok(item_at(&list, |length| length.saturating_sub(1)))
+    })
+}
+
+fn item_at<'b, 'v>(arguments: &[CowVal<'b, 'v>], place: fn(usize) -> usize) -> CowVal<'b, 'v> {
+    let list = arguments
+        .first()
+        .and_then(|list| list.downcast_ref::<CelList<'v>>());
+    let item = list.and_then(|list| list.inner().get(place(list.inner().len())));
+    CowVal::owned(CelOptional::from(item.cloned()))
+}
+
 impl State {
-    fn call(&self, name: &str, arguments: &[Value]) -> Result<Value, String> {
+    fn call(&self, name: &str, arguments: &[Value]) -> Outcome<Value> {
         use Value::{Int, List, String as Text};
-        let bytes = |value: &Value| bytes_of(value).map_err(|failure| failure.message);
-        let time = |ms: i64| time_of_ms(ms).ok_or("the time is out of range");
+        let bytes = |value: &Value| bytes_of(value).map_err(|failure| failed(&failure.message));
+        let time = |ms: i64| time_of_ms(ms).ok_or_else(|| failed("the time is out of range"));
         Ok(match (name, arguments) {
             ("hmac_sha256", [Text(secret), value]) => {
                 let key = self
                     .secrets
                     .get(secret.as_str())
-                    .ok_or("there is no such secret")?;
+                    .ok_or_else(|| failed("there is no such secret"))?;
                 hex(hmac::sign(key, &bytes(value)?).as_ref()).into()
             }
             ("sha256", [value]) => {
@@ -130,38 +152,38 @@ impl State {
                 mask(text, usize::try_from(*keep).unwrap_or(0)).into()
             }
             ("regex_replace", [Text(text), Text(pattern), Text(new)]) => {
-                self.replace(text, pattern, new)?.into()
+                self.patterns.replace(text, pattern, new)?.into()
             }
             ("to_base64", [value]) => STANDARD.encode(bytes(value)?).into(),
             ("from_base64", [Text(text)]) => STANDARD
                 .decode(text.as_str())
-                .map_err(|_| "the text is not base64")?
+                .map_err(|_| failed("the text is not base64"))?
                 .into(),
             ("to_json", [value]) => {
                 let mut out = Vec::new();
-                json::write(value, &mut out).map_err(|failure| failure.message)?;
+                json::write(value, &mut out).map_err(|failure| failed(&failure.message))?;
                 text_or_bytes(Some(&out))
             }
             ("from_json", [value]) => json::utf8(&bytes(value)?)
-                .and_then(json::parse)
-                .map_err(|failure| failure.message)?,
+                .and_then(decode::parse)
+                .map_err(|failure| failed(&failure.message))?,
             ("now", []) => time(crate::now_ms())?,
             ("unix_ms", [Value::Timestamp(time)]) => Int(time.timestamp_millis()),
             ("from_unix_ms", [Int(ms)]) => time(*ms)?,
-            ("parse_time", [Text(text), Text(format)]) => {
-                time(parse_time(text, format).ok_or("the text does not fit the format")?)?
-            }
+            ("parse_time", [Text(text), Text(format)]) => parse_time(text, format)
+                .ok_or_else(|| failed("the text does not fit the format"))?,
             ("format_time", [Value::Timestamp(time), Text(format)]) => {
-                format_time(time.timestamp_millis(), format, "UTC")?
+                format_time(&time.to_utc().to_rfc3339(), format, "UTC").map_err(failed)?
             }
             ("format_time", [Value::Timestamp(time), Text(format), Text(zone)]) => {
-                format_time(time.timestamp_millis(), format, zone)?
+                format_time(&time.to_utc().to_rfc3339(), format, zone).map_err(failed)?
             }
-            ("sum", [List(items)]) => {
-                sum(items).ok_or("the list must hold numbers whose sum is in range")?
-            }
+            ("sum", [List(items)]) => sum(items).ok_or_else(|| {
+                failed("the list must hold numbers that can be added without losing digits")
+            })?,
             ("coalesce", [List(items)]) => items
                 .iter()
+                .filter_map(super::present)
                 .find(|item| **item != Value::Null)
                 .cloned()
                 .unwrap_or(Value::Null),
@@ -180,49 +202,44 @@ impl State {
                     .iter()
                     .map(|value| value.type_of().to_string())
                     .collect();
-                return Err(format!(
+                return Err(failed(&format!(
                     "it takes ({}), and got ({})",
                     parameters(name).unwrap_or_default(),
                     types.join(", ")
-                ));
+                )));
             }
         })
     }
 
-    fn replace(&self, text: &str, pattern: &str, new: &str) -> Result<String, &'static str> {
-        let mut patterns = lock(&self.patterns);
-        if let Some(regex) = patterns.get(pattern) {
-            return Ok(regex.replace_all(text, new).into_owned());
-        }
-        let regex = Regex::new(pattern).map_err(|_| "the pattern is not a regular expression")?;
-        let replaced = regex.replace_all(text, new).into_owned();
-        if patterns.len() < PATTERNS_MAX {
-            patterns.insert(pattern.to_owned(), regex);
-        }
-        Ok(replaced)
-    }
-
-    fn look_up(&self, table: Table, key: Vec<u8>) -> Result<Value, &'static str> {
-        let key = String::from_utf8(key).map_err(|_| "the key is not text")?;
+    fn look_up(&self, table: Table, key: Vec<u8>) -> Outcome<Value> {
+        let key = String::from_utf8(key).map_err(|_| failed("the key is not text"))?;
         if !crate::felix::is_key(&key) {
             return Ok(Value::Null);
         }
         let (mut lookups, entry) = (lock(&self.lookups), (table, key));
         let Some(found) = lookups.known.get(&entry) else {
             lookups.wanted.entry(entry.0).or_default().insert(entry.1);
-            return Err("too many lookups depend on each other");
+            return Err(Failure::rejected(
+                LOOKUP_LIMIT,
+                "too many lookups follow each other; use `split` for a list",
+            ));
         };
+        self.meter.charge(0, found.as_ref().map_or(0, Bytes::len))?;
         let parsed = found
             .as_ref()
-            .and_then(|bytes| json::utf8(bytes).and_then(json::parse).ok());
+            .and_then(|bytes| json::utf8(bytes).and_then(decode::parse).ok());
         Ok(parsed.unwrap_or_else(|| text_or_bytes(found.as_deref())))
     }
+}
+
+fn failed(why: &str) -> Failure {
+    Failure::rejected("function_failed", why)
 }
 
 /// Text and bytes as they are; anything else as JSON.
 pub(super) fn bytes_of(value: &Value) -> Outcome<Vec<u8>> {
     let mut out = Vec::new();
-    match value {
+    match required(value)? {
         Value::String(text) => out.extend_from_slice(text.as_bytes()),
         Value::Bytes(bytes) => out.extend_from_slice(bytes),
         other => json::write(other, &mut out)?,
@@ -231,12 +248,11 @@ pub(super) fn bytes_of(value: &Value) -> Outcome<Vec<u8>> {
 }
 
 pub(super) fn time_of_ms(ms: i64) -> Option<Value> {
-    Timestamp::from_millisecond(ms)
-        .ok()?
-        .to_string()
-        .parse()
-        .ok()
-        .map(Value::Timestamp)
+    time_of(Timestamp::from_millisecond(ms).ok()?)
+}
+
+fn time_of(time: Timestamp) -> Option<Value> {
+    time.to_string().parse().ok().map(Value::Timestamp)
 }
 
 /// Text that is no longer than `keep` is hidden entirely.
@@ -248,24 +264,24 @@ fn mask(text: &str, keep: usize) -> String {
         .collect()
 }
 
-/// Text without an offset is taken as UTC.
-fn parse_time(text: &str, format: &str) -> Option<i64> {
+/// Text without an offset or a zone is taken as UTC.
+fn parse_time(text: &str, format: &str) -> Option<Value> {
     let parts = jiff::fmt::strtime::parse(format, text).ok()?;
-    let in_utc = || {
-        Some(
-            parts
-                .to_datetime()
-                .ok()?
-                .to_zoned(TimeZone::UTC)
-                .ok()?
-                .timestamp(),
-        )
+    let time = match (parts.to_timestamp(), parts.iana_time_zone()) {
+        (Ok(time), _) => time,
+        (Err(_), Some(_)) => parts.to_zoned().ok()?.timestamp(),
+        (Err(_), None) => parts
+            .to_datetime()
+            .ok()?
+            .to_zoned(TimeZone::UTC)
+            .ok()?
+            .timestamp(),
     };
-    Some(parts.to_timestamp().ok().or_else(in_utc)?.as_millisecond())
+    time_of(time)
 }
 
-fn format_time(ms: i64, format: &str, zone: &str) -> Result<Value, &'static str> {
-    let time = Timestamp::from_millisecond(ms).map_err(|_| "the time is out of range")?;
+fn format_time(rfc3339: &str, format: &str, zone: &str) -> Result<Value, &'static str> {
+    let time: Timestamp = rfc3339.parse().map_err(|_| "the time is out of range")?;
     let time = time.in_tz(zone).map_err(|_| "there is no such time zone")?;
     jiff::fmt::strtime::format(format, &time)
         .map(Value::from)
@@ -273,12 +289,14 @@ fn format_time(ms: i64, format: &str, zone: &str) -> Result<Value, &'static str>
 }
 
 fn sum(items: &[Value]) -> Option<Value> {
+    let exact =
+        |whole: i64| Some(whole as f64).filter(|double| *double as i128 == i128::from(whole));
     items
         .iter()
         .try_fold(Value::Int(0), |total, item| match (total, item) {
             (Value::Int(a), Value::Int(b)) => a.checked_add(*b).map(Value::Int),
-            (Value::Int(a), Value::Float(b)) => Some(Value::Float(a as f64 + b)),
-            (Value::Float(a), Value::Int(b)) => Some(Value::Float(a + *b as f64)),
+            (Value::Int(a), Value::Float(b)) => Some(Value::Float(exact(a)? + b)),
+            (Value::Float(a), Value::Int(b)) => Some(Value::Float(a + exact(*b)?)),
             (Value::Float(a), Value::Float(b)) => Some(Value::Float(a + b)),
             _ => None,
         })

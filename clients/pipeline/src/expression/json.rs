@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,15 +12,23 @@ use cel::objects::Key;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::decode::parse;
+use super::meter::Meter;
+use super::number::LongNumber;
 use crate::config::file::Entries;
 use crate::failure::{Failure, Outcome};
+
+/// Searching this many field names costs as much as one operation.
+const NAMES_PER_OPERATION: usize = 16;
 
 /// A record's value, split into its top-level fields on first use.
 pub(crate) struct Document<'a> {
     bytes: Option<&'a [u8]>,
-    parsed: OnceCell<Outcome<(&'a str, Option<Fields<'a>>)>>,
+    parsed: OnceCell<Outcome<Parsed<'a>>>,
 }
 
+/// The whole text, and its fields if it is an object.
+type Parsed<'a> = (&'a str, Option<Rc<Fields<'a>>>);
 type Fields<'a> = Vec<(Name<'a>, &'a RawValue)>;
 
 #[derive(Deserialize)]
@@ -33,39 +42,53 @@ impl<'a> Document<'a> {
         }
     }
 
+    /// The same document for a shorter lifetime, without parsing it again.
+    pub(super) fn share(&self) -> Document<'_> {
+        let mut shared = Document::new(self.bytes);
+        if let Some(parsed) = self.parsed.get() {
+            shared.parsed = OnceCell::from(parsed.clone());
+        }
+        shared
+    }
+
     /// The whole value, which is valid JSON.
     pub(crate) fn text(&self) -> Outcome<&'a str> {
         self.parsed().map(|(text, _)| *text)
     }
 
     /// The text of a nested field.
-    pub(super) fn field(&self, path: &[&str]) -> Option<&'a str> {
-        let (text, fields) = self.parsed().ok()?;
-        let Some((first, rest)) = path.split_first() else {
-            return Some(*text);
+    pub(super) fn field(&self, path: &[String], meter: &Meter) -> Outcome<Option<&'a str>> {
+        let (text, fields) = self.parsed()?;
+        let (top, rest) = match (path.split_first(), fields) {
+            (None, _) => (Some(*text), path),
+            (Some((first, rest)), Some(fields)) => (find(fields, first), rest),
+            (Some(_), None) => return Ok(None),
         };
-        rest.iter()
-            .try_fold(find(fields.as_ref()?, first)?, |text, name| {
-                find(&split(text).ok()??, name)
-            })
+        let width = fields.as_ref().map_or(0, |fields| fields.len());
+        meter.charge(width / NAMES_PER_OPERATION, top.map_or(0, str::len))?;
+        Ok(top.and_then(|top| {
+            rest.iter()
+                .try_fold(top, |text, name| find(&split(text).ok()??, name))
+        }))
     }
 
     /// The value with only these of its fields.
-    pub(super) fn with_fields(&self, names: &BTreeSet<String>) -> Outcome<Value> {
+    pub(super) fn with_fields(&self, names: &BTreeSet<String>, meter: &Meter) -> Outcome<Value> {
         let (text, fields) = self.parsed()?;
-        let Some(fields) = fields else {
+        if fields.is_none() {
+            meter.charge(0, text.len())?;
             return parse(text);
-        };
+        }
         let mut map = HashMap::with_capacity(names.len());
         for name in names {
-            if let Some(text) = find(fields, name) {
+            if let Some(text) = self.field(std::slice::from_ref(name), meter)? {
                 map.insert(name.clone(), parse(text)?);
             }
         }
         Ok(map.into())
     }
 
-    fn parsed(&self) -> Outcome<&(&'a str, Option<Fields<'a>>)> {
+    fn parsed(&self) -> Outcome<&Parsed<'a>> {
         let parsed = self.parsed.get_or_init(|| {
             let bytes = self
                 .bytes
@@ -75,7 +98,7 @@ impl<'a> Document<'a> {
             if fields.is_none() {
                 serde_json::from_str::<&RawValue>(text).map_err(|error| not_json(&error))?;
             }
-            Ok((text, fields))
+            Ok((text, fields.map(Rc::new)))
         });
         parsed.as_ref().map_err(Failure::clone)
     }
@@ -105,12 +128,16 @@ pub(crate) fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) ->
             format!("`{first}` can only be set in an object"),
         )
     })?;
-    let added = find(&fields, first)
-        .is_none()
-        .then_some((first.as_str(), "null"));
+    let last = fields
+        .iter()
+        .rposition(|(name, _)| name.0 == first.as_str());
+    let added = last.is_none().then_some((first.as_str(), "null"));
+    // Earlier copies of a repeated field are left out, so that no parser finds the old value.
     let entries = fields
         .iter()
-        .map(|(name, old)| (name.0.as_ref(), old.get()))
+        .enumerate()
+        .filter(|(place, (name, _))| name.0 != first.as_str() || Some(*place) == last)
+        .map(|(_, (name, old))| (name.0.as_ref(), old.get()))
         .chain(added);
     write_object(
         entries.map(|(name, old)| (name, (name == first, old))),
@@ -135,13 +162,9 @@ fn remove_within(text: &str, path: &[String], depth: u32, out: &mut Vec<u8>) -> 
         .checked_sub(1)
         .ok_or_else(|| Failure::rejected("invalid_json", "the value is nested too deeply"))?;
     match path.split_first() {
-        Some(_) if text.starts_with('[') => {
-            let elements: Vec<&RawValue> =
-                serde_json::from_str(text).map_err(|error| not_json(&error))?;
-            write_list(elements, out, |element, out| {
-                remove_within(element.get(), path, depth, out)
-            })
-        }
+        Some(_) if text.starts_with('[') => write_list(items(text)?, out, |item, out| {
+            remove_within(item, path, depth, out)
+        }),
         Some((first, rest)) if text.starts_with('{') => {
             let fields = split(text)?.unwrap_or_default();
             let kept = fields
@@ -165,37 +188,22 @@ pub(crate) fn utf8(bytes: &[u8]) -> Outcome<&str> {
         .map_err(|_| Failure::rejected("invalid_json", "the value is not JSON: it is not UTF-8"))
 }
 
-pub(super) fn parse(text: &str) -> Outcome<Value> {
-    serde_json::from_str(text)
-        .map(convert)
-        .map_err(|error| not_json(&error))
-}
-
-fn convert(json: serde_json::Value) -> Value {
-    match json {
-        serde_json::Value::Null => Value::Null,
-        serde_json::Value::Bool(value) => Value::Bool(value),
-        serde_json::Value::Number(number) => {
-            let whole = number
-                .as_i64()
-                .map(Value::Int)
-                .or_else(|| number.as_u64().map(Value::UInt));
-            whole.unwrap_or_else(|| Value::Float(number.as_f64().unwrap_or_default()))
-        }
-        serde_json::Value::String(text) => text.into(),
-        serde_json::Value::Array(items) => {
-            items.into_iter().map(convert).collect::<Vec<_>>().into()
-        }
-        serde_json::Value::Object(fields) => fields
-            .into_iter()
-            .map(|(name, value)| (name, convert(value)))
-            .collect::<HashMap<_, _>>()
-            .into(),
+/// The text of each item of a list.
+pub(crate) fn items(text: &str) -> Outcome<Vec<&str>> {
+    if !text.starts_with('[') {
+        return Err(Failure::rejected("wrong_type", "the result must be a list"));
     }
+    let items: Vec<&RawValue> = serde_json::from_str(text).map_err(|error| not_json(&error))?;
+    Ok(items.into_iter().map(RawValue::get).collect())
 }
 
 /// Appends a CEL value as JSON. Bytes become base64, and maps are sorted by key.
 pub(super) fn write(value: &Value, out: &mut Vec<u8>) -> Outcome {
+    let value = super::required(value)?;
+    if let Some(long) = LongNumber::of(value) {
+        out.extend_from_slice(long.text.as_bytes());
+        return Ok(());
+    }
     match value {
         Value::Null => write_plain(&(), out),
         Value::Bool(value) => write_plain(value, out),
@@ -205,10 +213,19 @@ pub(super) fn write(value: &Value, out: &mut Vec<u8>) -> Outcome {
         Value::String(text) => write_plain(text.as_str(), out),
         Value::Bytes(bytes) => write_plain(&STANDARD.encode(bytes.as_slice()), out),
         Value::Timestamp(time) => write_plain(&time.to_rfc3339().replace("+00:00", "Z"), out),
-        Value::Duration(time) => write_plain(
-            &format!("{}s", time.num_milliseconds() as f64 / 1000.0),
-            out,
-        ),
+        Value::Duration(time) => {
+            let (seconds, nanos) = (time.num_seconds(), time.subsec_nanos());
+            let sign = if seconds < 0 || nanos < 0 { "-" } else { "" };
+            let text = format!(
+                "{sign}{}.{:09}",
+                seconds.unsigned_abs(),
+                nanos.unsigned_abs()
+            );
+            write_plain(
+                &format!("{}s", text.trim_end_matches('0').trim_end_matches('.')),
+                out,
+            )
+        }
         Value::List(items) => write_list(items.iter(), out, write),
         Value::Map(map) => {
             let mut entries: Vec<(String, &Value)> = map
@@ -288,6 +305,6 @@ fn find<'a>(fields: &Fields<'a>, wanted: &str) -> Option<&'a str> {
         .map(|&(_, text)| text.get())
 }
 
-fn not_json(error: &serde_json::Error) -> Failure {
+pub(super) fn not_json(error: &serde_json::Error) -> Failure {
     Failure::rejected("invalid_json", format!("the value is not JSON: {error}"))
 }

@@ -6,23 +6,31 @@
 )]
 
 mod analysis;
+mod decode;
 mod functions;
+mod guard;
 pub(crate) mod json;
+mod meter;
+mod number;
+mod patterns;
+mod rewrite;
+mod subject;
 
-use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, LazyLock, Mutex};
 
 use bytes::Bytes;
 use cel::common::ast::{EntryExpr, Expr};
-use cel::{Context, Env, ExecutionError, IdedExpr, Program, Value};
+use cel::objects::OptionalValue;
+use cel::{Context, Env, ExecutionError, IdedExpr, Value};
 
-use self::analysis::Needs;
+use self::analysis::{Names, Needs};
 pub(crate) use self::functions::{Lookups, Secrets};
-use self::json::Document;
+pub(crate) use self::meter::{LOOKUP_LIMIT, Limits, Meter, is_over_limit};
+use self::patterns::Patterns;
+pub(crate) use self::subject::Subject;
 use crate::failure::{Failure, Outcome};
 use crate::limits::{EXPRESSION_BYTES_MAX, PARSER_STACK_BYTES};
-use crate::record::{Partition, Record};
 
 static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
     let mut env = Env::stdlib();
@@ -30,6 +38,7 @@ static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
         env.add_extension(cel::extensions::strings),
         env.add_extension(cel::extensions::lists),
         env.add_extension(cel::extensions::math),
+        env.add_extension(functions::list_ends),
     ];
     assert!(added.iter().all(Result::is_ok), "CEL's extensions conflict");
     Arc::new(env)
@@ -38,25 +47,61 @@ static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
 /// An expression whose variables and functions all exist.
 pub(crate) struct Expression {
     pub(crate) text: String,
-    program: Program,
-    needs: Needs,
+    root: Part,
 }
 
-/// The record that expressions see. Its value is parsed once, and only if one reads it.
-pub(crate) struct Subject<'a> {
-    pub(crate) partition: &'a Partition,
-    pub(crate) record: &'a Record,
-    pub(crate) document: Document<'a>,
+/// An expression, or a value in its map literal.
+struct Part {
+    /// With its guards.
+    tree: IdedExpr,
+    needs: Needs,
+    form: Form,
+}
+
+/// Fields and map literals are written as text, so that they keep their bytes and their order.
+enum Form {
+    /// A variable, and the names that lead to one of its fields.
+    Field(String, Vec<String>),
+    Object(Vec<Entry>),
+    Computed,
+}
+
+struct Entry {
+    name: String,
+    is_optional: bool,
+    value: Part,
 }
 
 /// Evaluates expressions for one task.
 pub(crate) struct Evaluator {
     root: Context<'static, 'static>,
     pub(crate) lookups: Arc<Mutex<Lookups>>,
+    pub(crate) meter: Arc<Meter>,
 }
 
 impl Expression {
     pub(crate) fn compile(text: &str, secrets: &[&str]) -> Result<Self, String> {
+        Self::compile_with(
+            text,
+            Names {
+                secrets,
+                has_item: false,
+            },
+        )
+    }
+
+    /// Compiles a step that follows `split`, and so may read `item` and `index`.
+    pub(crate) fn compile_for_item(text: &str, secrets: &[&str]) -> Result<Self, String> {
+        Self::compile_with(
+            text,
+            Names {
+                secrets,
+                has_item: true,
+            },
+        )
+    }
+
+    fn compile_with(text: &str, names: Names<'_>) -> Result<Self, String> {
         if text.len() > EXPRESSION_BYTES_MAX {
             return Err(format!(
                 "an expression has at most {EXPRESSION_BYTES_MAX} bytes"
@@ -65,7 +110,7 @@ impl Expression {
         let compiled = std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
             thread
-                .spawn_scoped(scope, || Self::parse(text, secrets))
+                .spawn_scoped(scope, || Self::parse(text, names))
                 .ok()?
                 .join()
                 .ok()
@@ -73,23 +118,21 @@ impl Expression {
         compiled.unwrap_or_else(|| Err("this is not a CEL expression".to_owned()))
     }
 
-    fn parse(text: &str, secrets: &[&str]) -> Result<Self, String> {
+    fn parse(text: &str, names: Names<'_>) -> Result<Self, String> {
         let program = ENV.compile(text).map_err(|errors| {
             let first = errors.errors.first();
             let (column, why) = first.map_or((0, ""), |error| (error.pos.1, error.msg.as_str()));
             let why = why.split(" expecting {").next().unwrap_or_default();
             format!("the expression is faulty at its character {column}: {why}")
         })?;
-        let needs = Needs::of(program.expression(), secrets)?;
         Ok(Self {
             text: text.to_owned(),
-            program,
-            needs,
+            root: Part::of(program.expression(), names)?,
         })
     }
 
     pub(crate) fn calls(&self, function: &str) -> bool {
-        self.needs.functions.contains(function)
+        self.root.needs.functions.contains(function)
     }
 
     pub(crate) fn looks_up(&self) -> bool {
@@ -97,67 +140,73 @@ impl Expression {
     }
 
     pub(crate) fn reads_value(&self) -> bool {
-        self.needs.variables.contains("value")
-            || self.needs.variables.contains("raw")
-            || !self.needs.fields.is_empty()
+        self.reads("value") || self.reads("raw") || !self.root.needs.fields.is_empty()
+    }
+
+    pub(crate) fn reads_item(&self) -> bool {
+        self.reads("item") || self.reads("index")
+    }
+
+    /// Whether it only names a field, as `value.a.b` does.
+    pub(crate) fn is_field(&self) -> bool {
+        matches!(&self.root.form, Form::Field(_, path) if !path.is_empty())
+    }
+
+    /// The parts of it that cannot do what they seem to do.
+    pub(crate) fn warnings(&self) -> &[&'static str] {
+        &self.root.needs.warnings
+    }
+
+    fn reads(&self, variable: &str) -> bool {
+        self.root.needs.variables.contains(variable)
     }
 }
 
-impl<'a> Subject<'a> {
-    pub(crate) fn new(partition: &'a Partition, record: &'a Record) -> Self {
-        Self {
-            partition,
-            record,
-            document: Document::new(record.value.as_deref()),
-        }
-    }
-
-    fn variable(&self, name: &str) -> Outcome<Option<Value>> {
-        let record = self.record;
-        Ok(match name {
-            "value" if record.value.is_some() => Some(json::parse(self.document.text()?)?),
-            "raw" => record.value.as_ref().map(|value| value.to_vec().into()),
-            "key" => Some(text_or_bytes(record.key.as_deref())),
-            "headers" => {
-                let named = |(name, value): &(Bytes, Option<Bytes>)| {
-                    (
-                        String::from_utf8_lossy(name).into_owned(),
-                        text_or_bytes(value.as_deref()),
-                    )
-                };
-                Some(
-                    record
-                        .headers
-                        .iter()
-                        .map(named)
-                        .collect::<HashMap<_, _>>()
-                        .into(),
-                )
-            }
-            "topic" => Some(self.partition.topic.as_ref().into()),
-            "partition" => Some(Value::Int(self.partition.index.into())),
-            "offset" => Some(Value::Int(record.offset.cast_signed())),
-            "time" => Some(
-                record
-                    .timestamp_ms
-                    .and_then(functions::time_of_ms)
-                    .unwrap_or(Value::Null),
-            ),
-            _ => None,
+impl Part {
+    fn of(tree: &IdedExpr, names: Names<'_>) -> Result<Self, String> {
+        // This comes first, because it bounds the depth of the tree.
+        let needs = Needs::of(tree, names)?;
+        let form = if let Some((variable, path)) = analysis::path(tree) {
+            Form::Field(variable.to_owned(), path)
+        } else if let Expr::Map(map) = &tree.expr {
+            let entries = map.entries.iter().map(|entry| match &entry.expr {
+                EntryExpr::MapEntry(entry) => Some(Entry {
+                    name: analysis::literal(&entry.key)?.to_owned(),
+                    is_optional: entry.optional,
+                    value: Self::of(&entry.value, names).ok()?,
+                }),
+                EntryExpr::StructField(_) => None,
+            });
+            entries
+                .collect::<Option<_>>()
+                .map_or(Form::Computed, Form::Object)
+        } else {
+            Form::Computed
+        };
+        Ok(Self {
+            tree: rewrite::guarded(tree),
+            needs,
+            form,
         })
     }
 }
 
 impl Evaluator {
     pub(crate) fn new(secrets: &Arc<Secrets>) -> Self {
-        let lookups = Arc::default();
+        let (lookups, meter) = (Arc::default(), Arc::default());
+        let patterns = Arc::new(Patterns::new(&meter));
         let mut root = Context::with_env(ENV.clone());
-        functions::add(&mut root, secrets, &lookups);
-        Self { root, lookups }
+        functions::add(&mut root, secrets, &lookups, &meter, &patterns);
+        guard::add(&mut root, &meter, &patterns);
+        Self {
+            root,
+            lookups,
+            meter,
+        }
     }
 
-    pub(crate) fn value(&self, expression: &Expression, subject: &Subject<'_>) -> Outcome<Value> {
-        self.part(expression, expression.program.expression(), subject)
+    fn value(&self, expression: &Expression, subject: &Subject<'_>) -> Outcome<Value> {
+        required(&self.evaluate(&expression.root, subject)?).cloned()
     }
 
     pub(crate) fn is_true(&self, expression: &Expression, subject: &Subject<'_>) -> Outcome<bool> {
@@ -174,7 +223,7 @@ impl Evaluator {
         subject: &Subject<'_>,
     ) -> Outcome<Option<Bytes>> {
         // A number keeps its digits, so that long ids stay distinct.
-        let copied = copied_field(expression.program.expression(), subject);
+        let copied = self.field(&expression.root, subject)?;
         if let Some(text) = copied.filter(|text| !text.starts_with(['"', 'n'])) {
             return Ok(Some(text.to_owned().into()));
         }
@@ -197,8 +246,8 @@ impl Evaluator {
 
     /// The result as a whole value: bytes as they are, anything else as JSON.
     pub(crate) fn whole(&self, expression: &Expression, subject: &Subject<'_>) -> Outcome<Vec<u8>> {
-        let (mut out, root) = (Vec::new(), expression.program.expression());
-        if !self.copy(expression, root, subject, &mut out)? {
+        let mut out = Vec::new();
+        if !self.copy(&expression.root, subject, &mut out)? {
             match self.value(expression, subject)? {
                 Value::Bytes(bytes) => return Ok(Arc::unwrap_or_clone(bytes)),
                 other => json::write(&other, &mut out)?,
@@ -214,62 +263,54 @@ impl Evaluator {
         subject: &Subject<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        self.write_part(expression, expression.program.expression(), subject, out)
-    }
-
-    fn write_part(
-        &self,
-        expression: &Expression,
-        part: &IdedExpr,
-        subject: &Subject<'_>,
-        out: &mut Vec<u8>,
-    ) -> Outcome {
-        if !self.copy(expression, part, subject, out)? {
-            json::write(&self.part(expression, part, subject)?, out)?;
+        if !self.copy(&expression.root, subject, out)? {
+            json::write(&self.value(expression, subject)?, out)?;
         }
         Ok(())
     }
 
     /// Appends a plain field byte for byte, or a map literal in its written order. Returns `false` for anything else.
-    fn copy(
-        &self,
-        expression: &Expression,
-        part: &IdedExpr,
-        subject: &Subject<'_>,
-        out: &mut Vec<u8>,
-    ) -> Outcome<bool> {
-        if let Some(text) = copied_field(part, subject) {
+    fn copy(&self, part: &Part, subject: &Subject<'_>, out: &mut Vec<u8>) -> Outcome<bool> {
+        if let Some(text) = self.field(part, subject)? {
             out.extend_from_slice(text.as_bytes());
             return Ok(true);
         }
-        let Expr::Map(map) = &part.expr else {
+        let Form::Object(entries) = &part.form else {
             return Ok(false);
         };
-        let entries = map.entries.iter().map(|entry| match &entry.expr {
-            EntryExpr::MapEntry(entry) if !entry.optional => {
-                Some((analysis::literal(&entry.key)?, &entry.value))
+        let mut fields = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let mut text = Vec::new();
+            if !self.copy(&entry.value, subject, &mut text)? {
+                let value = self.evaluate(&entry.value, subject)?;
+                if entry.is_optional && present(&value).is_none() {
+                    continue;
+                }
+                json::write(&value, &mut text)?;
             }
-            _ => None,
-        });
-        let Some(entries) = entries.collect::<Option<Vec<_>>>() else {
-            return Ok(false);
-        };
-        json::write_object(entries, out, |part, out| {
-            self.write_part(expression, part, subject, out)
+            fields.push((entry.name.as_str(), text));
+        }
+        json::write_object(fields, out, |text, out| {
+            out.extend(text);
+            Ok(())
         })?;
         Ok(true)
     }
 
-    fn part(
-        &self,
-        expression: &Expression,
-        part: &IdedExpr,
-        subject: &Subject<'_>,
-    ) -> Outcome<Value> {
-        let needs = &expression.needs;
+    /// The text of the field that a part names, if the record has it.
+    fn field<'a>(&self, part: &Part, subject: &Subject<'a>) -> Outcome<Option<&'a str>> {
+        let Form::Field(variable, path) = &part.form else {
+            return Ok(None);
+        };
+        let document = subject.document_of(variable);
+        document.map_or(Ok(None), |document| document.field(path, &self.meter))
+    }
+
+    fn evaluate(&self, part: &Part, subject: &Subject<'_>) -> Outcome<Value> {
+        let needs = &part.needs;
         let mut scope = self.root.new_inner_scope();
         for name in &needs.variables {
-            if let Some(value) = subject.variable(name)? {
+            if let Some(value) = subject.variable(name, &self.meter)? {
                 scope.add_variable_from_value(name.as_str(), value);
             }
         }
@@ -277,9 +318,11 @@ impl Evaluator {
             && !needs.variables.contains("value")
             && subject.record.value.is_some()
         {
-            scope.add_variable_from_value("value", subject.document.with_fields(&needs.fields)?);
+            let value = subject.document.with_fields(&needs.fields, &self.meter)?;
+            scope.add_variable_from_value("value", value);
         }
-        let result = catch_unwind(AssertUnwindSafe(|| scope.resolve(part)));
+        let result = catch_unwind(AssertUnwindSafe(|| scope.resolve(&part.tree)));
+        self.meter.check()?;
         result
             .map_err(|_| {
                 Failure::rejected(
@@ -291,8 +334,22 @@ impl Evaluator {
     }
 }
 
-fn copied_field<'a>(part: &IdedExpr, subject: &Subject<'a>) -> Option<&'a str> {
-    subject.document.field(&analysis::path(part)?)
+/// Looks inside an optional value. `None` if it is empty.
+fn present(value: &Value) -> Option<&Value> {
+    let optional = match value {
+        Value::Opaque(opaque) => opaque.downcast_ref::<OptionalValue>(),
+        _ => None,
+    };
+    optional.map_or(Some(value), |optional| present(optional.value()?))
+}
+
+fn required(value: &Value) -> Outcome<&Value> {
+    present(value).ok_or_else(|| {
+        Failure::rejected(
+            "wrong_type",
+            "an optional value is empty; give a default with orValue()",
+        )
+    })
 }
 
 fn text_or_bytes(bytes: Option<&[u8]>) -> Value {
@@ -311,11 +368,18 @@ fn wrong_type(value: &Value, wanted: &str) -> Failure {
     )
 }
 
+/// Carries one of our failures through the library, for [`explain`] to restore.
+fn raise(failure: Failure) -> ExecutionError {
+    ExecutionError::function_error(&format!("@{}", failure.code), failure.message)
+}
+
 /// The library's messages quote values, so ours name only types.
 fn explain(error: ExecutionError) -> Failure {
     let (code, message) = match error {
         ExecutionError::NoSuchKey(key) => ("no_such_key", format!("there is no field `{key}`")),
-        ExecutionError::UndeclaredReference(name) if matches!(name.as_str(), "value" | "raw") => {
+        ExecutionError::UndeclaredReference(name)
+            if matches!(name.as_str(), "value" | "raw" | "item" | "index") =>
+        {
             ("tombstone", "the record has no value".to_owned())
         }
         ExecutionError::UndeclaredReference(name) => (
@@ -333,10 +397,8 @@ fn explain(error: ExecutionError) -> Failure {
             "wrong_type",
             format!("cannot {operator} {} and {}", a.type_of(), b.type_of()),
         ),
-        ExecutionError::FunctionError { function, message }
-            if functions::arity(&function).is_some() =>
-        {
-            ("function_failed", format!("{function}(): {message}"))
+        ExecutionError::FunctionError { function, message } if function.starts_with('@') => {
+            return Failure::rejected(function.trim_start_matches('@'), message);
         }
         ExecutionError::FunctionError { function, .. } => (
             "function_failed",

@@ -84,9 +84,10 @@ impl CounterSink {
             )
         })?;
         let id = format!(
-            "{} {} {:?}",
+            "{} {}{} {:?}",
             self.writer,
             origin.partition.record_id(record.offset),
+            record.part_suffix(),
             record.timestamp_ms
         );
         let once = ring::digest::digest(&ring::digest::SHA256, id.as_bytes())

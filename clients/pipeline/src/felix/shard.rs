@@ -118,6 +118,7 @@ impl Shard {
                     value,
                     headers: headers.iter().collect(),
                     flaw: None,
+                    part: None,
                 };
                 if record.offset >= from {
                     bytes += record.bytes();

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-const PIPE: &str = "name: p\nsource: {file: '-'}\ndestinations:\n  - file: '-'\n";
+pub(crate) const PIPE: &str = "name: p\nsource: {file: '-'}\ndestinations:\n  - file: '-'\n";
 
 pub(crate) struct Folder(tempfile::TempDir);
 
@@ -270,6 +270,10 @@ impl Folder {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("p.yaml"), pipeline).unwrap();
         Self(folder)
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.0.path().join(name), text).unwrap();
     }
 
     pub(crate) fn run(&self, arguments: &[&str], input: &[u8]) -> Run {

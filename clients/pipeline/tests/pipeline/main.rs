@@ -7,9 +7,13 @@
 )]
 
 mod cutover;
+mod evaluation_limits;
+mod exact_results;
 mod files;
+mod json_editor;
 mod migration;
 mod parsers;
 mod simulator;
+mod splitting;
 mod tracker;
 mod webhooks;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_pipeline::record::Record;
 
 use super::world::{Id, PARTITIONS, Place, State};
-use super::{Fault, IN_FLIGHT};
+use super::{Fault, IN_FLIGHT, PARTS_MAX};
 
 type Verdict = Result<(), String>;
 
@@ -41,21 +41,34 @@ impl History {
             } else {
                 Place::Cache
             };
-            finished_at.entry((place, id(record))).or_insert(at);
+            finished_at
+                .entry((place, id(record), record.part))
+                .or_insert(at);
         }
         let owed = self
             .input()
             .flat_map(|record| [(Place::Stream, record), (Place::Cache, record)]);
-        let owed: Vec<(Place, Id)> = owed
+        let owed: Vec<(Place, Id, Option<u32>)> = owed
             .filter(|(place, record)| *place == Place::Stream || !is_filtered(record))
-            .map(|(place, record)| (place, id(record)))
+            .flat_map(|(place, record)| {
+                parts(record)
+                    .into_iter()
+                    .map(move |part| (place, id(record), part))
+            })
             .collect();
+        // A dead letter stands for every part of its record.
+        let finished_at = |&(place, id, part): &(Place, Id, Option<u32>)| {
+            [part, None]
+                .into_iter()
+                .filter_map(|part| finished_at.get(&(place, id, part)))
+                .min()
+        };
         if profile == "at_most_once" {
             let lost = owed
                 .iter()
-                .filter(|owed| !finished_at.contains_key(owed))
+                .filter(|owed| finished_at(owed).is_none())
                 .count() as u64;
-            let bound = self.breaks * u64::from(PARTITIONS) * IN_FLIGHT * 2;
+            let bound = self.breaks * u64::from(PARTITIONS) * self.in_flight() * 2;
             return require(lost <= bound, || {
                 format!("{lost} records were lost, and {bound} may be")
             });
@@ -68,9 +81,9 @@ impl History {
             )?;
             for owed in owed
                 .iter()
-                .filter(|(_, (own, offset))| own == partition && offset < committed)
+                .filter(|(_, (own, offset), _)| own == partition && offset < committed)
             {
-                require(finished_at.get(owed).is_some_and(|at| at < written), || {
+                require(finished_at(owed).is_some_and(|at| at < written), || {
                     format!("the commit of {committed} passed {owed:?}")
                 })?;
             }
@@ -81,14 +94,17 @@ impl History {
     /// A crash or a lost answer repeats at most the records in flight. An orderly rebalance repeats none.
     fn duplicates(&self, profile: &str) -> Verdict {
         for place in [Place::Stream, Place::Cache] {
-            let ids: Vec<Id> = self.written(place).map(id).collect();
+            let ids: Vec<_> = self
+                .written(place)
+                .map(|record| (id(record), record.part))
+                .collect();
             let repeats = (ids.len() - ids.iter().collect::<BTreeSet<_>>().len()) as u64;
             let allows_none = profile == "at_most_once"
                 || (profile == "effectively_once" && place == Place::Stream);
             let bound = if allows_none {
                 0
             } else {
-                (self.breaks * u64::from(PARTITIONS) + self.state.lost_answers) * IN_FLIGHT
+                (self.breaks * u64::from(PARTITIONS) + self.state.lost_answers) * self.in_flight()
             };
             require(repeats <= bound, || {
                 format!("{repeats} records were repeated in the {place:?}, and {bound} may be")
@@ -107,14 +123,15 @@ impl History {
             let by_key = place == Place::Cache && profile.starts_with("at_");
             let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::new());
             let given_up: BTreeSet<Id> = self.written(Place::DeadLetters).map(id).collect();
-            for record in self
-                .written(place)
-                .filter(|record| seen.insert(id(record)) && !given_up.contains(&id(record)))
-            {
+            for record in self.written(place).filter(|record| {
+                seen.insert((id(record), record.part)) && !given_up.contains(&id(record))
+            }) {
                 let (partition, offset) = id(record);
-                let before =
-                    newest.insert((partition, record.key.clone().filter(|_| by_key)), offset);
-                require(before < Some(offset), || {
+                let before = newest.insert(
+                    (partition, record.key.clone().filter(|_| by_key)),
+                    (offset, record.part),
+                );
+                require(before < Some((offset, record.part)), || {
                     format!("{before:?} overtook {partition}/{offset} in the {place:?}")
                 })?;
             }
@@ -165,6 +182,11 @@ impl History {
         )
     }
 
+    /// How many records or parts one partition may have in flight.
+    fn in_flight(&self) -> u64 {
+        IN_FLIGHT * if self.state.splits { PARTS_MAX } else { 1 }
+    }
+
     fn input(&self) -> impl Iterator<Item = &Record> {
         self.state.input.iter().flatten().map(|(_, record)| record)
     }
@@ -184,7 +206,21 @@ fn id(record: &Record) -> Id {
 }
 
 fn is_filtered(record: &Record) -> bool {
-    record.value.as_ref().unwrap() == "{\"keep\":false}"
+    record
+        .value
+        .as_ref()
+        .unwrap()
+        .starts_with(b"{\"keep\":false")
+}
+
+/// The parts that a source record owes a destination. `None` is the whole record.
+fn parts(record: &Record) -> Vec<Option<u32>> {
+    let value: serde_json::Value =
+        serde_json::from_slice(record.value.as_ref().unwrap()).unwrap_or_default();
+    value["parts"].as_array().map_or_else(
+        || vec![None],
+        |parts| (0..parts.len() as u32).map(Some).collect(),
+    )
 }
 
 fn require(holds: bool, verdict: impl FnOnce() -> String) -> Verdict {

@@ -27,6 +27,8 @@ use self::world::{Link, PARTITIONS, Place, SimulatedSink, State};
 
 const SEEDS: u64 = 4;
 const IN_FLIGHT: u64 = 8;
+/// The most parts into which a record is split.
+const PARTS_MAX: u64 = 3;
 const SESSION: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,9 @@ enum Fault {
     /// Each instance in turn restarts, as for a changed file.
     RollingRestart,
 }
+
+/// The steps that split a record into parts that have its key and its value.
+const SPLIT: &str = "split: value.parts, value: value,";
 
 const FAULTS: [Fault; 16] = {
     use Fault::*;
@@ -94,6 +99,29 @@ fn ordered_at_least_once_loses_nothing_and_keeps_the_order_of_each_partition() {
 #[test]
 fn effectively_once_writes_each_record_to_a_stream_once() {
     assert_eq!(campaign("effectively_once"), Ok(()));
+}
+
+#[test]
+fn every_profile_keeps_its_promise_for_each_part_of_a_split_record() {
+    for profile in [
+        "at_most_once",
+        "at_least_once",
+        "ordered_at_least_once",
+        "effectively_once",
+    ] {
+        assert_eq!(
+            run_faults(profile, &plan_with(profile, SPLIT), splitting),
+            Ok(()),
+            "{profile}"
+        );
+    }
+}
+
+#[test]
+fn the_checks_catch_a_missing_part() {
+    let plan = plan_with("at_least_once", &format!("{SPLIT} filter: index != 1,"));
+    let verdict = simulate(&plan, Fault::Burst, 0, splitting()).check("at_least_once");
+    assert!(verdict.unwrap_err().contains("Some(1)"));
 }
 
 #[test]
@@ -155,13 +183,23 @@ fn the_checks_catch_a_pipeline_that_keeps_a_weaker_promise() {
     }));
 }
 
+fn splitting() -> State {
+    State {
+        splits: true,
+        ..State::default()
+    }
+}
+
 fn campaign(profile: &str) -> Result<(), String> {
+    run_faults(profile, &plan(profile), State::default)
+}
+
+fn run_faults(profile: &str, plan: &Arc<Plan>, state: fn() -> State) -> Result<(), String> {
     let seeds = std::env::var_os("FELIX_PIPELINE_SEEDS")
         .map_or(SEEDS, |seeds| seeds.to_str().unwrap().parse().unwrap());
-    let plan = plan(profile);
     for fault in FAULTS {
         for seed in 0..seeds {
-            let history = simulate(&plan, fault, seed, State::default());
+            let history = simulate(plan, fault, seed, state());
             history
                 .check(profile)
                 .map_err(|verdict| format!("{fault:?}, seed {seed}: {verdict}"))?;
@@ -171,10 +209,15 @@ fn campaign(profile: &str) -> Result<(), String> {
 }
 
 fn plan(profile: &str) -> Arc<Plan> {
+    plan_with(profile, "")
+}
+
+fn plan_with(profile: &str, steps: &str) -> Arc<Plan> {
+    let cache_steps = if steps.is_empty() { "" } else { SPLIT };
     let text = format!(
         "{{name: sim, delivery: {profile}, max_in_flight: {IN_FLIGHT}, drain_timeout: 2s, commit_interval: 500ms, \
          source: {{stream: in}}, dead_letters: {{stream: dead}}, \
-         destinations: [{{stream: Stream}}, {{cache: Cache, filter: value.keep}}]}}"
+         destinations: [{{{steps} stream: Stream}}, {{{cache_steps} cache: Cache, filter: value.keep}}]}}"
     );
     Arc::new(Plan::parse(&text, Path::new("")).unwrap())
 }
@@ -317,6 +360,9 @@ impl Group {
                 offset += 1 + u64::from(state.below(6) == 0);
                 let value = if [0, 11, 23].contains(&number) {
                     "poison".to_owned()
+                } else if state.splits {
+                    let parts = vec![0; state.below(PARTS_MAX + 1) as usize];
+                    format!("{{\"keep\":{},\"parts\":{parts:?}}}", state.below(4) > 0)
                 } else {
                     format!("{{\"keep\":{}}}", state.below(4) > 0)
                 };

@@ -49,6 +49,8 @@ pub(super) struct State {
     pub(super) lost_answers: u64,
     /// A broken twin: the cache claims to keep order.
     pub(super) cache_lies: bool,
+    /// Each value has a list, and the destinations split it.
+    pub(super) splits: bool,
 }
 
 /// One instance's connection to the brokers.
@@ -324,22 +326,30 @@ impl Sink for SimulatedSink {
                 }
                 return futures_util::future::join_all(writes).await;
             }
-            let append = |state: &mut State| {
-                state
-                    .written
-                    .extend(records.iter().map(|record| (place, record.clone())));
-                Ok(())
-            };
-            let outcome = if origin.lineage.is_empty() {
-                link.write(place, append).await
-            } else {
-                self.writer
-                    .lock()
-                    .await
-                    .append(link, &origin.lineage, records)
-                    .await
-            };
-            vec![outcome; records.len()]
+            // Small appends let a fault strike between the parts of one record.
+            let most = if link.state().splits { 2 } else { usize::MAX };
+            let mut outcomes = Vec::new();
+            for records in records.chunks(most) {
+                let append = |state: &mut State| {
+                    state
+                        .written
+                        .extend(records.iter().map(|record| (place, record.clone())));
+                    Ok(())
+                };
+                let outcome = if outcomes.last().is_some_and(Result::is_err) {
+                    Err(Failure::new(Class::NotTried, "not_tried", "held back"))
+                } else if origin.lineage.is_empty() {
+                    link.write(place, append).await
+                } else {
+                    self.writer
+                        .lock()
+                        .await
+                        .append(link, &origin.lineage, records)
+                        .await
+                };
+                outcomes.extend(vec![outcome; records.len()]);
+            }
+            outcomes
         })
     }
 

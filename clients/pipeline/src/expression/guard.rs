@@ -1,0 +1,326 @@
+//! The hidden functions that [`rewrite`](super::rewrite) puts into expressions. They charge the meter, and keep long
+//! numbers from being rounded unnoticed.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use cel::common::ast::operators;
+use cel::common::types::{
+    CelBool, CelBytes, CelDouble, CelInt, CelList, CelMap, CelOptional, CelString, Kind,
+};
+use cel::common::value::{CowVal, Val};
+use cel::{Context, ExecutionError, FunctionContext, Value};
+
+use super::meter::Meter;
+use super::number::{self, LongNumber};
+use super::patterns::Patterns;
+use crate::failure::{Failure, Outcome};
+
+/// The cost of compiling a pattern that is not written in the file.
+const PATTERN_COST: usize = 2000;
+
+/// Up to `Estimate`, a guard returns its last argument.
+#[derive(Clone, Copy)]
+pub(super) enum Guard {
+    /// Charges for a whole value.
+    Read,
+    /// Charges for a list or a map only if it was just built.
+    View,
+    /// Charges for the right side of `in`.
+    Search,
+    /// Charges for a computed regular expression.
+    Pattern,
+    /// Turns a long number into its digits.
+    Digits,
+    /// Rounds a long number to a double.
+    Round,
+    /// Refuses a number that has more digits than a double.
+    Number,
+    /// Does the same in a list.
+    Numbers,
+    /// Charges for every step of a loop. It sorts the keys of a map, so that the result is the same every time.
+    Loop,
+    /// Charges for what a method will do with a list of operands.
+    Estimate,
+    Matches,
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+/// In the order of their declaration. No expression can spell these names.
+const GUARDS: [(Guard, &str); 17] = [
+    (Guard::Read, "@read"),
+    (Guard::View, "@view"),
+    (Guard::Search, "@search"),
+    (Guard::Pattern, "@pattern"),
+    (Guard::Digits, "@digits"),
+    (Guard::Round, "@round"),
+    (Guard::Number, "@number"),
+    (Guard::Numbers, "@numbers"),
+    (Guard::Loop, "@loop"),
+    (Guard::Estimate, "@estimate"),
+    (Guard::Matches, "@matches"),
+    (Guard::Equal, "@equal"),
+    (Guard::NotEqual, "@not_equal"),
+    (Guard::Less, "@less"),
+    (Guard::LessOrEqual, "@less_or_equal"),
+    (Guard::Greater, "@greater"),
+    (Guard::GreaterOrEqual, "@greater_or_equal"),
+];
+
+/// A function that borrows its arguments.
+type Function = Box<
+    dyn for<'c, 'v> Fn(&mut FunctionContext<'c, 'v>) -> Result<CowVal<'c, 'v>, ExecutionError>
+        + Send
+        + Sync,
+>;
+
+pub(super) fn add(
+    context: &mut Context<'static, 'static>,
+    meter: &Arc<Meter>,
+    patterns: &Arc<Patterns>,
+) {
+    for (guard, name) in GUARDS {
+        let (meter, patterns) = (meter.clone(), patterns.clone());
+        let function: Function = Box::new(move |call| {
+            guard
+                .apply(&meter, &patterns, std::mem::take(&mut call.args))
+                .map_err(super::raise)
+        });
+        let added = context.add_function::<Function, Function>(name, function);
+        assert!(added.is_ok(), "CEL already has {name}");
+    }
+}
+
+impl Guard {
+    pub(super) fn name(self) -> &'static str {
+        GUARDS.get(self as usize).map_or("", |(_, name)| name)
+    }
+
+    /// The guard that takes the place of a comparison operator.
+    pub(super) fn comparison(operator: &str) -> Option<Self> {
+        Some(match operator {
+            operators::EQUALS => Self::Equal,
+            operators::NOT_EQUALS => Self::NotEqual,
+            operators::LESS => Self::Less,
+            operators::LESS_EQUALS => Self::LessOrEqual,
+            operators::GREATER => Self::Greater,
+            operators::GREATER_EQUALS => Self::GreaterOrEqual,
+            _ => return None,
+        })
+    }
+
+    fn apply<'c, 'v>(
+        self,
+        meter: &Meter,
+        patterns: &Patterns,
+        mut arguments: Vec<CowVal<'c, 'v>>,
+    ) -> Outcome<CowVal<'c, 'v>> {
+        let wrong = || Failure::rejected("wrong_type", "matches() takes text and a pattern");
+        let last = arguments.pop().ok_or_else(wrong)?;
+        let first = arguments.pop();
+        meter.check()?;
+        let is_read = match (self, &first) {
+            (Self::View, _) => last.is_owned() || text(last.as_ref()).is_some(),
+            (Self::Search, _) => last.is_owned() || items(last.as_ref()).is_some(),
+            (Self::Loop | Self::Estimate, _) | (_, None) => true,
+            // Values of different kinds are compared without reading them.
+            (_, Some(first)) => {
+                last.is_owned() || first.get_type().kind() == last.get_type().kind()
+            }
+        };
+        if is_read {
+            read(meter, last.as_ref())?;
+        }
+        let Some(first) = first else {
+            return self.convert(meter, last);
+        };
+        if first.is_owned() {
+            read(meter, first.as_ref())?;
+        }
+        let (a, b) = (first.as_ref(), last.as_ref());
+        let holds = match self {
+            Self::Loop => {
+                let step = a.downcast_ref::<CelInt>().map_or(1, |step| *step.inner());
+                let steps = b.as_sizer().map_or(0, |range| *range.size().inner());
+                meter.charge(usize::try_from(step * steps).unwrap_or(usize::MAX), 0)?;
+                return Ok(sorted_keys(b).unwrap_or(last));
+            }
+            Self::Estimate => {
+                estimate(
+                    meter,
+                    text(a).unwrap_or_default(),
+                    items(b).unwrap_or_default(),
+                )?;
+                return Ok(last);
+            }
+            Self::Matches => {
+                let both = text(a).zip(text(b)).filter(|_| arguments.is_empty());
+                let (text, pattern) = both.ok_or_else(wrong)?;
+                patterns.is_match(text, pattern)?
+            }
+            Self::Equal => equals(a, b),
+            Self::NotEqual => !equals(a, b),
+            Self::Less => order(a, b)?.is_lt(),
+            Self::LessOrEqual => order(a, b)?.is_le(),
+            Self::Greater => order(a, b)?.is_gt(),
+            _ => order(a, b)?.is_ge(),
+        };
+        Ok(CowVal::owned(CelBool::from(holds)))
+    }
+
+    /// Applies a guard that has one argument.
+    fn convert<'c, 'v>(self, meter: &Meter, value: CowVal<'c, 'v>) -> Outcome<CowVal<'c, 'v>> {
+        let converted: Option<Box<dyn Val + 'v>> = match (self, items(value.as_ref())) {
+            (Self::Matches, _) => {
+                return Err(Failure::rejected("wrong_type", "matches() needs a pattern"));
+            }
+            (Self::Pattern, _) => meter.charge(PATTERN_COST, 0).map(|()| None)?,
+            (Self::Digits, _) => with_long(value.as_ref(), |long| {
+                Box::new(CelString::from(long.text.clone())) as Box<dyn Val>
+            }),
+            (Self::Round, _) => with_long(value.as_ref(), |long| double(long.to_double())),
+            (Self::Numbers, Some(list)) if list.iter().any(|item| is_long(item.as_ref())) => {
+                let mut numbers: Vec<Box<dyn Val + 'v>> = Vec::with_capacity(list.len());
+                for item in list {
+                    let mut number: Box<dyn Val + 'v> = item.clone();
+                    if let Some(short) = short_double(item.as_ref())? {
+                        number = short;
+                    }
+                    numbers.push(number);
+                }
+                Some(Box::new(CelList::from(numbers)))
+            }
+            (Self::Number | Self::Numbers, _) => short_double(value.as_ref())?,
+            _ => None,
+        };
+        Ok(converted.map_or(value, CowVal::Owned))
+    }
+}
+
+fn read(meter: &Meter, value: &dyn Val) -> Outcome {
+    let (values, bytes) = size(value);
+    meter.charge(values, bytes + values)
+}
+
+/// How many values a value holds, with itself, and the bytes of their text.
+fn size(value: &dyn Val) -> (usize, usize) {
+    let add = |total: (usize, usize), part: (usize, usize)| (total.0 + part.0, total.1 + part.1);
+    if let Some(text) = text(value) {
+        (1, text.len())
+    } else if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
+        (1, bytes.inner().len())
+    } else if let Some(items) = items(value) {
+        items
+            .iter()
+            .map(|item| size(item.as_ref()))
+            .fold((1, 0), add)
+    } else if let Some(map) = value.downcast_ref::<CelMap<'_>>() {
+        let entries = map.inner().iter();
+        entries
+            .map(|(key, value)| add(size(key.inner()), size(value.as_ref())))
+            .fold((1, 0), add)
+    } else if let Some(optional) = value.downcast_ref::<CelOptional<'_>>() {
+        optional.option().map_or((1, 0), |inner| size(inner))
+    } else {
+        (1, with_long(value, |long| long.text.len()).unwrap_or(0))
+    }
+}
+
+fn estimate(meter: &Meter, method: &str, operands: &[Box<dyn Val + '_>]) -> Outcome {
+    let text_at = |place: usize| {
+        let operand = operands.get(place);
+        operand
+            .and_then(|value| text(value.as_ref()))
+            .unwrap_or_default()
+    };
+    let list = operands.first().and_then(|list| items(list.as_ref()));
+    let (list, whole, part) = (list.unwrap_or_default(), text_at(0), text_at(1));
+    match method {
+        "replace" => meter.charge(
+            0,
+            whole.matches(part).count().saturating_mul(text_at(2).len()),
+        ),
+        "join" => meter.charge(0, list.len().saturating_mul(part.len())),
+        "split" => meter.charge(whole.matches(part).count(), 0),
+        // Each of these comparisons takes a small share of an operation.
+        "distinct" => {
+            let values: usize = list.iter().map(|item| size(item.as_ref()).0).sum();
+            meter.charge(values.saturating_mul(list.len()) / 16, 0)
+        }
+        _ => meter.charge(whole.len().saturating_mul(part.len()) / 256, 0),
+    }
+}
+
+fn sorted_keys<'c, 'v>(range: &(dyn Val + 'v)) -> Option<CowVal<'c, 'v>> {
+    let map = range.downcast_ref::<CelMap<'v>>()?;
+    let mut keys: Vec<_> = map.inner().keys().collect();
+    keys.sort();
+    let keys: Vec<Box<dyn Val + 'v>> = keys
+        .iter()
+        .map(|key| key.inner().clone_as_boxed())
+        .collect();
+    Some(CowVal::owned(CelList::from(keys)))
+}
+
+fn equals(a: &dyn Val, b: &dyn Val) -> bool {
+    if is_long(a) || is_long(b) {
+        order(a, b) == Ok(Ordering::Equal)
+    } else {
+        a.equals(b)
+    }
+}
+
+fn order(a: &dyn Val, b: &dyn Val) -> Outcome<Ordering> {
+    let is_container = |value: &dyn Val| matches!(value.get_type().kind(), Kind::List | Kind::Map);
+    let ordering = if is_container(a) || is_container(b) {
+        None
+    } else if is_long(a) || is_long(b) {
+        let both = Value::try_from(a).ok().zip(Value::try_from(b).ok());
+        both.and_then(|(a, b)| number::compare(&a, &b))
+    } else {
+        a.as_comparer().and_then(|a| a.compare(b).ok())
+    };
+    ordering.ok_or_else(|| {
+        let (a, b) = (a.get_type().name(), b.get_type().name());
+        Failure::rejected("wrong_type", format!("cannot compare {a} with {b}"))
+    })
+}
+
+/// `None` unless the value is a long number.
+fn short_double(value: &dyn Val) -> Outcome<Option<Box<dyn Val>>> {
+    let converted = with_long(value, |long| {
+        long.to_double_if_short().map(double).ok_or_else(|| {
+            Failure::rejected(
+                "inexact_number",
+                "a number has too many digits for this operation; round it with double(), or use string()",
+            )
+        })
+    });
+    converted.transpose()
+}
+
+fn with_long<T>(value: &dyn Val, apply: impl FnOnce(&LongNumber) -> T) -> Option<T> {
+    let value = is_long(value).then(|| Value::try_from(value).ok())??;
+    LongNumber::of(&value).map(apply)
+}
+
+fn is_long(value: &dyn Val) -> bool {
+    value.get_type().name() == number::TYPE_NAME
+}
+
+fn double(number: f64) -> Box<dyn Val> {
+    Box::new(CelDouble::from(number))
+}
+
+fn text<'b, 'v>(value: &'b (dyn Val + 'v)) -> Option<&'b str> {
+    value.downcast_ref::<CelString<'v>>().map(CelString::inner)
+}
+
+fn items<'b, 'v>(value: &'b (dyn Val + 'v)) -> Option<&'b [Box<dyn Val + 'v>]> {
+    value.downcast_ref::<CelList<'v>>().map(CelList::inner)
+}
