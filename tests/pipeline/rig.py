@@ -205,7 +205,9 @@ def environment_of(node: Node) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def webhook(answer: Callable[[bytes], int]) -> Iterator[tuple[str, list[tuple[dict, bytes, int]]]]:
+def webhook(
+    answer: Callable[[bytes], int], headers: dict[str, str] | None = None
+) -> Iterator[tuple[str, list[tuple[dict, bytes, int]]]]:
     """A loopback endpoint. Gives its URL and each request's headers, body and status."""
     requests = []
 
@@ -216,7 +218,8 @@ def webhook(answer: Callable[[bytes], int]) -> Iterator[tuple[str, list[tuple[di
             requests.append((dict(self.headers), body, status))
             with contextlib.suppress(OSError):
                 self.send_response(status)
-                self.send_header("content-length", "0")
+                for name, value in {"content-length": "0", **(headers or {})}.items():
+                    self.send_header(name, value)
                 self.end_headers()
 
         def log_message(self, *_: object) -> None:

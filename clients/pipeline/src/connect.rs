@@ -8,6 +8,7 @@ use ring::hmac;
 use crate::config::file::Start;
 use crate::config::{Input, Plan, Target};
 use crate::engine::Endpoints;
+use crate::event_id::EventIds;
 use crate::expression::Secrets;
 use crate::failure::{Failure, Outcome};
 use crate::felix::{self, CacheSink, Connection, CounterSink, StreamSink, StreamSource, Tables};
@@ -98,21 +99,10 @@ impl<'a> Connector<'a> {
                     .map_err(felix::failure)?;
                 Arc::new(CounterSink {
                     counter,
-                    writer: format!("{} {name}", self.plan.name),
+                    ids: EventIds::new(self.plan, name),
                 })
             }
-            Target::Webhook(webhook) => {
-                let secret = webhook
-                    .secret_file
-                    .as_deref()
-                    .map(read_secret)
-                    .transpose()?;
-                Arc::new(Webhook::new(
-                    &webhook.url,
-                    secret.as_deref(),
-                    webhook.targets,
-                )?)
-            }
+            Target::Webhook(webhook) => Arc::new(Webhook::open(self.plan, name, webhook)?),
             Target::File(path, format) => Arc::new(FileSink::open(path, *format)?),
         })
     }

@@ -27,6 +27,8 @@ pub enum Class {
     Rejected,
     /// The record was held back behind an earlier one, to keep their order.
     NotTried,
+    /// The destination wants no more records. It halts, whatever `on_error` says.
+    Gone,
 }
 
 impl Failure {

@@ -2,8 +2,9 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -34,6 +35,7 @@ pub(crate) struct FileSink {
     /// `None` is standard output.
     file: Arc<Mutex<Option<File>>>,
     format: Format,
+    warning: Once,
 }
 
 pub(crate) fn is_standard(path: &Path) -> bool {
@@ -188,23 +190,37 @@ impl Feed for Lines {
 
 impl FileSink {
     pub(crate) fn open(path: &Path, format: Format) -> Outcome<Self> {
-        let file =
-            (!is_standard(path)).then(|| OpenOptions::new().append(true).create(true).open(path));
+        let file = (!is_standard(path)).then(|| open_to_append(path));
         let file = file.transpose().map_err(|error| unreadable(path, &error))?;
         Ok(Self {
             file: Arc::new(Mutex::new(file)),
+            warning: Once::new(),
             format,
         })
     }
 }
 
 impl Sink for FileSink {
-    fn send<'a>(&'a self, _: &'a Origin, records: &'a [Record]) -> BoxFuture<'a, Vec<Outcome>> {
+    fn send<'a>(
+        &'a self,
+        origin: &'a Origin,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Vec<Outcome>> {
         let mut text = Vec::new();
         for record in records {
             match self.format {
                 Format::Lines => {
-                    text.extend_from_slice(record.value.as_deref().unwrap_or_default())
+                    let value = record.value.as_deref().unwrap_or_default();
+                    if record.value.is_none() || value.contains(&b'\n') {
+                        self.warning.call_once(|| {
+                            tracing::warn!(
+                                id = origin.partition.record_id(record.offset),
+                                "a tombstone becomes an empty line, and a value with line breaks several lines; \
+                                 add `format: records` to keep such records apart"
+                            );
+                        });
+                    }
+                    text.extend_from_slice(value);
                 }
                 Format::Records => text.extend(Sample::of(record).line().into_bytes()),
             }
@@ -222,6 +238,22 @@ impl Sink for FileSink {
     fn keeps_order(&self) -> bool {
         true
     }
+}
+
+/// Ends a last line that a crash cut short, so that it does not spoil the next record.
+fn open_to_append(path: &Path) -> io::Result<File> {
+    let mut file = OpenOptions::new().append(true).create(true).open(path)?;
+    let mut last = [b'\n'];
+    // A file that may only be written stays as it is.
+    if let Some(end) = file.metadata()?.len().checked_sub(1)
+        && let Ok(reader) = File::open(path)
+    {
+        reader.read_exact_at(&mut last, end)?;
+    }
+    if last != *b"\n" {
+        file.write_all(b"\n")?;
+    }
+    Ok(file)
 }
 
 /// Returns once the text is on disk, because the offsets are committed next.

@@ -15,6 +15,7 @@ mod connect;
 pub mod cutover;
 mod dead_letter;
 pub mod engine;
+mod event_id;
 mod expression;
 pub mod failure;
 mod felix;

@@ -34,6 +34,8 @@ pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);
 /// The longest wait between attempts to reach a broker or a webhook that is down.
 pub(crate) const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The longest pause that a webhook can ask for.
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// How often lag is measured and the status is published.
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the status of a dead instance stays visible.

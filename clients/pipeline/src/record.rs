@@ -35,6 +35,16 @@ impl Record {
         size(&self.key) + size(&self.value) + headers + 32
     }
 
+    /// The SHA-256 of its key and value, in hexadecimal digits.
+    pub(crate) fn digest(&self) -> String {
+        let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+        for part in [&self.key, &self.value] {
+            hash.update(format!("{:?}", part.as_ref().map(Bytes::len)).as_bytes());
+            hash.update(part.as_deref().unwrap_or_default());
+        }
+        crate::hex(hash.finish().as_ref())
+    }
+
     /// The last header with this name, if it is text.
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().rfind(|(own, _)| own == name)?;

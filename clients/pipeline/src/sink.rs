@@ -25,7 +25,8 @@ pub trait Sink: Send + Sync {
 pub struct Origin {
     /// Their source partition.
     pub partition: Partition,
-    /// Empty unless the delivery is `effectively_once`; see [`crate::once`].
+    /// Empty unless the delivery is `effectively_once`; see [`crate::once`]. The replay of a line of standard input to a
+    /// webhook or a counter names the run that read it.
     pub lineage: String,
 }
 

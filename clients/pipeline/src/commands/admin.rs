@@ -3,39 +3,37 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
-use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::StatusCode;
+use axum::middleware;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use felix_process::http::{Limits, Listener};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use ring::digest::{SHA256, digest};
+use tokio_util::sync::CancellationToken;
 
 use super::Exit;
-use crate::config::Plan;
+use super::access::{Tokens, authorize};
 use crate::config::file::Admin;
 use crate::engine::Engine;
 use crate::engine::status::{PartitionStatus, Status};
-use crate::failure::Outcome;
 use crate::limits::STATUS_INTERVAL;
 
 const BUCKETS: [f64; 10] = [0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0, 600.0, 3600.0];
+/// Few enough that clients cannot take the descriptors that the pipeline needs.
+const LIMITS: Limits = Limits {
+    connections: 256,
+    per_address: 32,
+    per_loopback_address: 128,
+    ..Limits::API
+};
+/// The only body is a record's id.
+const BODY_BYTES_MAX: usize = 4096;
 
 struct Server {
     engine: Arc<Engine>,
     instance: String,
     metrics: PrometheusHandle,
-    token: Option<String>,
-}
-
-pub(super) fn token(plan: &Plan) -> Outcome<Option<String>> {
-    let file = plan
-        .admin
-        .as_ref()
-        .and_then(|admin| admin.token_file.as_ref());
-    file.map(|file| crate::connect::read_secret(&plan.directory.join(file)))
-        .transpose()
 }
 
 pub(super) async fn serve(
@@ -53,9 +51,9 @@ pub(super) async fn serve(
         engine: engine.clone(),
         instance: instance.to_owned(),
         metrics: metrics.clone(),
-        token: token(&engine.plan)?,
     };
     let server = Arc::new(server);
+    let tokens = Arc::new(Tokens::read(&engine.plan)?);
     let router = Router::new()
         .route(
             "/metrics",
@@ -66,7 +64,8 @@ pub(super) async fn serve(
             get(async |State(server): State<Arc<Server>>| Json(server.status())),
         )
         .route("/skip", post(skip))
-        .route_layer(middleware::from_fn_with_state(server.clone(), authorize))
+        .route_layer(middleware::from_fn_with_state(tokens, authorize))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .route("/health", get(async || "ok\n"))
         .with_state(server);
     let listener = tokio::net::TcpListener::bind(settings.listen).await;
@@ -86,7 +85,11 @@ pub(super) async fn serve(
             .map(|address| address.to_string()),
         "serving metrics and status"
     );
-    tokio::spawn(axum::serve(listener, router).into_future());
+    let listener = Listener {
+        limits: LIMITS,
+        ..Listener::plain(listener)
+    };
+    tokio::spawn(listener.serve(router, CancellationToken::new(), |_| {}));
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(STATUS_INTERVAL).await;
@@ -94,28 +97,6 @@ pub(super) async fn serve(
         }
     });
     Ok(())
-}
-
-/// Without a token the server is on loopback, and only needs to keep out web pages.
-async fn authorize(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
-    let headers = request.headers();
-    let is_allowed = server.token.as_ref().map_or_else(
-        || !headers.contains_key(header::ORIGIN),
-        |token| {
-            let given = headers
-                .get(header::AUTHORIZATION)
-                .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-            // Comparing digests takes a time that says nothing about the token.
-            given.is_some_and(|given| {
-                digest(&SHA256, given).as_ref() == digest(&SHA256, token.as_bytes()).as_ref()
-            })
-        },
-    );
-    if is_allowed {
-        next.run(request).await
-    } else {
-        StatusCode::UNAUTHORIZED.into_response()
-    }
 }
 
 async fn skip(State(server): State<Arc<Server>>, Json(id): Json<String>) -> StatusCode {

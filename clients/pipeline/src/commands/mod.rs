@@ -1,5 +1,6 @@
 //! The command line of `felix-pipeline`.
 
+mod access;
 mod admin;
 mod cutover;
 mod dlq;
@@ -153,14 +154,21 @@ impl Instance {
     fn plan(&self) -> Result<Plan, Exit> {
         let mut plan = load(&self.file)?;
         if let Some(listen) = self.admin {
-            let token_file = plan.admin.and_then(|admin| admin.token_file);
+            let files = plan
+                .admin
+                .map(|admin| (admin.token_file, admin.skip_token_file));
+            let (token_file, skip_token_file) = files.unwrap_or_default();
             if !listen.ip().is_loopback() && token_file.is_none() {
                 return Err(Exit(
                     2,
                     "an address beyond loopback needs `admin.token_file` in the file".to_owned(),
                 ));
             }
-            plan.admin = Some(crate::config::file::Admin { listen, token_file });
+            plan.admin = Some(crate::config::file::Admin {
+                listen,
+                token_file,
+                skip_token_file,
+            });
         }
         Ok(plan)
     }

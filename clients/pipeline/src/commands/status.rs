@@ -4,7 +4,7 @@ use felix_client::ListOptions;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 
-use super::{Exit, admin, say};
+use super::{Exit, access, say};
 use crate::config::Plan;
 use crate::connect::Connector;
 use crate::engine::status::Status;
@@ -165,6 +165,11 @@ pub(super) async fn skip(plan: &Plan, id: &str) -> Result<(), Exit> {
             1,
             format!("{id} does not block this instance; see `pipeline status`"),
         )),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Exit(
+            1,
+            "the instance refused; it and this command need the same `admin.skip_token_file`"
+                .to_owned(),
+        )),
         other => Err(Exit(1, format!("the instance answered {other}"))),
     }
 }
@@ -176,10 +181,9 @@ fn request(plan: &Plan, method: Method, path: &str) -> Result<Option<RequestBuil
     let client = crate::webhook::http_client()
         .build()
         .map_err(|error| Exit(1, error.to_string()))?;
+    let token = access::token_for(plan, &method)?;
     let request = client.request(method, format!("http://{}/{path}", settings.listen));
     Ok(Some(
-        admin::token(plan)?
-            .into_iter()
-            .fold(request, RequestBuilder::bearer_auth),
+        token.into_iter().fold(request, RequestBuilder::bearer_auth),
     ))
 }

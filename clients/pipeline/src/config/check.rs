@@ -269,16 +269,25 @@ impl Checker<'_> {
         let default = file::Retry::default();
         let retry = self.file.retry.as_ref().map_or(&default, |at| &at.value);
         let attempts = self.within(retry.attempts.as_ref(), &(1..=10_000));
+        let backoff = self.duration(retry.backoff.as_ref());
+        let backoff_max = self.duration(retry.backoff_max.as_ref());
+        if let Some(at) = retry
+            .backoff
+            .as_ref()
+            .filter(|_| backoff_max.is_some_and(|max| backoff > Some(max)))
+        {
+            self.warn(
+                at.place,
+                "`backoff` has no effect, because `backoff_max` is shorter",
+            );
+        }
+        let backoff = backoff.unwrap_or(Duration::from_millis(100));
         Retry {
             attempts: attempts
                 .and_then(|attempts| attempts.try_into().ok())
                 .unwrap_or(3),
-            backoff: self
-                .duration(retry.backoff.as_ref())
-                .unwrap_or(Duration::from_millis(100)),
-            backoff_max: self
-                .duration(retry.backoff_max.as_ref())
-                .unwrap_or(Duration::from_secs(30)),
+            backoff,
+            backoff_max: backoff_max.unwrap_or_else(|| backoff.max(Duration::from_secs(30))),
             multiplier: self
                 .within(retry.multiplier.as_ref(), &(1.0..=100.0))
                 .unwrap_or(2.0),

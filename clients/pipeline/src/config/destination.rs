@@ -2,9 +2,8 @@
 
 use super::check::{Checker, is_name};
 use super::file::{self, At, Delivery, LineColumn, OnError};
-use super::{Destination, Input, SOURCE_TOPIC, Target, Topic, Webhook};
+use super::{Destination, Input, SOURCE_TOPIC, Target, Topic};
 use crate::expression::Limits;
-use crate::webhook::Targets;
 
 impl Checker<'_> {
     pub(super) fn destinations(&mut self, input: Option<&Input>) -> Vec<Destination> {
@@ -69,6 +68,7 @@ impl Checker<'_> {
             (None, None) => OnError::Halt,
         };
         let (name, target) = self.target(written, *place, input)?;
+        self.warn_of_unused_steps(written, &target, *place);
         if self.delivery == Delivery::EffectivelyOnce {
             if !matches!(target, Target::Stream(..) | Target::Cache(..)) {
                 self.refuse(*place, "effectively_once needs a stream or a cache, because other destinations cannot store \
@@ -132,6 +132,7 @@ impl Checker<'_> {
                 ("partition", to.partition.is_some(), &["topic", "stream"]),
                 ("ttl", to.ttl.is_some(), &["cache"]),
                 ("secret_file", to.secret_file.is_some(), &["url"]),
+                ("secret_headers", !to.secret_headers.0.is_empty(), &["url"]),
                 ("allow_private", to.allow_private.is_some(), &["url"]),
                 (
                     "concurrency",
@@ -188,28 +189,6 @@ impl Checker<'_> {
             );
         }
         Some((name, target))
-    }
-
-    fn webhook(&mut self, to: &file::Destination, url: &At<String>) -> Option<(String, Target)> {
-        let targets = if to.allow_private == Some(true) {
-            Targets::Any
-        } else {
-            Targets::Public
-        };
-        let parsed = targets
-            .check(&url.value)
-            .map_err(|why| self.refuse(url.place, why.message))
-            .ok()?;
-        let secret_file = to.secret_file.as_ref().map(|path| self.path(path));
-        let webhook = Webhook {
-            url: url.value.clone(),
-            secret_file,
-            targets,
-        };
-        Some((
-            parsed.host_str().unwrap_or_default().to_owned(),
-            Target::Webhook(webhook),
-        ))
     }
 }
 

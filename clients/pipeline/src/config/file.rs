@@ -230,8 +230,11 @@ pub(crate) struct Destination {
     pub(crate) counter: Option<String>,
     /// A webhook, which gets each value in a POST request.
     pub(crate) url: Option<At<String>>,
-    /// Holds the key that signs webhook requests.
+    /// Holds the keys that sign webhook requests, one on each line.
     pub(crate) secret_file: Option<PathBuf>,
+    /// HTTP headers of a webhook whose values are secret, such as `Authorization`.
+    #[serde(default)]
+    pub(crate) secret_headers: Entries<At<SecretHeader>>,
     /// Lets the webhook be on a private or loopback address.
     pub(crate) allow_private: Option<bool>,
     /// Requests at once from each partition to a webhook, cache or counter; 32 by default.
@@ -325,6 +328,18 @@ pub(crate) enum OnError {
     Skip,
 }
 
+/// Give one of `file` and `env`.
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SecretHeader {
+    /// The file that holds the value.
+    pub(crate) file: Option<PathBuf>,
+    /// The environment variable that holds the value.
+    pub(crate) env: Option<String>,
+    /// Goes before the value, such as `"Bearer "`.
+    pub(crate) prefix: Option<String>,
+}
+
 /// Give one of `topic`, `stream` and `file`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -349,7 +364,7 @@ pub(crate) struct Retry {
     pub(crate) attempts: Option<At<u64>>,
     /// The first wait; `100ms` by default.
     pub(crate) backoff: Option<At<String>>,
-    /// The longest wait; `30s` by default.
+    /// The longest wait; by default `30s`, or `backoff` if that is longer.
     pub(crate) backoff_max: Option<At<String>>,
     /// How each wait grows; 2 by default.
     pub(crate) multiplier: Option<At<f64>>,
@@ -362,8 +377,10 @@ pub(crate) struct Retry {
 pub(crate) struct Admin {
     /// Such as `127.0.0.1:9464`.
     pub(crate) listen: SocketAddr,
-    /// Holds the bearer token that requests need. Required beyond loopback.
+    /// Holds the bearer token for reading metrics and status. Required beyond loopback.
     pub(crate) token_file: Option<PathBuf>,
+    /// Holds the bearer token for `pipeline skip`. With `token_file` alone, no record can be skipped.
+    pub(crate) skip_token_file: Option<PathBuf>,
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -6,11 +6,15 @@ mod destination;
 pub(crate) mod file;
 mod problem;
 mod steps;
+mod unused;
 mod values;
+mod webhook;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use reqwest::header::HeaderName;
 
 use self::file::{
     Admin, Delivery, Felix, Format, KafkaCluster, OnError, Partitioning, Start, Test,
@@ -84,6 +88,9 @@ pub(crate) struct Webhook {
     pub(crate) url: String,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) targets: crate::webhook::Targets,
+    /// The names under `headers`, as written and as sent.
+    pub(crate) headers: Vec<(String, HeaderName)>,
+    pub(crate) secret_headers: Vec<(HeaderName, file::SecretHeader)>,
 }
 
 pub(crate) struct Destination {

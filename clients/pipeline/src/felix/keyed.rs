@@ -7,6 +7,7 @@ use felix_client::{Cache, Client, Counter};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use super::{failure, unavailable};
+use crate::event_id::EventIds;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 use crate::sink::{Lookup, Origin, Sink, Table};
@@ -22,8 +23,7 @@ pub(crate) struct CacheSink {
 
 pub(crate) struct CounterSink {
     pub(crate) counter: Counter,
-    /// The pipeline and the destination.
-    pub(crate) writer: String,
+    pub(crate) ids: EventIds,
 }
 
 pub(crate) struct Tables(pub(crate) Client);
@@ -83,16 +83,7 @@ impl CounterSink {
                 "a counter adds whole numbers; set `value`, for example to 1",
             )
         })?;
-        let id = format!(
-            "{} {}{} {:?}",
-            self.writer,
-            origin.partition.record_id(record.offset),
-            record.part_suffix(),
-            record.timestamp_ms
-        );
-        let once = ring::digest::digest(&ring::digest::SHA256, id.as_bytes())
-            .as_ref()
-            .to_vec();
+        let once = self.ids.of(origin, record).as_ref().to_vec();
         self.counter
             .add_once(key_of(record)?, amount, once)
             .await

@@ -1,6 +1,9 @@
-//! The rule on private addresses, and signatures.
+//! The rule on private addresses, signatures and `Retry-After`.
 
-use felix_pipeline::webhook::{Targets, Webhook, is_public, signature, signing_key};
+use std::time::Duration;
+
+use felix_pipeline::webhook::{Targets, Webhook, is_public, retry_after, signature, signing_key};
+use proptest::prelude::*;
 
 #[test]
 fn only_addresses_of_the_public_internet_are_public() {
@@ -67,4 +70,35 @@ fn a_signature_is_that_of_standard_webhooks() {
         br#"{"test": 2432232314}"#,
     );
     assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+}
+
+#[test]
+fn retry_after_is_seconds_or_a_date_and_at_most_an_hour() {
+    let now = "2026-03-04T05:06:00Z".parse().unwrap();
+    for (header, seconds) in [
+        ("10", Some(10)),
+        ("99999999999999999999999", Some(3600)),
+        ("Wed, 04 Mar 2026 05:06:30 GMT", Some(30)),
+        ("Wed, 04 Mar 2026 05:05:00 GMT", None),
+        ("-1", None),
+        ("", None),
+    ] {
+        assert_eq!(
+            retry_after(header, now),
+            seconds.map(Duration::from_secs),
+            "{header}"
+        );
+    }
+}
+
+proptest! {
+    #![proptest_config(crate::parsers::seeded(300))]
+
+    #[test]
+    fn no_retry_after_header_pauses_for_more_than_an_hour(
+        header in "[0-9]{0,30}|(Wed, )?[0-9]{1,2} Mar [0-9]{2,5} [0-2][0-9]:[0-6][0-9]:[0-6][0-9] (GMT|[-+][0-9]{4})|\\PC*"
+    ) {
+        let wait = retry_after(&header, jiff::Timestamp::UNIX_EPOCH);
+        prop_assert!(wait <= Some(Duration::from_secs(3600)));
+    }
 }

@@ -1,0 +1,59 @@
+//! Holds requests back after a receiver has asked for that, with `Retry-After` or with 410 Gone.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use tokio::time::{Instant, sleep_until};
+
+use crate::failure::{Failure, Outcome};
+use crate::limits::{ALARM_AFTER, RETRY_AFTER_MAX};
+use crate::lock;
+
+/// Shared by every request to one webhook. It holds the answer that began the pause, and its end if it has one.
+#[derive(Default)]
+pub(super) struct Pause(Mutex<Option<(Failure, Option<Instant>)>>);
+
+/// The wait that a `Retry-After` header asks for, in seconds or as a date, up to an hour.
+pub fn retry_after(header: &str, now: Timestamp) -> Option<Duration> {
+    let header = header.trim();
+    let wait = if !header.is_empty() && header.bytes().all(|byte| byte.is_ascii_digit()) {
+        header.parse().map_or(RETRY_AFTER_MAX, Duration::from_secs)
+    } else {
+        let date = DateTimeParser::new().parse_timestamp(header).ok()?;
+        date.duration_since(now).try_into().ok()?
+    };
+    Some(wait.min(RETRY_AFTER_MAX))
+}
+
+impl Pause {
+    /// Pauses for `wait`, or for good without one. A pause is never shortened.
+    pub(super) fn begin(&self, failure: Failure, wait: Option<Duration>) {
+        let end = wait.map(|wait| Instant::now() + wait);
+        let mut pause = lock(&self.0);
+        let is_longer = match (&*pause, end) {
+            (Some((_, Some(before))), Some(end)) => end > *before,
+            (Some((_, None)), _) => false,
+            (None, _) | (_, None) => true,
+        };
+        if is_longer {
+            *pause = Some((failure, end));
+        }
+    }
+
+    /// Waits for the end of the pause. A long one fails with its cause, which the status then shows.
+    pub(super) async fn wait(&self) -> Outcome {
+        let patience = Instant::now() + ALARM_AFTER / 2;
+        loop {
+            let pause = lock(&self.0).clone();
+            let now = Instant::now();
+            match pause {
+                None => return Ok(()),
+                Some((_, Some(end))) if end <= now => return Ok(()),
+                Some((_, Some(end))) if now < patience => sleep_until(end.min(patience)).await,
+                Some((failure, _)) => return Err(failure),
+            }
+        }
+    }
+}

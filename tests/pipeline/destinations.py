@@ -1,0 +1,265 @@
+"""Webhooks, counters and files as destinations, and the rights on an instance's admin address.
+
+    destinations.py BIN [PART_OF_NAME]
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import json
+import pathlib
+import re
+import subprocess
+import sys
+import time
+import urllib.request
+
+from rig import SECONDS, Kafka, Pipeline, environment_of, until, webhook
+from standardwebhooks import Webhook
+
+# isort: split
+import harness
+import restartable
+from harness import check
+from node import running, scratch
+from restartable import Machine
+
+STDIN = {"file": "-"}
+
+
+def hook(url: str, **more: object) -> dict:
+    return {"url": url, "allow_private": True, **more}
+
+
+def feed(pipeline: Pipeline, lines: str, code: int = 0) -> str:
+    """Runs a pipeline on this standard input, and gives its log."""
+    command = [f"{sys.argv[1]}/felix-pipeline", "run", pipeline.file]
+    done = subprocess.run(command, env=pipeline.environment, input=lines, capture_output=True, text=True, timeout=30)
+    assert done.returncode == code, done
+    return done.stderr
+
+
+def ids(requests: list) -> list[str]:
+    return [headers["webhook-id"] for headers, _, _ in requests]
+
+
+@check
+def two_destinations_and_two_runs_give_each_event_its_own_id(_: Machine) -> None:
+    with webhook(lambda _: 200) as (url, requests):
+        both = [hook(url, name="whole"), hook(url, name="part", value="value.n")]
+        with Pipeline(source=STDIN, destinations=both) as pipeline:
+            for line in ('{"n":1}', '{"n":2}', '{"n":2}'):
+                feed(pipeline, line)
+    assert len(set(ids(requests))) == len(requests) == 6
+
+
+@check
+def a_retry_and_a_replay_keep_the_id_and_a_second_run_keeps_its_own_dead_letter(_: Machine) -> None:
+    statuses = [500, 400, 200, 400]
+    with (
+        webhook(lambda _: statuses.pop(0)) as (url, requests),
+        Pipeline(source=STDIN, destinations=[hook(url)], dead_letters={"file": "dead"}) as pipeline,
+    ):
+        feed(pipeline, "1")
+        pipeline.command("dlq", "replay", "--all")
+        assert len(set(ids(requests))) == 1
+        feed(pipeline, "1")
+        assert "http_400" in pipeline.command("dlq", "ls")
+
+
+@check
+def a_record_keeps_its_id_after_a_kill_even_if_its_body_holds_the_time(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source = kafka.topic(1)
+    kafka.produce(source, [{"value": "{}"}])
+    with webhook(lambda _: 200) as (url, requests):
+        both = [hook(url, name="plain"), hook(url, name="timed", set={"at": "now()"})]
+        with Pipeline(machine.node, destinations=both, commit_interval="1h") as pipeline:
+            for count in (2, 4):
+                # A new group reads the record again, without waiting for the killed member's session.
+                pipeline.edit(source={"stream": source, "group": f"{source}-{count}"})
+                instance = pipeline.start()
+                until(lambda count=count: len(requests) == count)
+                instance.kill()
+    assert len(set(ids(requests[:2]))) == 2
+    assert set(ids(requests[:2])) == set(ids(requests[2:]))
+
+
+@check
+def a_counter_counts_every_run_from_standard_input_and_a_changed_file(machine: Machine) -> None:
+    cache = machine.node.create_cache()
+    with Pipeline(machine.node, source=STDIN, destinations=[{"counter": cache, "key": "'sum'"}]) as pipeline:
+        feed(pipeline, "1")
+        feed(pipeline, "1")
+        pipeline.edit(source={"file": "in"})
+        for text in ("10", "100", "100"):
+            (pipeline.directory / "in").write_text(text)
+            feed(pipeline, "")
+    assert machine.felixctl("counter", "get", cache, "sum").strip() == "112"
+
+
+@check
+def the_headers_of_the_file_are_sent_and_those_of_the_source_are_not(_: Machine) -> None:
+    headers = {"X-Tenant": "value.tenant", "Content-Type": "'text/plain'", "webhook-id": "value.id"}
+    line = {"json": {"tenant": "acme", "id": "order-7"}, "headers": [["internal", "private"]]}
+    with (
+        webhook(lambda _: 200) as (url, requests),
+        Pipeline(source=STDIN | {"format": "records"}, destinations=[hook(url, headers=headers)]) as pipeline,
+    ):
+        feed(pipeline, json.dumps(line))
+        line["json"]["tenant"] = "two\nlines"
+        assert "invalid_header" in feed(pipeline, json.dumps(line), code=1)
+    ((sent, _, _),) = requests
+    assert (sent["x-tenant"], sent["content-type"], sent["webhook-id"]) == ("acme", "text/plain", "order-7")
+    assert "internal" not in sent
+
+
+@check
+def secret_headers_come_from_a_file_or_a_variable_and_are_never_shown(_: Machine) -> None:
+    secrets = {"Authorization": {"file": "token", "prefix": "Bearer "}, "X-Key": {"env": "HOOK_KEY"}}
+    with (
+        webhook(lambda _: 200) as (url, requests),
+        Pipeline(source=STDIN, destinations=[hook(url, secret_headers=secrets)]) as pipeline,
+    ):
+        (pipeline.directory / "token").write_bytes(b"\xef\xbb\xbfhidden-1\r\n")
+        assert "HOOK_KEY" in feed(pipeline, "{}", code=1)
+        pipeline.environment["HOOK_KEY"] = "hidden-2"
+        assert "hidden" not in feed(pipeline, "{}") + pipeline.command("explain", more=("{}",))
+    ((sent, _, _),) = requests
+    assert (sent["authorization"], sent["x-key"]) == ("Bearer hidden-1", "hidden-2")
+
+
+@check
+def the_standard_library_verifies_each_of_two_keys_and_a_plain_secret_is_warned_of(_: Machine) -> None:
+    keys = ["whsec_" + base64.b64encode(b"a" * 24).decode(), "whsec_" + base64.b64encode(b"b" * 32).decode().strip("=")]
+    with (
+        webhook(lambda _: 200) as (url, requests),
+        Pipeline(source=STDIN, destinations=[hook(url, secret_file="secret")]) as pipeline,
+    ):
+        (pipeline.directory / "secret").write_text("\r\n".join(keys) + "\r\n")
+        assert "whsec_" not in feed(pipeline, "{}")
+        (pipeline.directory / "secret").write_text("plain words\n")
+        assert "will not verify" in feed(pipeline, "{}")
+    advised = "whsec_" + base64.b64encode(b"plain words").decode()
+    for key, (headers, body, _status) in zip([*keys, advised], [requests[0], *requests], strict=True):
+        assert Webhook(key).verify(body, headers) == {}
+
+
+@check
+def no_request_is_sent_before_retry_after_has_passed(_: Machine) -> None:
+    times = []
+
+    def answer(_: bytes) -> int:
+        times.append(time.monotonic())
+        return 429 if len(times) == 1 else 200
+
+    with (
+        webhook(answer, {"Retry-After": "2"}) as (url, _requests),
+        Pipeline(source=STDIN, destinations=[hook(url)]) as pipeline,
+    ):
+        assert "pause of 2 s" in feed(pipeline, "1")
+    first, second = times
+    # A busy machine can only make this longer.
+    assert second - first >= 2
+
+
+@check
+def a_webhook_that_is_gone_halts_and_gets_no_more_requests(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source = kafka.topic(1)
+    kafka.produce(source, [{"value": "1"}])
+    with webhook(lambda _: 410) as (url, requests):
+        file = {"destinations": [hook(url, on_error="skip")], "retry": {"backoff": "1ms"}}
+        with Pipeline(machine.node, source={"stream": source}, **file) as pipeline:
+            instance = pipeline.start()
+            until(lambda: instance.metric("errors_total") > 5)
+            assert [blocked["code"] for blocked in instance.blocked()] == ["http_410"]
+            assert (len(requests), instance.metric("dropped_total")) == (1, 0)
+            pipeline.edit(source=STDIN)
+            assert "halted at line 1" in feed(pipeline, "1", code=1)
+
+
+@check
+def check_warns_of_each_key_that_has_no_effect(_: Machine) -> None:
+    cases = [
+        {"destinations": [{"cache": "c", "headers": {"a": "'b'"}}]},
+        {"destinations": [{"counter": "c", "timestamp": "now()"}]},
+        {"destinations": [{"counter": "c", "tombstones": "pass"}]},
+        {"destinations": [{"file": "out", "key": "'k'"}]},
+        {"destinations": [hook("http://127.0.0.1/", timestamp="now()")]},
+        {"destinations": [hook("http://127.0.0.1/", headers={"Content-Length": "1"})]},
+        {"destinations": [{"file": "out"}], "retry": {"backoff": "2s", "backoff_max": "1s"}},
+    ]
+    for case in cases:
+        with Pipeline(source=STDIN, **case) as pipeline:
+            assert re.search("has no effect|is not sent", pipeline.command("check", "--deny-warnings", code=3))
+
+
+@check
+def a_file_ends_a_torn_line_and_says_when_a_value_spans_lines(_: Machine) -> None:
+    with Pipeline(source=STDIN | {"format": "records"}, destinations=[{"file": "out"}]) as pipeline:
+        (pipeline.directory / "out").write_text("torn")
+        assert "several lines" in feed(pipeline, json.dumps({"value": "a\nb"}))
+        assert (pipeline.directory / "out").read_text() == "torn\na\nb\n"
+
+
+def status_of(address: str, path: str, token: str, body: str | None = None, **more: str) -> int:
+    headers = {"authorization": f"Bearer {token}", "content-type": "application/json", **more}
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=SECONDS)) as connection:
+        connection.request("GET" if body is None else "POST", path, body and json.dumps(body).encode(), headers)
+        return connection.getresponse().status
+
+
+@check
+def only_the_skip_token_skips_a_record(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    source = kafka.topic(1)
+    kafka.produce(source, [{"value": "poison"}])
+    admin, record = {"listen": "127.0.0.1:0", "token_file": "read"}, f"{source}/0/0"
+    file = {"source": {"stream": source}, "destinations": [{"file": "out", "filter": "value.ok"}], "admin": admin}
+    with Pipeline(machine.node, drain_timeout="1ms", **file) as pipeline:
+        (pipeline.directory / "read").write_text("reader")
+        (pipeline.directory / "skip").write_text("operator")
+        instance = pipeline.start()
+        assert status_of(instance.admin, "/metrics", "reader") == 200
+        assert status_of(instance.admin, "/skip", "reader", record) == 403
+        instance.stop()
+        pipeline.edit(admin=admin | {"skip_token_file": "skip"})
+        address = pipeline.start().admin
+        until(lambda: f"blocked at {record}" in pipeline.command("status", more=("--admin", address)))
+        assert status_of(address, "/skip", "reader", record) == 403
+        assert status_of(address, "/skip", "wrong", record) == 401
+        assert status_of(address, "/skip", "operator", "x" * 5000) == 413
+        assert status_of(address, "/metrics", "reader", **{f"x-{n}": "y" for n in range(70)}) == 431
+        pipeline.command("skip", more=(record, "--admin", address))
+
+
+@check
+def the_relay_starts_as_its_guide_says(machine: Machine) -> None:
+    guide = (pathlib.Path(__file__).resolve().parents[2] / "docs/guides/webhook-relay.md").read_text()
+    file, script = (re.search(rf"```{kind}\n(.*?)```", guide, re.S)[1] for kind in ("yaml", "sh"))
+    address = re.search(r"listen: (\S+)", file)[1]
+    assert address not in {f"127.0.0.1:{port}" for port in range(8080, 8083)}, "felixctl dev listens there"
+    with scratch() as directory, webhook(lambda _: 200) as (url, requests):
+        file = re.sub(r"url: \S+", f"url: {url}\n    allow_private: true", file.replace(address, "127.0.0.1:0"))
+        (directory / "relay.yaml").write_text(file)
+        for line in script.partition("cargo run")[0].splitlines():
+            if line.startswith("felixctl"):
+                machine.felixctl(*line.split()[1:])
+            else:
+                subprocess.run(["sh", "-ec", line], cwd=directory, check=True)
+        (directory / "examples").mkdir()
+        command = ["examples/webhook-relay", str(directory / "relay.yaml")]
+        with running(directory, command, environment_of(machine.node)) as relay:
+            until(lambda: "listening" in relay.log.read_text() or relay.poll() is not None)
+            assert relay.poll() is None, relay.log.read_text()
+            address = re.search(r"listening on (\S+)", relay.log.read_text())[1]
+            urllib.request.urlopen(f"http://{address}/", b'{"paid":7}', timeout=SECONDS).close()
+            headers, body, _ = until(lambda: requests)[0]
+        assert Webhook((directory / "billing.secret").read_text().strip()).verify(body, headers) == {"paid": 7}
+
+
+if __name__ == "__main__":
+    sys.exit(harness.main(restartable.start))
