@@ -50,6 +50,7 @@ step kafka-connect      full  clients  10 'programs kafka' "$kafka_python" tests
 step kafka-segments     full  clients  10 'programs python kafka' "$python" tests/kafka/dump_log_segments.py "$bin"
 step pipeline-native    full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
 step pipeline-hooks     full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/destinations.py "$bin"
+step pipeline-replay    full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/replay.py "$bin"
 step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30

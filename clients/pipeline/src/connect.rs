@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ring::hmac;
 
 use crate::config::file::Start;
-use crate::config::{Input, Plan, Target};
+use crate::config::{Input, Plan, SOURCE_TOPIC, Target};
 use crate::engine::Endpoints;
 use crate::event_id::EventIds;
 use crate::expression::Secrets;
@@ -15,9 +15,9 @@ use crate::felix::{self, CacheSink, Connection, CounterSink, StreamSink, StreamS
 use crate::file::{self, FileSink, FileSource};
 use crate::kafka::{self, TopicSink, TopicSource};
 use crate::limits::FILE_BYTES_MAX;
-use crate::record::Position;
+use crate::record::{Partition, Position};
 use crate::sink::{Lookup, Sink};
-use crate::source::{Feed, Source};
+use crate::source::{Feed, Seek, Source};
 use crate::webhook::Webhook;
 
 pub(crate) struct Connector<'a> {
@@ -108,7 +108,7 @@ impl<'a> Connector<'a> {
     }
 
     /// A token that may only write cannot tell, so only "not found" counts.
-    async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
+    pub(crate) async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
         let cache = self.felix()?.client.cache(name).map_err(felix::failure)?;
         match cache.get(name).await {
             Err(error) if error.code() == "not_found" => Err(felix::failure(error)),
@@ -145,6 +145,35 @@ impl<'a> Connector<'a> {
             Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => Err(
                 Failure::rejected("invalid_config", "these dead letters cannot be read back"),
             ),
+        }
+    }
+
+    /// Reads what one partition of the source holds now. A file is read from its beginning.
+    pub(crate) async fn scan_source(
+        &self,
+        partition: &Partition,
+        seek: Seek,
+    ) -> Outcome<Box<dyn Feed>> {
+        match &self.plan.input {
+            Input::Topics(cluster, _) => {
+                kafka::scan_from(cluster, &self.plan.directory, partition, seek).await
+            }
+            Input::Streams(_) => felix::scan_from(self.felix()?, partition, seek).await,
+            Input::File(path, format) => Ok(file::scan(path, *format)),
+        }
+    }
+
+    /// Whether this partition's records go to a compacted topic or stream.
+    pub(crate) async fn is_compacted(&self, target: &Target, from: &Partition) -> Outcome<bool> {
+        match target {
+            Target::Topic(topic) => {
+                let name = topic.name.replace(SOURCE_TOPIC, &from.topic);
+                kafka::is_compacted(&topic.cluster, &self.plan.directory, &name).await
+            }
+            Target::Stream(stream, _) => felix::is_compacted(self.felix()?, stream).await,
+            Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => {
+                Ok(false)
+            }
         }
     }
 

@@ -2,9 +2,11 @@
 //!
 //! The dead letters are a log, so nothing is removed from them. Replaying or dropping a letter appends an audit entry.
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use crate::config::{Input, Plan};
+use crate::event_id::run_of;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::record::{Partition, Record};
 use crate::transform::Fault;
@@ -13,6 +15,12 @@ use crate::transform::Fault;
 const FIRST: &str = "record-id";
 /// The header of an audit entry; its value is [`DeadLetter::identity`].
 const RESOLVES: &str = "resolves";
+/// Marks a letter without its record's contents; its value is [`Record::digest`].
+const SHORTENED: &str = "shortened";
+/// Tells apart the lines of different runs from standard input.
+const RUN: &str = "source-run";
+/// The key and the error message of a shortened letter.
+const SHORT_BYTES_MAX: usize = 200;
 
 /// One record's failure at one destination.
 pub(crate) struct Failed<'a> {
@@ -34,6 +42,11 @@ pub(crate) struct DeadLetter {
     pub(crate) code: String,
     pub(crate) reason: String,
     pub(crate) failed_at: String,
+    /// The digest of the source record, if the letter only points to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shortened: Option<String>,
+    #[serde(skip)]
+    pub(crate) run: Option<String>,
     #[serde(skip)]
     pub(crate) partition: Partition,
     /// The source record.
@@ -49,10 +62,61 @@ impl Failed<'_> {
         partition: &Partition,
         destination: &str,
     ) -> Record {
-        let (mut record, failure) = (self.source.clone(), &self.fault.failure);
+        self.wrap(
+            self.source.clone(),
+            MESSAGE_BYTES_MAX,
+            plan,
+            prefix,
+            partition,
+            destination,
+        )
+    }
+
+    /// Stands in for a letter that the dead letters refuse, usually for its size. It only points to the source record.
+    pub(crate) fn short_letter(
+        &self,
+        plan: &Plan,
+        prefix: &str,
+        partition: &Partition,
+        destination: &str,
+    ) -> Record {
+        let key = self
+            .source
+            .key
+            .clone()
+            .filter(|key| key.len() <= SHORT_BYTES_MAX);
+        let record = Record {
+            offset: self.source.offset,
+            // A compacted topic needs a key.
+            key: key.or_else(|| Some(partition.record_id(self.source.offset).into())),
+            value: Some(Bytes::new()),
+            ..Record::default()
+        };
+        let mut letter = self.wrap(
+            record,
+            SHORT_BYTES_MAX,
+            plan,
+            prefix,
+            partition,
+            destination,
+        );
+        letter.push_header(&format!("{prefix}{SHORTENED}"), self.source.digest());
+        letter
+    }
+
+    fn wrap(
+        &self,
+        mut record: Record,
+        message_bytes: usize,
+        plan: &Plan,
+        prefix: &str,
+        partition: &Partition,
+        destination: &str,
+    ) -> Record {
+        let failure = &self.fault.failure;
         let message = failure
             .message
-            .get(..failure.message.floor_char_boundary(MESSAGE_BYTES_MAX));
+            .get(..failure.message.floor_char_boundary(message_bytes));
         let cluster = match &plan.input {
             Input::Topics(cluster, _) => cluster.name.as_str(),
             Input::Streams(_) => "felix",
@@ -71,14 +135,15 @@ impl Failed<'_> {
             ("source-offset", record.offset.to_string()),
             (
                 "source-timestamp",
-                record.timestamp_ms.unwrap_or(-1).to_string(),
+                self.source.timestamp_ms.unwrap_or(-1).to_string(),
             ),
             ("destination", destination.to_owned()),
             ("attempts", self.attempts.to_string()),
             ("first-failed-at", show_time(self.first_failed_ms)),
             ("failed-at", show_time(crate::now_ms())),
         ];
-        for (name, value) in headers {
+        let run = run_of(plan).map(|run| (RUN, run.to_owned()));
+        for (name, value) in headers.into_iter().chain(run) {
             record.push_header(&format!("{prefix}{name}"), value);
         }
         record
@@ -111,6 +176,8 @@ impl DeadLetter {
             code: header("error-kind")?,
             reason: header("error-message")?,
             failed_at: header("failed-at")?,
+            shortened: header(SHORTENED),
+            run: header(RUN),
             partition: Partition::new(
                 &header("source-topic")?,
                 header("source-partition")?.parse().ok()?,
@@ -123,10 +190,14 @@ impl DeadLetter {
     pub(crate) fn identity(&self) -> String {
         let value = felix_model::key_hash(self.record.value.as_deref().unwrap_or_default());
         let time = self.record.timestamp_ms.unwrap_or(-1);
-        format!(
+        let mut identity = format!(
             "{} {} {} {time} {value:x}",
             self.pipeline, self.destination, self.id
-        )
+        );
+        for part in self.run.iter().chain(&self.shortened) {
+            identity = format!("{identity} {part}");
+        }
+        identity
     }
 
     /// The entry which says that the letter was `replayed` or `dropped`.

@@ -25,6 +25,7 @@ mod limits;
 pub mod migrate;
 pub mod once;
 pub mod record;
+mod replay;
 mod sample;
 pub mod sink;
 pub mod source;

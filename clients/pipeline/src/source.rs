@@ -45,6 +45,14 @@ pub enum Change {
     Failed(Failure),
 }
 
+/// Where a reading outside the group begins.
+#[derive(Clone, Copy)]
+pub(crate) enum Seek {
+    Offset(u64),
+    /// At the first record whose timestamp is at least this.
+    Time(i64),
+}
+
 /// The records of one partition, in order.
 pub trait Feed: Send {
     /// Waits for more records; none means that the input has ended. Call it again after a failure, unless that is

@@ -1,6 +1,6 @@
 //! Lists, shows, replays and drops a pipeline's dead letters.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,11 +12,10 @@ use super::{Exit, load, say, say_json};
 use crate::config::{DeadLetters, Plan};
 use crate::connect::{Connector, secrets};
 use crate::dead_letter::{DeadLetter, resolved_by};
-use crate::engine::transform_all;
 use crate::expression::{Evaluator, Expression, Subject};
-use crate::failure::{Failure, Outcome};
-use crate::limits::REQUEST_TIMEOUT;
-use crate::record::{Partition, Record};
+use crate::failure::Outcome;
+use crate::record::Record;
+use crate::replay::{Replay, send_one};
 use crate::sample::Sample;
 use crate::sink::{Origin, Sink};
 use crate::source::Feed;
@@ -34,7 +33,13 @@ pub(super) enum Command {
     /// Print dead letters with their records, as JSON
     Peek(Choice),
     /// Run dead letters through their destination again, as the file has it now
-    Replay(Change),
+    Replay {
+        #[command(flatten)]
+        change: Change,
+        /// Also write keys of a cache or compacted topic that may have newer data
+        #[arg(long)]
+        overwrite: bool,
+    },
     /// Mark dead letters as dealt with
     Drop(Change),
 }
@@ -72,64 +77,84 @@ pub(super) struct Change {
 struct DeadLetterReader<'a> {
     plan: &'a Plan,
     settings: &'a DeadLetters,
-    connector: Connector<'a>,
+    connector: &'a Connector<'a>,
+    evaluator: &'a Evaluator,
     choice: &'a Choice,
     filter: Option<Expression>,
-    evaluator: Evaluator,
-    feed: Box<dyn Feed>,
+    /// The identities that have an audit entry.
+    resolved: BTreeSet<String>,
+    pass: Pass,
+    /// Takes the audit entries.
+    sink: Option<Arc<dyn Sink>>,
+}
+
+/// One reading of the dead letters.
+#[derive(Default)]
+struct Pass {
+    feed: Option<Box<dyn Feed>>,
     unread: VecDeque<Record>,
-    /// The identities that were resolved or returned.
     seen: BTreeSet<String>,
     found_ids: BTreeSet<String>,
-    /// By destination; `None` stands for the dead letters.
-    sinks: BTreeMap<Option<String>, Arc<dyn Sink>>,
+    /// Records that are neither letters nor audit entries.
+    foreign: u64,
+    /// Letters on which the filter fails.
+    undecided: u64,
 }
 
 impl Command {
     pub(super) async fn run(self) -> Result<(), Exit> {
         let (Self::Ls { choice, .. }
         | Self::Peek(choice)
-        | Self::Replay(Change { choice, .. })
+        | Self::Replay {
+            change: Change { choice, .. },
+            ..
+        }
         | Self::Drop(Change { choice, .. })) = &self;
         let plan = load(&choice.file)?;
-        let mut letters = DeadLetterReader::open(&plan, choice).await?;
+        let settings = plan
+            .dead_letters
+            .as_ref()
+            .ok_or_else(|| Exit(1, "the file has no `dead_letters`".to_owned()))?;
+        let filter = choice
+            .filter
+            .as_ref()
+            .map(|filter| Expression::compile(filter, &[]));
+        let filter = filter
+            .transpose()
+            .map_err(|why| Exit(2, format!("--filter: {why}")))?;
+        let connector = Connector::new(&plan).await?;
+        let evaluator = Evaluator::new(&secrets(&plan)?);
+        let mut letters = DeadLetterReader {
+            resolved: read_resolved(&connector, settings).await?,
+            plan: &plan,
+            connector: &connector,
+            evaluator: &evaluator,
+            pass: Pass::default(),
+            sink: None,
+            settings,
+            choice,
+            filter,
+        };
+        let mut replay = Replay::new(&plan, &connector, &evaluator);
+        if let Self::Replay {
+            overwrite: false, ..
+        } = self
+        {
+            while let Some(letter) = letters.next().await? {
+                replay.guard(&letter).await?;
+            }
+            let read = replay.read_source().await;
+            read.map_err(|failure| {
+                failure.during("looking for newer data, which --overwrite skips")
+            })?;
+            letters.pass = Pass::default();
+        }
         let (mut count, mut failed) = (0, 0);
         while let Some(letter) = letters.next().await? {
             count += 1;
-            let DeadLetter {
-                id,
-                destination,
-                stage,
-                reason,
-                code,
-                ..
-            } = &letter;
-            match &self {
-                Self::Ls { json: true, .. } => say_json(&letter),
-                Self::Ls { .. } => say(&format!("{id}  {destination}  {stage}: {reason} ({code})")),
-                Self::Peek(_) => say_json(
-                    &serde_json::json!({ "letter": letter, "record": Sample::of(&letter.record) }),
-                ),
-                Self::Replay(change) => match letters.replay(&letter, change).await {
-                    Ok(()) => letters.resolve(&letter, change, "replayed").await?,
-                    Err(failure) => {
-                        failed += 1;
-                        say(&format!("{id}  {destination}  still fails: {failure}"));
-                    }
-                },
-                Self::Drop(change) => letters.resolve(&letter, change, "dropped").await?,
-            }
+            failed += u64::from(!self.handle(&letter, &mut letters, &mut replay).await?);
         }
-        if let Some(id) = choice
-            .ids
-            .iter()
-            .find(|id| !letters.found_ids.contains(*id))
-        {
-            return Err(Exit(
-                1,
-                format!("{id} is not among the open dead letters; see `pipeline dlq ls`"),
-            ));
-        }
+        letters.finish()?;
         if count == 0 {
             eprintln!("no dead letters");
         }
@@ -142,135 +167,171 @@ impl Command {
             ))
         }
     }
+
+    /// Returns `false` if the letter's replay fails.
+    async fn handle(
+        &self,
+        letter: &DeadLetter,
+        letters: &mut DeadLetterReader<'_>,
+        replay: &mut Replay<'_>,
+    ) -> Outcome<bool> {
+        let DeadLetter {
+            id,
+            destination,
+            stage,
+            reason,
+            code,
+            ..
+        } = letter;
+        match self {
+            Self::Ls { json: true, .. } => say_json(letter),
+            Self::Ls { .. } => {
+                let note = letter.shortened.as_ref().map_or("", |_| "  shortened");
+                say(&format!(
+                    "{id}  {destination}  {stage}: {reason} ({code}){note}"
+                ));
+            }
+            Self::Peek(_) => say_json(
+                &serde_json::json!({ "letter": letter, "record": Sample::of(&letter.record) }),
+            ),
+            Self::Replay { change, .. } => match replay.replay(letter, change.dry_run).await {
+                Ok(is_sent) => {
+                    let note = if is_sent { "" } else { " and filtered out" };
+                    letters.resolve(letter, change, "replayed", note).await?;
+                }
+                Err(failure) => {
+                    say(&format!("{id}  {destination}  still fails: {failure}"));
+                    return Ok(false);
+                }
+            },
+            Self::Drop(change) => letters.resolve(letter, change, "dropped", "").await?,
+        }
+        Ok(true)
+    }
 }
 
-impl<'a> DeadLetterReader<'a> {
-    /// Reads the log twice, because an audit entry comes after its letter.
-    async fn open(plan: &'a Plan, choice: &'a Choice) -> Result<Self, Exit> {
-        let settings = plan
-            .dead_letters
-            .as_ref()
-            .ok_or_else(|| Exit(1, "the file has no `dead_letters`".to_owned()))?;
-        let filter = choice
-            .filter
-            .as_ref()
-            .map(|filter| Expression::compile(filter, &[]));
-        let filter = filter
-            .transpose()
-            .map_err(|why| Exit(2, format!("--filter: {why}")))?;
-        let connector = Connector::new(plan).await?;
-        let (mut feed, mut seen) = (connector.scan(&settings.target).await?, BTreeSet::new());
-        while let records @ [_, ..] = feed.next().await?.as_slice() {
-            seen.extend(
-                records
-                    .iter()
-                    .filter_map(|record| resolved_by(record, &settings.header_prefix))
-                    .map(str::to_owned),
-            );
-        }
-        Ok(Self {
-            feed: connector.scan(&settings.target).await?,
-            evaluator: Evaluator::new(&secrets(plan)?),
-            unread: VecDeque::new(),
-            found_ids: BTreeSet::new(),
-            sinks: BTreeMap::new(),
-            plan,
-            settings,
-            connector,
-            choice,
-            filter,
-            seen,
-        })
+/// The log is read once for these, because an audit entry comes after its letter.
+async fn read_resolved(
+    connector: &Connector<'_>,
+    settings: &DeadLetters,
+) -> Outcome<BTreeSet<String>> {
+    let (mut feed, mut resolved) = (connector.scan(&settings.target).await?, BTreeSet::new());
+    while let records @ [_, ..] = feed.next().await?.as_slice() {
+        resolved.extend(
+            records
+                .iter()
+                .filter_map(|record| resolved_by(record, &settings.header_prefix))
+                .map(str::to_owned),
+        );
     }
+    Ok(resolved)
+}
 
+impl DeadLetterReader<'_> {
     async fn next(&mut self) -> Outcome<Option<DeadLetter>> {
+        let prefix = &self.settings.header_prefix;
         loop {
-            if self.unread.is_empty() {
-                self.unread = self.feed.next().await?.into();
+            if self.pass.unread.is_empty() {
+                let mut feed = match self.pass.feed.take() {
+                    Some(feed) => feed,
+                    None => self.connector.scan(&self.settings.target).await?,
+                };
+                self.pass.unread = feed.next().await?.into();
+                self.pass.feed = Some(feed);
             }
-            let Some(record) = self.unread.pop_front() else {
+            let Some(record) = self.pass.unread.pop_front() else {
                 return Ok(None);
             };
-            if let Some(letter) = DeadLetter::read(record, &self.settings.header_prefix)
-                && self.is_chosen(&letter)
-                && self.seen.insert(letter.identity())
-            {
-                self.found_ids.extend(
-                    self.choice
-                        .ids
-                        .iter()
-                        .filter(|id| **id == letter.id)
-                        .cloned(),
-                );
-                return Ok(Some(letter));
+            let is_audit_entry = resolved_by(&record, prefix).is_some();
+            let Some(letter) = DeadLetter::read(record, prefix) else {
+                self.pass.foreign += u64::from(!is_audit_entry);
+                continue;
+            };
+            let identity = letter.identity();
+            if self.resolved.contains(&identity) || !self.pass.seen.insert(identity) {
+                continue;
+            }
+            match self.is_chosen(&letter) {
+                Ok(true) => {
+                    let named = self.choice.ids.iter().filter(|id| **id == letter.id);
+                    self.pass.found_ids.extend(named.cloned());
+                    return Ok(Some(letter));
+                }
+                Ok(false) => {}
+                Err(_) => self.pass.undecided += 1,
             }
         }
     }
 
-    fn is_chosen(&self, letter: &DeadLetter) -> bool {
+    fn is_chosen(&self, letter: &DeadLetter) -> Outcome<bool> {
         let Choice { ids, code, .. } = self.choice;
-        let subject = Subject::new(&letter.partition, &letter.record);
-        letter.pipeline == self.plan.name
+        let is_named = letter.pipeline == self.plan.name
             && (ids.is_empty() || ids.contains(&letter.id))
-            && code.as_ref().is_none_or(|code| *code == letter.code)
-            && self
-                .filter
-                .as_ref()
-                .is_none_or(|filter| self.evaluator.is_true(filter, &subject) == Ok(true))
-    }
-
-    async fn replay(&mut self, letter: &DeadLetter, change: &Change) -> Outcome {
-        let destination = self
-            .plan
-            .destinations
-            .iter()
-            .find(|destination| destination.name == letter.destination);
-        let destination = destination.ok_or_else(|| {
-            Failure::rejected(
-                "no_such_destination",
-                "the file no longer has this destination",
-            )
-        })?;
-        let (lookup, records) = (
-            self.connector.lookup(),
-            std::slice::from_ref(&letter.record),
-        );
-        let outputs = transform_all(
-            std::slice::from_ref(destination),
-            &self.evaluator,
-            lookup.as_deref(),
-            &letter.partition,
-            records,
-        )
-        .await?;
-        for output in outputs.into_iter().flatten() {
-            let records = output.map_err(|fault| fault.failure)?;
-            for record in records.into_iter().filter(|_| !change.dry_run) {
-                self.send(
-                    Some(&destination.name),
-                    &destination.target,
-                    &letter.partition,
-                    record,
-                )
-                .await?;
-            }
+            && code.as_ref().is_none_or(|code| *code == letter.code);
+        match self.filter.as_ref().filter(|_| is_named) {
+            Some(filter) => self
+                .evaluator
+                .is_true(filter, &Subject::new(&letter.partition, &letter.record)),
+            None => Ok(is_named),
         }
-        Ok(())
     }
 
-    async fn resolve(&mut self, letter: &DeadLetter, change: &Change, action: &str) -> Outcome {
+    /// Says what was passed over, and fails if a letter that was asked for is missing.
+    fn finish(&self) -> Result<(), Exit> {
+        let Pass {
+            foreign,
+            undecided,
+            found_ids,
+            ..
+        } = &self.pass;
+        if *foreign > 0 {
+            eprintln!(
+                "warning: left out {foreign} records that are damaged or have another `header_prefix`"
+            );
+        }
+        if *undecided > 0 {
+            eprintln!("warning: left out {undecided} dead letters on which --filter fails");
+        }
+        match self.choice.ids.iter().find(|id| !found_ids.contains(*id)) {
+            Some(id) => Err(Exit(
+                1,
+                format!("{id} is not among the open dead letters; see `pipeline dlq ls`"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    async fn resolve(
+        &mut self,
+        letter: &DeadLetter,
+        change: &Change,
+        action: &str,
+        note: &str,
+    ) -> Outcome {
         if !change.dry_run {
-            let settings = self.settings;
-            self.send(
-                None,
-                &settings.target,
-                &letter.partition,
-                letter.audit_entry(&settings.header_prefix, action),
+            let DeadLetters {
+                target,
+                header_prefix,
+                ..
+            } = self.settings;
+            let sink = match &self.sink {
+                Some(sink) => sink.clone(),
+                None => self.connector.sink(target, "dead_letters").await?,
+            };
+            self.sink = Some(sink.clone());
+            let origin = Origin {
+                partition: letter.partition.clone(),
+                lineage: String::new(),
+            };
+            send_one(
+                sink.as_ref(),
+                &origin,
+                &letter.audit_entry(header_prefix, action),
             )
             .await?;
         }
         say(&format!(
-            "{}  {}  {}{action}",
+            "{}  {}  {}{action}{note}",
             letter.id,
             letter.destination,
             if change.dry_run { "would be " } else { "" }
@@ -279,35 +340,5 @@ impl<'a> DeadLetterReader<'a> {
             tokio::time::sleep(Duration::from_secs(1) / rate.get()).await;
         }
         Ok(())
-    }
-
-    async fn send(
-        &mut self,
-        name: Option<&str>,
-        target: &crate::config::Target,
-        partition: &Partition,
-        record: Record,
-    ) -> Outcome {
-        let key = name.map(str::to_owned);
-        let sink = match self.sinks.get(&key) {
-            Some(sink) => sink.clone(),
-            None => {
-                self.connector
-                    .sink(target, name.unwrap_or("dead_letters"))
-                    .await?
-            }
-        };
-        self.sinks.insert(key, sink.clone());
-        let (origin, records) = (
-            Origin {
-                partition: partition.clone(),
-                lineage: String::new(),
-            },
-            [record],
-        );
-        let sent = tokio::time::timeout(REQUEST_TIMEOUT * 2, sink.send(&origin, &records)).await;
-        sent.map_err(|_| Failure::unavailable("no_answer", "the broker does not answer"))?
-            .into_iter()
-            .collect()
     }
 }

@@ -91,7 +91,10 @@ impl From<Failure> for Exit {
 /// Runs the command that the arguments name, and exits.
 pub fn main() -> ! {
     let cli = Cli::parse();
-    felix_process::log_to_stderr();
+    // These print their own results. librdkafka would add an error for each broker that it does not need.
+    if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
+        felix_process::log_to_stderr();
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_stack_size(crate::limits::TASK_STACK_BYTES)
         .enable_all()

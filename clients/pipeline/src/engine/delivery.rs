@@ -172,6 +172,9 @@ impl Route<'_> {
             }
             self.end(&mut parts, ended).await?;
             if let Some((offset, failure)) = blocker {
+                if failure.class == Class::Gone && self.has_end() {
+                    return Err(failure.during(format_args!("halted at line {offset}")));
+                }
                 failed_waves += 1;
                 counter!("felix_pipeline_retries_total", "destination" => name.clone())
                     .increment(again.len() as u64);
@@ -216,7 +219,8 @@ impl Route<'_> {
     fn tries_again(&self, sending: &mut Sending<'_>, class: Class) -> bool {
         let plan = &self.engine.plan;
         let at_most_once = plan.delivery == Delivery::AtMostOnce;
-        if !at_most_once && matches!(class, Class::Unavailable | Class::Unknown) {
+        let is_outage = matches!(class, Class::Unavailable | Class::Unknown);
+        if class == Class::Gone || (is_outage && !at_most_once) {
             return true;
         }
         sending.attempts = sending.attempts.saturating_add(1);
@@ -265,7 +269,7 @@ impl Route<'_> {
         Ok(())
     }
 
-    /// Tries until every letter is stored. No failure drops one.
+    /// Tries until every letter is stored. No failure drops one, but a letter that is refused is shortened.
     async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) {
         let (plan, partition) = (&self.engine.plan, &self.origin.partition);
         let (Some(settings), Some(sink)) =
@@ -278,14 +282,20 @@ impl Route<'_> {
             partition: partition.clone(),
             lineage: String::new(),
         };
-        let mut failed_waves = 0;
+        let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
             let allowed = self
                 .allowance(&alarm, offset, failed.len(), settings.max_per_minute)
                 .await;
             let wave: Vec<Failed<'_>> = failed.drain(..allowed).collect();
             let letter = |failed: &Failed<'_>| {
-                failed.letter(
+                let write = if shortened.contains(&failed.number) {
+                    Failed::short_letter
+                } else {
+                    Failed::letter
+                };
+                write(
+                    failed,
                     plan,
                     &settings.header_prefix,
                     partition,
@@ -308,7 +318,10 @@ impl Route<'_> {
             let (mut again, mut blocker) = (Vec::new(), None);
             for (failed, outcome) in wave.into_iter().zip(outcomes) {
                 if let Err(failure) = outcome {
-                    if failure.class != Class::NotTried {
+                    if failure.class == Class::Rejected && shortened.insert(failed.number) {
+                        let id = partition.record_id(failed.source.offset);
+                        tracing::warn!(id, %failure, "a dead letter was refused, so it will only point to its source record");
+                    } else if failure.class != Class::NotTried {
                         blocker.get_or_insert((failed.source.offset, failure));
                     }
                     again.push(failed);
@@ -318,6 +331,7 @@ impl Route<'_> {
                     self.settle(&[failed.number]);
                 }
             }
+            self.return_allowance(again.len());
             if let Some((offset, failure)) = blocker {
                 failed_waves += 1;
                 counter!("felix_pipeline_dlq_failures_total").increment(1);
@@ -366,6 +380,12 @@ impl Route<'_> {
             );
             sleep_until(next_minute).await;
         }
+    }
+
+    /// Letters that were not stored do not count against `max_per_minute`.
+    fn return_allowance(&self, letters: usize) {
+        let mut minute = lock(&self.engine.letters_sent);
+        minute.1 = minute.1.saturating_sub(letters as u64);
     }
 
     /// Raises the alarm and waits before the next attempt. Returns `true` if an operator skips the record.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_client::{Cache, Client, Counter};
+use felix_client::{Cache, Client, Condition, Counter};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use super::{failure, unavailable};
@@ -53,6 +53,31 @@ impl CacheSink {
             (None, _) => self.cache.delete(key).await.map(drop),
             (Some(value), None) => self.cache.put(key, value).await.map(drop),
             (Some(value), Some(ttl)) => self.cache.put_with_ttl(key, value, ttl).await.map(drop),
+        };
+        written.map_err(failure)
+    }
+
+    /// The version of a key's entry, if it has one.
+    pub(crate) async fn version(&self, key: &[u8]) -> Outcome<Option<u64>> {
+        let Some(key) = std::str::from_utf8(key).ok().filter(|key| is_key(key)) else {
+            return Ok(None);
+        };
+        let entry = self.cache.get(key).await.map_err(unavailable)?;
+        Ok(entry.and_then(|entry| entry.version))
+    }
+
+    /// Writes only if the key still has this version, and returns its new one.
+    pub(crate) async fn replace(
+        &self,
+        record: &Record,
+        version: Option<u64>,
+    ) -> Outcome<Option<u64>> {
+        let key = key_of(record)?;
+        let condition = version.map_or(Condition::Absent, Condition::Version);
+        let written = match (record.value.clone(), version) {
+            (Some(value), _) => self.cache.put_if(key, value, condition, self.ttl).await,
+            (None, Some(version)) => self.cache.delete_if(key, version).await.map(|()| None),
+            (None, None) => Ok(None),
         };
         written.map_err(failure)
     }

@@ -2,6 +2,7 @@
 
 mod group;
 mod keyed;
+mod scan;
 mod shard;
 mod sink;
 mod source;
@@ -10,8 +11,9 @@ use felix_client::raw::RawError;
 use felix_client::{CacheFailed, CallFailed, Client, Error, PublishFailed, Retry};
 
 pub(crate) use self::keyed::{CacheSink, CounterSink, Tables, is_key};
+pub(crate) use self::scan::{is_compacted, scan, scan_from};
 pub(crate) use self::sink::StreamSink;
-pub(crate) use self::source::{StreamSource, scan};
+pub(crate) use self::source::StreamSource;
 use crate::config::Plan;
 use crate::failure::{Class, Failure, Outcome};
 

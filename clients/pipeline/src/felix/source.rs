@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::group::Group;
 use super::shard::{Shard, is_out_of_range};
-use super::{Connection, bad_call, check, unavailable};
+use super::{Connection, bad_call, check};
 use crate::config::Plan;
 use crate::failure::Outcome;
 use crate::lock;
@@ -143,44 +143,6 @@ impl Feed for ShardFeed {
                     Err(failure) => return Err(failure),
                 }
             }
-        })
-    }
-}
-
-/// Reads a whole stream once.
-pub(crate) async fn scan(connection: &Connection, stream: &str) -> Outcome<Box<dyn Feed>> {
-    let mut unread = Vec::new();
-    for index in (0..connection
-        .client
-        .stream_shards(stream)
-        .await
-        .map_err(unavailable)?
-        .shards)
-        .rev()
-    {
-        let shard = Shard::new(connection, Partition::new(stream, index));
-        let (next, end) = shard.bounds().await?;
-        unread.push((shard, next, end));
-    }
-    Ok(Box::new(Scan(unread)))
-}
-
-/// Each shard with its next offset and its end.
-struct Scan(Vec<(Shard, u64, u64)>);
-
-impl Feed for Scan {
-    fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
-        Box::pin(async move {
-            while let Some((shard, from, end)) = self.0.pop() {
-                if from < end {
-                    let (records, next) = shard.read(from).await?;
-                    self.0.extend((next > from).then_some((shard, next, end)));
-                    if !records.is_empty() {
-                        return Ok(records);
-                    }
-                }
-            }
-            Ok(Vec::new())
         })
     }
 }

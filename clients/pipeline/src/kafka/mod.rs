@@ -4,6 +4,7 @@ mod cutover;
 mod login;
 mod oauth;
 mod offsets;
+mod scan;
 mod sink;
 mod source;
 
@@ -17,8 +18,9 @@ use rdkafka::message::{BorrowedMessage, Headers, Message};
 
 pub(crate) use self::cutover::{GroupMove, Moved};
 pub(crate) use self::login::{check_sasl, try_login};
+pub(crate) use self::scan::{is_compacted, scan, scan_from};
 pub(crate) use self::sink::TopicSink;
-pub(crate) use self::source::{TopicSource, scan};
+pub(crate) use self::source::TopicSource;
 use crate::config::Cluster;
 use crate::connect::read_secret;
 use crate::failure::{Failure, Outcome};

@@ -18,7 +18,7 @@ use crate::record::{Partition, Record};
 pub(super) struct GroupOffsets(BaseConsumer<Quiet>);
 
 /// Errors are returned by the calls, so they are not logged too.
-struct Quiet;
+pub(super) struct Quiet;
 
 impl GroupOffsets {
     pub(super) fn open(cluster: &Cluster, directory: &Path, group: &str) -> Outcome<Self> {

@@ -4,7 +4,6 @@
 //! polls for the group's events and nothing else, so it never misses `max.poll.interval.ms`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
@@ -19,7 +18,7 @@ use rdkafka::{ClientContext, Offset, TopicPartitionList};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{blocking, client_config, missing_topic, record_of, unavailable};
-use crate::config::{Cluster, Plan, Topic};
+use crate::config::{Cluster, Plan};
 use crate::failure::{Failure, Outcome};
 use crate::limits::{READ_BYTES, READ_RECORDS, REQUEST_TIMEOUT};
 use crate::lock;
@@ -311,59 +310,7 @@ impl QueueFeed {
     }
 }
 
-/// Reads a whole topic once, outside any group.
-pub(crate) async fn scan(topic: &Topic, directory: &Path) -> Outcome<Box<dyn Feed>> {
-    let consumer: BaseConsumer =
-        client_config(&topic.cluster, directory, &[("fetch.wait.max.ms", "50")])?
-            // Required for an assignment, but never joined or committed to.
-            .set("group.id", "felix-pipeline-dlq")
-            .set("enable.auto.commit", "false")
-            .set("auto.offset.reset", "earliest")
-            .set("enable.partition.eof", "true")
-            .create()
-            .map_err(unavailable)?;
-    let name = topic.name.clone();
-    blocking(move || {
-        let partitions = partitions_of(&consumer, std::slice::from_ref(&name))?;
-        let unread: Vec<i32> = partitions
-            .iter()
-            .map(|partition| partition.index.cast_signed())
-            .collect();
-        let list: TopicPartitionList = unread
-            .iter()
-            .map(|index| (name.clone(), *index, Offset::Beginning))
-            .collect();
-        consumer.assign(&list).map_err(unavailable)?;
-        Ok(Box::new(Scan { consumer, unread }) as Box<dyn Feed>)
-    })
-    .await
-}
-
-struct Scan {
-    consumer: BaseConsumer,
-    unread: Vec<i32>,
-}
-
-impl Feed for Scan {
-    fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
-        let next = tokio::task::block_in_place(|| {
-            while !self.unread.is_empty() {
-                match self.consumer.poll(REQUEST_TIMEOUT) {
-                    Some(Ok(message)) => return Ok(vec![record_of(&message)]),
-                    Some(Err(KafkaError::PartitionEOF(index))) => {
-                        self.unread.retain(|unread| *unread != index)
-                    }
-                    Some(Err(error)) => return Err(unavailable(error)),
-                    None => return Err(unavailable("the broker does not answer")),
-                }
-            }
-            Ok(Vec::new())
-        });
-        Box::pin(std::future::ready(next))
-    }
-}
-
-fn partitions_of<C: ConsumerContext>(
+pub(super) fn partitions_of<C: ConsumerContext>(
     consumer: &BaseConsumer<C>,
     names: &[String],
 ) -> Outcome<Vec<Partition>> {

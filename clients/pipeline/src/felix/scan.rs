@@ -1,0 +1,82 @@
+//! Reads what a stream holds now, outside any group.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
+use futures_util::future::BoxFuture;
+
+use super::shard::Shard;
+use super::{Connection, bad_call, check, unavailable};
+use crate::failure::Outcome;
+use crate::once::Log;
+use crate::record::{Partition, Record};
+use crate::source::{Feed, Seek};
+
+/// Each shard with its next offset and its end.
+struct Scan(Vec<(Shard, u64, u64)>);
+
+/// Reads a whole stream.
+pub(crate) async fn scan(connection: &Connection, stream: &str) -> Outcome<Box<dyn Feed>> {
+    let width = connection.client.stream_shards(stream).await;
+    let mut unread = Vec::new();
+    for index in (0..width.map_err(unavailable)?.shards).rev() {
+        let shard = Shard::new(connection, Partition::new(stream, index));
+        let (next, end) = shard.bounds().await?;
+        unread.push((shard, next, end));
+    }
+    Ok(Box::new(Scan(unread)))
+}
+
+/// Reads the rest of one shard.
+pub(crate) async fn scan_from(
+    connection: &Connection,
+    partition: &Partition,
+    seek: Seek,
+) -> Outcome<Box<dyn Feed>> {
+    let shard = Shard::new(connection, partition.clone());
+    let (oldest, end) = shard.bounds().await?;
+    let next = match seek {
+        Seek::Offset(offset) => offset,
+        Seek::Time(ms) => {
+            let time = UNIX_EPOCH + Duration::from_millis(ms.max(0).unsigned_abs());
+            let client = &connection.client;
+            let found = client.offset_for_time(&partition.topic, partition.index, time);
+            found.await.map_err(unavailable)?.unwrap_or(end)
+        }
+    };
+    Ok(Box::new(Scan(vec![(shard, next.max(oldest), end)])))
+}
+
+/// Whether the stream keeps only the newest record of each key.
+pub(crate) async fn is_compacted(connection: &Connection, stream: &str) -> Outcome<bool> {
+    let name = StreamName {
+        namespace: connection.namespace.as_str().into(),
+        stream: stream.into(),
+    };
+    let ask = RawDescribe {
+        streams: Some(List::build([name]).map_err(bad_call)?),
+        want_shards: false,
+    };
+    let described = connection.client.raw().describe(ask).await;
+    let found = described.map_err(unavailable)?.streams.iter().next();
+    let found = found.ok_or_else(|| bad_call("the broker left out the stream"))?;
+    check(found.error)?;
+    Ok(found.is(DescribedStream::COMPACTED))
+}
+
+impl Feed for Scan {
+    fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
+        Box::pin(async move {
+            while let Some((shard, from, end)) = self.0.pop() {
+                if from < end {
+                    let (records, next) = shard.read(from).await?;
+                    self.0.extend((next > from).then_some((shard, next, end)));
+                    if !records.is_empty() {
+                        return Ok(records);
+                    }
+                }
+            }
+            Ok(Vec::new())
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! Works out, from the source's records, whether a key has newer data than a dead letter.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::failure::{Failure, Outcome};
+use crate::record::{Partition, Record};
+use crate::source::Seek;
+
+/// The dead letters of a destination that holds one value for each key, and what followed them in the source.
+#[derive(Default)]
+pub(super) struct History {
+    letters: BTreeMap<Partition, BTreeMap<u64, Letter>>,
+    /// The oldest timestamp among the letters of each partition.
+    oldest_ms: BTreeMap<Partition, Option<i64>>,
+    /// By the keys that the letters would write.
+    by_key: BTreeMap<Bytes, Writes>,
+    /// By the letters' keys in the source. It holds the records whose key at the destination is unknown.
+    by_source_key: BTreeMap<Bytes, Writes>,
+}
+
+struct Letter {
+    digest: String,
+    /// The source still has its record, and so has the later ones too.
+    is_in_source: bool,
+}
+
+/// For each partition, the last offset that wrote a key and the greatest timestamp that did.
+#[derive(Default)]
+struct Writes(BTreeMap<Partition, (u64, i64)>);
+
+impl History {
+    pub(super) fn add_letter(&mut self, partition: &Partition, record: &Record, keys: &[Bytes]) {
+        let letter = Letter {
+            digest: record.digest(),
+            is_in_source: false,
+        };
+        let letters = self.letters.entry(partition.clone()).or_default();
+        letters.insert(record.offset, letter);
+        let oldest_ms = self.oldest_ms.entry(partition.clone());
+        let oldest_ms = oldest_ms.or_insert(record.timestamp_ms);
+        *oldest_ms = record.timestamp_ms.min(*oldest_ms);
+        for key in keys {
+            self.by_key.entry(key.clone()).or_default();
+        }
+        if let Some(key) = &record.key {
+            self.by_source_key.entry(key.clone()).or_default();
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.by_key.keys()
+    }
+
+    /// Where to read a partition: from its first letter, and from the time of the other partitions' first.
+    pub(super) fn seeks(&self, partition: &Partition) -> Vec<Seek> {
+        let own = self.letters.get(partition);
+        let own = own.and_then(|letters| letters.keys().next().copied());
+        let others = self
+            .oldest_ms
+            .iter()
+            .filter(|(other, _)| *other != partition);
+        match others.map(|(_, ms)| *ms).min() {
+            Some(None) => vec![Seek::Offset(0)],
+            ms => {
+                let from_time = ms.flatten().map(Seek::Time);
+                own.map(Seek::Offset).into_iter().chain(from_time).collect()
+            }
+        }
+    }
+
+    /// Takes a record of the source. The letters themselves count only once they are replayed.
+    pub(super) fn add_read(
+        &mut self,
+        partition: &Partition,
+        record: &Record,
+        keys: Option<&[Bytes]>,
+    ) {
+        let letters = self.letters.get_mut(partition);
+        let letter = letters.and_then(|letters| letters.get_mut(&record.offset));
+        if let Some(letter) = letter.filter(|letter| letter.digest == record.digest()) {
+            letter.is_in_source = true;
+        } else if let Some(keys) = keys {
+            self.add_written(partition, record, keys);
+        } else if let Some(writes) = record
+            .key
+            .as_ref()
+            .and_then(|key| self.by_source_key.get_mut(key))
+        {
+            writes.add(partition, record);
+        }
+    }
+
+    pub(super) fn add_written(&mut self, partition: &Partition, record: &Record, keys: &[Bytes]) {
+        for key in keys {
+            if let Some(writes) = self.by_key.get_mut(key) {
+                writes.add(partition, record);
+            }
+        }
+    }
+
+    /// Fails unless it is known that no newer record has one of these keys.
+    pub(super) fn check(&self, partition: &Partition, record: &Record, keys: &[Bytes]) -> Outcome {
+        let same_source_key = record
+            .key
+            .as_ref()
+            .and_then(|key| self.by_source_key.get(key));
+        let writes = keys.iter().filter_map(|key| self.by_key.get(key));
+        let mut writes = writes.chain(same_source_key);
+        if let Some(newer) = writes.find_map(|writes| writes.after(partition, record)) {
+            return Err(superseded(format_args!("{newer} is newer and has its key")));
+        }
+        let letters = self.letters.get(partition);
+        let letter = letters.and_then(|letters| letters.get(&record.offset));
+        let is_known = letter
+            .is_some_and(|letter| letter.is_in_source && letter.digest == record.digest())
+            && keys.iter().all(|key| self.by_key.contains_key(key));
+        if is_known {
+            Ok(())
+        } else {
+            Err(Failure::rejected(
+                "may_be_superseded",
+                format!("the source cannot show whether its key has newer data; {ADVICE}"),
+            ))
+        }
+    }
+}
+
+const ADVICE: &str = "drop it, or replay it with --overwrite";
+
+pub(super) fn superseded(why: impl std::fmt::Display) -> Failure {
+    Failure::rejected("superseded", format!("{why}; {ADVICE}"))
+}
+
+impl Writes {
+    /// A record without a timestamp may be newer than any other.
+    fn add(&mut self, partition: &Partition, record: &Record) {
+        let (offset, ms) = self.0.entry(partition.clone()).or_default();
+        *offset = record.offset.max(*offset);
+        *ms = record.timestamp_ms.unwrap_or(i64::MAX).max(*ms);
+    }
+
+    /// The id of a record that follows this one: by offset in its partition, and by time in the others.
+    fn after(&self, partition: &Partition, record: &Record) -> Option<String> {
+        let (found, (offset, _)) = self.0.iter().find(|(other, (offset, ms))| {
+            if *other == partition {
+                *offset > record.offset
+            } else {
+                Some(*ms) >= record.timestamp_ms
+            }
+        })?;
+        Some(found.record_id(*offset))
+    }
+}

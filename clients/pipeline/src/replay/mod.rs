@@ -1,0 +1,351 @@
+//! Runs dead letters through their destination again, without overwriting newer data.
+//!
+//! A cache or a compacted topic holds one value for each key, and forgets deleted keys. So only the source can show
+//! whether a key was written since a letter failed. A replay therefore notes its letters, reads what followed them in
+//! the source, and then writes. Writes to a cache also require the version that the key had before that reading.
+
+mod history;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::history::{History, superseded};
+use crate::config::{Destination, Plan, SOURCE_TOPIC, Target};
+use crate::connect::Connector;
+use crate::dead_letter::DeadLetter;
+use crate::engine::transform_all;
+use crate::event_id::run_of;
+use crate::expression::{Evaluator, Subject};
+use crate::failure::{Failure, Outcome};
+use crate::felix::CacheSink;
+use crate::limits::REQUEST_TIMEOUT;
+use crate::record::{Partition, Record};
+use crate::sink::{Origin, Sink};
+use crate::source::Seek;
+use crate::transform::Transformed;
+
+pub(crate) struct Replay<'a> {
+    plan: &'a Plan,
+    connector: &'a Connector<'a>,
+    evaluator: &'a Evaluator,
+    sinks: BTreeMap<String, Arc<dyn Sink>>,
+    /// `None` for a destination that only appends.
+    guards: BTreeMap<GuardName, Option<Guard>>,
+}
+
+/// A destination, with the source topic if each has a topic of its own there.
+type GuardName = (String, Option<Arc<str>>);
+
+#[derive(Default)]
+struct Guard {
+    history: History,
+    cache: Option<CacheSink>,
+    /// Of the cache's keys that have an entry.
+    versions: BTreeMap<Bytes, u64>,
+}
+
+impl<'a> Replay<'a> {
+    pub(crate) fn new(
+        plan: &'a Plan,
+        connector: &'a Connector<'a>,
+        evaluator: &'a Evaluator,
+    ) -> Self {
+        Self {
+            plan,
+            connector,
+            evaluator,
+            sinks: BTreeMap::new(),
+            guards: BTreeMap::new(),
+        }
+    }
+
+    /// Keeps the replay of this letter from overwriting newer data. [`read_source`](Self::read_source) must follow.
+    pub(crate) async fn guard(&mut self, letter: &DeadLetter) -> Outcome {
+        // The replay reports a letter that fails.
+        let Ok(destination) = self.destination(&letter.destination) else {
+            return Ok(());
+        };
+        let name = guard_name(destination, &letter.partition);
+        if !self.guards.contains_key(&name) {
+            let guard = self.new_guard(destination, &letter.partition).await?;
+            self.guards.insert(name.clone(), guard);
+        }
+        if matches!(self.guards.get(&name), Some(Some(_)))
+            && let Ok((record, outputs)) = self.outputs(destination, letter).await
+            && let Some(Some(guard)) = self.guards.get_mut(&name)
+        {
+            let keys = keys_of(&outputs);
+            guard.history.add_letter(&letter.partition, &record, &keys);
+            if letter.stage == "send" && outputs.len() > 1 {
+                // Its other parts were delivered.
+                guard.history.add_written(&letter.partition, &record, &keys);
+            }
+        }
+        Ok(())
+    }
+
+    async fn new_guard(
+        &self,
+        destination: &Destination,
+        partition: &Partition,
+    ) -> Outcome<Option<Guard>> {
+        if let Target::Cache(name, ttl) = &destination.target {
+            let cache = self.connector.existing_cache(name).await?;
+            return Ok(Some(Guard {
+                cache: Some(CacheSink { cache, ttl: *ttl }),
+                ..Guard::default()
+            }));
+        }
+        // A login may lack the right to read a topic's settings, and the topic may be compacted all the same.
+        let is_compacted = self
+            .connector
+            .is_compacted(&destination.target, partition)
+            .await;
+        Ok(is_compacted.unwrap_or(true).then(Guard::default))
+    }
+
+    /// Reads what followed the guarded letters in the source.
+    pub(crate) async fn read_source(&mut self) -> Outcome {
+        // Standard input cannot be read again.
+        if run_of(self.plan).is_some() {
+            return Ok(());
+        }
+        let mut guards = std::mem::take(&mut self.guards);
+        for (name, guard) in &mut guards {
+            if let Some(guard) = guard
+                .as_mut()
+                .filter(|guard| guard.history.keys().next().is_some())
+            {
+                guard.read_versions().await?;
+                self.read_history(name, &mut guard.history).await?;
+            }
+        }
+        self.guards = guards;
+        Ok(())
+    }
+
+    async fn read_history(&self, name: &GuardName, history: &mut History) -> Outcome {
+        let destination = self.destination(&name.0)?;
+        let mut partitions = self.connector.source()?.partitions().await?;
+        partitions.retain(|partition| guard_name(destination, partition) == *name);
+        for partition in &partitions {
+            for seek in history.seeks(partition) {
+                let mut feed = self.connector.scan_source(partition, seek).await?;
+                while let records @ [_, ..] = feed.next().await?.as_slice() {
+                    let outputs = self.transform(destination, partition, records).await?;
+                    for (record, output) in records.iter().zip(outputs) {
+                        let keys = self.keys_written(destination, partition, record, output);
+                        history.add_read(partition, record, keys.as_deref());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A record that fails or is filtered out now may have passed before the file changed, so its key counts too.
+    fn keys_written(
+        &self,
+        destination: &Destination,
+        partition: &Partition,
+        record: &Record,
+        output: Transformed,
+    ) -> Option<Vec<Bytes>> {
+        let keys = keys_of(&output.into_iter().flatten().collect::<Vec<_>>());
+        if !keys.is_empty() {
+            return Some(keys);
+        }
+        let (steps, subject) = (&destination.transform, Subject::new(partition, record));
+        let key = steps.key.as_ref()?;
+        let (key, _) = self
+            .evaluator
+            .meter
+            .within(steps.limits, || self.evaluator.bytes(key, &subject));
+        Some(vec![key.ok()??])
+    }
+
+    /// Replays a letter, or with `dry_run` only checks it. Returns `false` if the destination now filters it out.
+    pub(crate) async fn replay(&mut self, letter: &DeadLetter, dry_run: bool) -> Outcome<bool> {
+        let destination = self.destination(&letter.destination)?;
+        let (record, outputs) = self.outputs(destination, letter).await?;
+        let (name, keys) = (
+            guard_name(destination, &letter.partition),
+            keys_of(&outputs),
+        );
+        if let Some(Some(guard)) = self.guards.get_mut(&name)
+            && !keys.is_empty()
+        {
+            guard.history.check(&letter.partition, &record, &keys)?;
+            guard.history.add_written(&letter.partition, &record, &keys);
+            if guard.cache.is_some() && !dry_run {
+                return guard.write(&outputs).await.map(|()| true);
+            }
+        }
+        for output in outputs.iter().filter(|_| !dry_run) {
+            self.send(destination, letter, output).await?;
+        }
+        Ok(!outputs.is_empty())
+    }
+
+    fn destination(&self, name: &str) -> Outcome<&'a Destination> {
+        let mut destinations = self.plan.destinations.iter();
+        let found = destinations.find(|destination| destination.name == name);
+        found.ok_or_else(|| {
+            Failure::rejected(
+                "no_such_destination",
+                "the file no longer has this destination",
+            )
+        })
+    }
+
+    /// The letter's source record, and what the destination makes of it.
+    async fn outputs(
+        &self,
+        destination: &Destination,
+        letter: &DeadLetter,
+    ) -> Outcome<(Record, Vec<Record>)> {
+        if letter.code == "unreadable" {
+            return Err(Failure::rejected("unreadable", &letter.reason));
+        }
+        let record = match &letter.shortened {
+            Some(digest) => self.fetch(letter, digest).await?,
+            None => letter.record.clone(),
+        };
+        let records = std::slice::from_ref(&record);
+        let mut outputs = Vec::new();
+        for output in self
+            .transform(destination, &letter.partition, records)
+            .await?
+        {
+            outputs.extend(output.map_err(|fault| fault.failure)?);
+        }
+        Ok((record, outputs))
+    }
+
+    /// Reads the record that a shortened letter points to.
+    async fn fetch(&self, letter: &DeadLetter, digest: &str) -> Outcome<Record> {
+        let offset = letter.record.offset;
+        let mut found = None;
+        if run_of(self.plan).is_none() {
+            let mut feed = self
+                .connector
+                .scan_source(&letter.partition, Seek::Offset(offset))
+                .await?;
+            while found.is_none()
+                && let records @ [_, ..] = feed.next().await?.as_slice()
+            {
+                found = records
+                    .iter()
+                    .find(|record| record.offset >= offset)
+                    .cloned();
+            }
+        }
+        found
+            .filter(|record| record.offset == offset && record.digest() == digest)
+            .ok_or_else(|| {
+                Failure::rejected(
+                    "record_gone",
+                    "the dead letter is shortened, and the source no longer has its record; drop it",
+                )
+            })
+    }
+
+    async fn transform(
+        &self,
+        destination: &Destination,
+        partition: &Partition,
+        records: &[Record],
+    ) -> Outcome<Vec<Transformed>> {
+        let (destinations, lookup) = (std::slice::from_ref(destination), self.connector.lookup());
+        let outputs = transform_all(
+            destinations,
+            self.evaluator,
+            lookup.as_deref(),
+            partition,
+            records,
+        );
+        Ok(outputs.await?.into_iter().flatten().collect())
+    }
+
+    async fn send(
+        &mut self,
+        destination: &Destination,
+        letter: &DeadLetter,
+        record: &Record,
+    ) -> Outcome {
+        let Destination { name, target, .. } = destination;
+        let sink = match self.sinks.get(name) {
+            Some(sink) => sink.clone(),
+            None => self.connector.sink(target, name).await?,
+        };
+        self.sinks.insert(name.clone(), sink.clone());
+        let has_ids = matches!(target, Target::Webhook(_) | Target::Counter(_));
+        let origin = Origin {
+            partition: letter.partition.clone(),
+            lineage: letter.run.clone().filter(|_| has_ids).unwrap_or_default(),
+        };
+        send_one(sink.as_ref(), &origin, record).await
+    }
+}
+
+impl Guard {
+    async fn read_versions(&mut self) -> Outcome {
+        let Some(cache) = &self.cache else {
+            return Ok(());
+        };
+        for key in self.history.keys() {
+            if let Some(version) = cache.version(key).await? {
+                self.versions.insert(key.clone(), version);
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, records: &[Record]) -> Outcome {
+        for (record, cache) in records
+            .iter()
+            .filter_map(|record| Some((record, self.cache.as_ref()?)))
+        {
+            let key = record.key.clone().unwrap_or_default();
+            match cache
+                .replace(record, self.versions.get(&key).copied())
+                .await
+            {
+                Ok(Some(version)) => self.versions.insert(key, version),
+                Ok(None) => self.versions.remove(&key),
+                Err(failure) if failure.code == "version_mismatch" => {
+                    return Err(superseded("its key changed during the replay"));
+                }
+                Err(failure) => return Err(failure),
+            };
+        }
+        Ok(())
+    }
+}
+
+/// Makes one attempt, and gives up on a broker that does not answer.
+pub(crate) async fn send_one(sink: &dyn Sink, origin: &Origin, record: &Record) -> Outcome {
+    let sent = sink.send(origin, std::slice::from_ref(record));
+    let sent = tokio::time::timeout(REQUEST_TIMEOUT * 2, sent).await;
+    sent.map_err(|_| Failure::unavailable("no_answer", "the broker does not answer"))?
+        .into_iter()
+        .collect()
+}
+
+fn guard_name(destination: &Destination, partition: &Partition) -> GuardName {
+    let is_template =
+        matches!(&destination.target, Target::Topic(topic) if topic.name.contains(SOURCE_TOPIC));
+    (
+        destination.name.clone(),
+        is_template.then(|| partition.topic.clone()),
+    )
+}
+
+fn keys_of(records: &[Record]) -> Vec<Bytes> {
+    records
+        .iter()
+        .filter_map(|record| record.key.clone())
+        .collect()
+}
