@@ -11,7 +11,7 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
 use reqwest::{Response, Url};
 use ring::hmac;
 
-use self::address::{PRIVATE, PrivateAddress};
+use self::address::RefusedAddress;
 pub use self::address::{Targets, is_public};
 use self::pause::Pause;
 pub use self::pause::retry_after;
@@ -130,8 +130,8 @@ fn failure_of(error: reqwest::Error) -> Failure {
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    if cause.is::<PrivateAddress>() {
-        Failure::unavailable("private_address", PRIVATE)
+    if cause.is::<RefusedAddress>() {
+        Failure::unavailable("private_address", cause)
     } else if error.is_connect() {
         Failure::unavailable(
             "unreachable",

@@ -102,3 +102,20 @@ proptest! {
         prop_assert!(wait <= Some(Duration::from_secs(3600)));
     }
 }
+
+/// `check` only parses the text. It makes no connection.
+#[test]
+fn no_setting_allows_the_metadata_address_of_a_cloud() {
+    for host in [
+        "169.254.169.254",
+        "100.100.100.200",
+        "168.63.129.16",
+        "[fd00:ec2::254]",
+        "[::ffff:169.254.169.254]",
+    ] {
+        for targets in [Targets::Public, Targets::Any] {
+            let checked = targets.check(&format!("http://{host}/"));
+            assert_eq!(checked.unwrap_err().code, "private_address", "{host}");
+        }
+    }
+}
