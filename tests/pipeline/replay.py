@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 
-from rig import SECONDS, Kafka, Pipeline, until
+from rig import SECONDS, Kafka, Pipeline, until, webhook
 
 # isort: split
 import harness
@@ -91,6 +91,31 @@ def a_replay_into_a_cache_stops_if_the_source_has_lost_its_history(machine: Mach
         machine.felixctl("stream", "purge", source, "--yes")
         pipeline.edit(destinations=[{"cache": cache, "value": MENDED}])
         assert "may_be_superseded" in pipeline.command("dlq", "replay", "--all", code=1)
+    assert entries(machine, cache) == {"tea": "5"}
+
+
+@check
+def a_key_that_is_written_during_a_replay_keeps_that_value(machine: Machine) -> None:
+    cache = machine.node.create_cache()
+
+    def write_key(_: bytes) -> int:
+        machine.felixctl("cache", "put", cache, "tea", "5")
+        return 200
+
+    def destinations(url: str, value: str) -> list[dict]:
+        """The first line's letter calls the webhook, and the second line's then goes to the cache."""
+        first = {"url": url, "allow_private": True, "filter": "offset == 1", "value": value}
+        return [first, {"cache": cache, "filter": "offset == 2", "key": "'tea'", "value": value}]
+
+    file = {"source": {"file": "in"}, "dead_letters": {"file": "dead"}, "max_in_flight": 1}
+    with (
+        webhook(write_key) as (url, _),
+        Pipeline(machine.node, destinations=destinations(url, STRICT), **file) as pipeline,
+    ):
+        (pipeline.directory / "in").write_text('{"cost":3}\n' * 2)
+        pipeline.command("run")
+        pipeline.edit(destinations=destinations(url, MENDED))
+        assert "changed during the replay" in pipeline.command("dlq", "replay", "--all", code=1)
     assert entries(machine, cache) == {"tea": "5"}
 
 
