@@ -2,20 +2,18 @@
 //!
 //! StreamForge has a colon form (`AND:/a,==,1:/b,>,2`) and a function form (`and($a == 1, field('/b') > 2)`).
 
+use super::fields::{Kind, field, guarded, holds, optional, or_null};
 use super::quoted;
-use crate::expression::json::field_path;
 
 const OPERATORS: [&str; 6] = ["==", "!=", ">=", "<=", ">", "<"];
 /// How deeply calls may nest.
 const DEPTH_MAX: usize = 32;
 
 /// A function, its number of arguments, and its CEL. `#n` is an argument as a field, and `@n` is one as it is.
-const FUNCTIONS: [(&str, usize, &str); 36] = [
+const FUNCTIONS: [(&str, usize, &str); 34] = [
     ("field", 1, "#0"),
     ("extract", 1, "#0"),
     ("not", 1, "!(@0)"),
-    ("is_null", 1, "#0 == null"),
-    ("is_not_null", 1, "#0 != null"),
     ("is_empty", 1, "size(#0) == 0"),
     ("is_not_empty", 1, "size(#0) > 0"),
     ("is_blank", 1, "#0.trim() == \"\""),
@@ -49,6 +47,57 @@ const FUNCTIONS: [(&str, usize, &str); 36] = [
     ("format_date", 2, "format_time(timestamp(#0), @1)"),
 ];
 
+/// The functions that test a field, and what the field must hold.
+const TESTS: [(&str, Kind); 8] = [
+    ("is_empty", Kind::Sized),
+    ("is_not_empty", Kind::Sized),
+    ("is_blank", Kind::Text),
+    ("starts_with", Kind::Text),
+    ("ends_with", Kind::Text),
+    ("contains", Kind::Text),
+    ("regex", Kind::Text),
+    ("array_contains", Kind::List),
+];
+
+/// Words of an old expression, and how its translation behaves where StreamForge may not.
+const DIFFERENCES: [(&[&str], &str); 4] = [
+    (
+        &["ARITHMETIC:", "add(", "sub(", "mul(", "div("],
+        "the result is a decimal such as 3.0, and a missing operand fails the record",
+    ),
+    (
+        &["ARRAY_MAP:"],
+        "the result is the list of that field, and an item without it fails the record",
+    ),
+    (
+        &["HASH:"],
+        "text is hashed without its quotes and written in lower-case hexadecimal; compare one result with the old output",
+    ),
+    (
+        &["uppercase(", "lowercase("],
+        "only the letters A to Z change their case",
+    ),
+];
+
+/// What a user must know about the translation of this expression.
+pub(super) fn differences(text: &str) -> impl Iterator<Item = &'static str> {
+    let found = DIFFERENCES
+        .into_iter()
+        .filter(move |(words, _)| words.iter().any(|word| text.contains(word)));
+    found.map(|(_, difference)| difference)
+}
+
+/// The filter of a `match_value`. A number or a boolean also matches as text.
+pub(super) fn route(path: &str, wanted: &str) -> Option<String> {
+    guarded("value", path, Kind::Any, |field| {
+        Some(if is_scalar(wanted) {
+            format!("{field} in [{wanted}, {}]", quoted(wanted))
+        } else {
+            format!("{field} == {}", quoted(wanted))
+        })
+    })
+}
+
 pub(super) fn filter(text: &str) -> Option<String> {
     if is_function_form(text) {
         function_form(text.trim(), 0)
@@ -62,10 +111,37 @@ pub(super) fn value(text: &str) -> Option<String> {
     if is_function_form(text) {
         return function_form(text, 0);
     }
-    if let Some(fields) = text.strip_prefix("CONSTRUCT:") {
-        return object(fields.split(':'), |path| field("value", path));
+    let Some((keyword, rest)) = text.split_once(':') else {
+        return field("value", text).filter(|_| !text.contains(','));
+    };
+    let number = |operand: &str| {
+        let constant = || is_number(operand).then(|| operand.to_owned());
+        Some(format!(
+            "double({})",
+            field("value", operand).or_else(constant)?
+        ))
+    };
+    match (keyword, rest.split(',').collect::<Vec<_>>().as_slice()) {
+        ("CONSTRUCT", _) => object(rest.split(':'), |path| Some(path.to_owned()), |_| None),
+        _ if rest.contains(':') => None,
+        ("ARITHMETIC", [operation, left, right]) => {
+            let signs = [("ADD", '+'), ("SUB", '-'), ("MUL", '*'), ("DIV", '/')];
+            let (_, sign) = signs.iter().find(|(name, _)| name == operation)?;
+            Some(format!("{} {sign} {}", number(left)?, number(right)?))
+        }
+        ("ARRAY_MAP", [list, each]) => Some(format!(
+            "{}.map(item, {})",
+            field("value", list)?,
+            field("item", each)?
+        )),
+        ("HASH", [kind, from]) => digest(kind, from),
+        _ => None,
     }
-    field("value", text).filter(|_| !text.contains([':', ',']))
+}
+
+fn digest(kind: &str, from: &str) -> Option<String> {
+    let from = field("value", from).filter(|_| matches!(kind, "SHA256" | "SHA512"))?;
+    Some(format!("{}({from})", kind.to_lowercase()))
 }
 
 /// `HASH:SHA256,/from,to` as the field to set and its expression.
@@ -76,10 +152,7 @@ pub(super) fn hash(text: &str) -> Option<(String, String)> {
         .split(',')
         .collect::<Vec<_>>()
     {
-        [kind @ ("SHA256" | "SHA512"), from, to] => Some((
-            to.to_owned(),
-            format!("{}({})", kind.to_lowercase(), field("value", from)?),
-        )),
+        [kind, from, to] => Some((to.to_owned(), digest(kind, from)?)),
         _ => None,
     }
 }
@@ -133,13 +206,16 @@ fn colon_filter(text: &str, root: &str, depth: usize) -> Option<String> {
     let depth = Some(depth + 1).filter(|depth| *depth < DEPTH_MAX)?;
     if text.starts_with('/') {
         let (path, test) = text.split_once(',')?;
-        return guarded(root, path, |field| comparison(field, test));
+        let (operator, right) = test.split_once(',')?;
+        return guarded(root, path, compared(operator, right), |field| {
+            comparison(field, test)
+        });
     }
     let (keyword, rest) = text.split_once(':').unwrap_or((text, ""));
     let (first, second) = rest.split_once(',').unwrap_or((rest, ""));
     let on_key = |method: &str| Some(format!("(key != null && key.{method}({}))", quoted(rest)));
     let each = |method: &str| {
-        guarded(root, first, |list| {
+        guarded(root, first, Kind::List, |list| {
             Some(format!(
                 "{list}.{method}(item, {})",
                 colon_filter(second, "item", depth)?
@@ -158,17 +234,17 @@ fn colon_filter(text: &str, root: &str, depth: usize) -> Option<String> {
             ))
         }
         "NOT" => Some(format!("!({})", colon_filter(rest, root, depth)?)),
-        "EXISTS" => exists(root, rest),
-        "NOT_EXISTS" => Some(format!("!({})", exists(root, rest)?)),
-        "REGEX" => guarded(root, first, |field| {
+        "EXISTS" => holds(root, rest, Kind::Any),
+        "NOT_EXISTS" => Some(format!("!{}", holds(root, rest, Kind::Any)?)),
+        "REGEX" => guarded(root, first, Kind::Text, |field| {
             Some(format!("{field}.matches({})", quoted(second)))
         }),
         "ARRAY_ANY" => each("exists"),
         "ARRAY_ALL" => each("all"),
-        "ARRAY_CONTAINS" => guarded(root, first, |list| {
+        "ARRAY_CONTAINS" => guarded(root, first, Kind::List, |list| {
             Some(format!("{} in {list}", literal(second)))
         }),
-        "ARRAY_LENGTH" => guarded(root, first, |list| {
+        "ARRAY_LENGTH" => guarded(root, first, Kind::List, |list| {
             comparison(&format!("size({list})"), second)
         }),
         "KEY_EXISTS" => Some("key != null".to_owned()),
@@ -232,63 +308,32 @@ fn is_scalar(text: &str) -> bool {
         .is_ok_and(|json| json.is_number() || json.is_boolean() || json.is_null())
 }
 
-/// A test of a field that is false, rather than an error, when the field is missing.
-fn guarded(root: &str, path: &str, test: impl FnOnce(&str) -> Option<String>) -> Option<String> {
-    Some(format!(
-        "({} && {})",
-        exists(root, path)?,
-        test(&field(root, path)?)?
-    ))
+fn is_number(text: &str) -> bool {
+    serde_json::from_str::<serde_json::Number>(text).is_ok()
 }
 
-fn exists(root: &str, pointer: &str) -> Option<String> {
-    let (mut parent, mut tests) = (root.to_owned(), Vec::new());
-    for name in names(pointer)? {
-        let child = step(&parent, &name);
-        tests.push(match name.parse::<u32>() {
-            Ok(index) => format!("size({parent}) > {index}"),
-            Err(_) if child.ends_with(']') => format!("{} in {parent}", quoted(&name)),
-            Err(_) => format!("has({child})"),
-        });
-        parent = child;
-    }
-    Some(tests.join(" && "))
-}
-
-fn field(root: &str, pointer: &str) -> Option<String> {
-    Some(
-        names(pointer)?
-            .iter()
-            .fold(root.to_owned(), |parent, name| step(&parent, name)),
-    )
-}
-
-fn names(pointer: &str) -> Option<Vec<String>> {
-    (pointer.starts_with('/') && pointer.len() > 1)
-        .then(|| field_path(pointer))
-        .filter(|names| names.len() < DEPTH_MAX)
-}
-
-fn step(parent: &str, name: &str) -> String {
-    let is_word = name.starts_with(|c: char| c.is_ascii_alphabetic())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    match name.parse::<u32>() {
-        Ok(index) => format!("{parent}[{index}]"),
-        Err(_) if is_word && !["in", "true", "false", "null"].contains(&name) => {
-            format!("{parent}.{name}")
-        }
-        Err(_) => format!("{parent}[{}]", quoted(name)),
+/// What a field must hold to be compared with this constant.
+fn compared(operator: &str, constant: &str) -> Kind {
+    match operator {
+        "==" | "!=" => Kind::Any,
+        _ if is_number(constant) => Kind::Number,
+        _ => Kind::Text,
     }
 }
 
-/// Each entry is `NAME=VALUE`.
+/// Each entry is `NAME=VALUE`. A value is the `pointer` of a field, which is left out if it is missing, or `computed`.
 fn object<'a>(
     entries: impl Iterator<Item = &'a str>,
-    value: impl Fn(&str) -> Option<String>,
+    pointer: impl Fn(&str) -> Option<String>,
+    computed: impl Fn(&str) -> Option<String>,
 ) -> Option<String> {
     let entry = |entry: &str| {
         let (name, from) = entry.split_once('=')?;
-        Some(format!("{}: {}", quoted(name.trim()), value(from.trim())?))
+        let (name, from) = (quoted(name.trim()), from.trim());
+        Some(match pointer(from) {
+            Some(path) => format!("?{name}: {}", optional("value", &path)?),
+            None => format!("{name}: {}", computed(from)?),
+        })
     };
     Some(format!(
         "{{{}}}",
@@ -305,16 +350,7 @@ fn function_form(text: &str, depth: usize) -> Option<String> {
     let depth = Some(depth + 1).filter(|depth| *depth < DEPTH_MAX)?;
     for operator in OPERATORS {
         if let [left, right] = *split_outside(text, operator) {
-            let test = |left: &str| {
-                Some(format!(
-                    "{left} {operator} {}",
-                    function_form(right, depth)?
-                ))
-            };
-            return match pointer(left) {
-                Some(path) if right != "null" => guarded("value", &path, test),
-                Some(_) | None => test(&function_form(left, depth)?),
-            };
+            return function_comparison(left, operator, right, depth);
         }
     }
     if let Some(path) = pointer(text) {
@@ -350,15 +386,20 @@ fn function_form(text: &str, depth: usize) -> Option<String> {
     match (name, arguments.as_slice()) {
         ("and", [_, ..]) => joined(" && "),
         ("or", [_, ..]) => joined(" || "),
-        ("exists" | "not_exists", [path]) => {
-            let path = pointer(path).or_else(|| unquoted(path).map(str::to_owned))?;
+        ("exists", [path]) => holds("value", &argument_pointer(path)?, Kind::Any),
+        ("not_exists", [path]) => Some(format!(
+            "!{}",
+            holds("value", &argument_pointer(path)?, Kind::Any)?
+        )),
+        ("is_null" | "is_not_null", [argument]) => {
+            let value = argument_pointer(argument)
+                .map_or_else(|| plain(argument), |path| or_null("value", &path))?;
             Some(format!(
-                "{}({})",
-                if name == "exists" { "" } else { "!" },
-                exists("value", &path)?
+                "{value} {} null",
+                if name == "is_null" { "==" } else { "!=" }
             ))
         }
-        ("construct", _) => object(arguments.iter().copied(), as_field),
+        ("construct", _) => object(arguments.iter().copied(), argument_pointer, plain),
         _ => {
             let (.., template) = FUNCTIONS
                 .iter()
@@ -372,9 +413,66 @@ fn function_form(text: &str, depth: usize) -> Option<String> {
                     _ => cel.push(c),
                 }
             }
-            Some(cel)
+            let Some((_, kind)) = TESTS.iter().find(|(test, _)| *test == name) else {
+                return Some(cel);
+            };
+            match argument_pointer(arguments.first()?) {
+                Some(path) => guarded("value", &path, *kind, |_| Some(cel)),
+                None => unless_null(&[text], cel),
+            }
         }
     }
+}
+
+fn function_comparison(left: &str, operator: &str, right: &str, depth: usize) -> Option<String> {
+    let test = |left: &str| {
+        Some(format!(
+            "{left} {operator} {}",
+            function_form(right, depth)?
+        ))
+    };
+    let is_constant = is_scalar(right) || unquoted(right).is_some();
+    match pointer(left) {
+        Some(path) if right == "null" => test(&or_null("value", &path)?),
+        Some(path) if is_constant => guarded("value", &path, compared(operator, right), test),
+        Some(_) | None => unless_null(&[left, right], test(&function_form(left, depth)?)?),
+    }
+}
+
+/// Makes a test false when a field that these expressions read is missing or null.
+fn unless_null(expressions: &[&str], test: String) -> Option<String> {
+    let pointers = expressions.iter().flat_map(|text| pointers(text));
+    let guards = pointers.map(|path| holds("value", &path, Kind::NotNull));
+    let all: Vec<String> = guards.chain([Some(test)]).collect::<Option<_>>()?;
+    Some(format!("({})", all.join(" && ")))
+}
+
+/// The fields that an expression reads. Only the first argument of a function may be a pointer in quotes.
+fn pointers(text: &str) -> Vec<String> {
+    let call = text.strip_suffix(')').and_then(|call| call.split_once('('));
+    let (None, Some((_, arguments))) = (pointer(text), call) else {
+        return pointer(text).into_iter().collect();
+    };
+    let arguments = split_outside(arguments, ",");
+    let quoted = arguments
+        .first()
+        .and_then(|first| unquoted(first))
+        .filter(|path| path.starts_with('/'));
+    let nested = arguments.iter().flat_map(|argument| pointers(argument));
+    quoted
+        .map(str::to_owned)
+        .into_iter()
+        .chain(nested)
+        .collect()
+}
+
+/// The JSON pointer of an argument, which may also be written `'/a/b'`.
+fn argument_pointer(text: &str) -> Option<String> {
+    pointer(text).or_else(|| {
+        unquoted(text)
+            .filter(|path| path.starts_with('/'))
+            .map(str::to_owned)
+    })
 }
 
 /// The JSON pointer of `$a.b`, `$('/a/b')` or `field('/a/b')`.

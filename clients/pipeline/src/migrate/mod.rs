@@ -4,12 +4,13 @@
 //! converted becomes a line that `check` refuses: a pipeline must never run without its filter or its redaction.
 
 mod dsl;
+mod fields;
 
 use std::path::Path;
 
 use serde_json::Value;
 
-use crate::config::{Plan, Problem, parse_yaml};
+use crate::config::{Plan, Problem, nearest, parse_yaml};
 
 /// Settings that tune StreamForge's own machinery, and have no counterpart.
 const OBSOLETE: [&str; 13] = [
@@ -37,6 +38,8 @@ const PROPERTIES: [(&str, &str); 5] = [
     ("/performance/batch_size", "batch.num.messages"),
 ];
 
+const BOOLEANS: &[&str] = &["true", "false"];
+
 /// The result of a conversion.
 #[derive(Default)]
 pub struct Migrated {
@@ -51,6 +54,8 @@ pub struct Migrated {
 struct Migration {
     old: Value,
     new: Migrated,
+    /// Settings whose value is none of their choices, with that value.
+    unknown: Vec<(String, String)>,
 }
 
 /// Converts the text of a StreamForge file, in YAML or JSON.
@@ -68,9 +73,10 @@ pub fn migrate(text: &str) -> Result<Migrated, Problem> {
     let mut migration = Migration {
         old,
         new: Migrated::default(),
+        unknown: Vec::new(),
     };
     migration.convert();
-    let Migration { old, mut new } = migration;
+    let Migration { old, mut new, .. } = migration;
     report_rest(&old, "", &mut new.notes);
     let errors = Plan::parse(&new.yaml, Path::new(""))
         .err()
@@ -88,7 +94,10 @@ impl Migration {
     fn convert(&mut self) {
         self.copy("/appid", "name");
         let is_ordered = self
-            .take("/performance/processing_mode")
+            .choice(
+                "/performance/processing_mode",
+                &["legacy_batch", "partition_ordered"],
+            )
             .is_some_and(|mode| mode == "partition_ordered");
         self.line(if is_ordered {
             "delivery: ordered_at_least_once"
@@ -111,13 +120,13 @@ impl Migration {
         };
         self.line(&format!("  topics: [{}]", topics.join(", ")));
         if self
-            .take("/offset")
+            .choice("/offset", &["earliest", "latest", "stored"])
             .is_none_or(|offset| offset != "earliest")
         {
             self.line("  start: latest");
         }
         let has_dead_letters = self
-            .take("/dlq/enabled")
+            .choice("/dlq/enabled", BOOLEANS)
             .is_none_or(|enabled| enabled != "false");
         self.destinations(has_dead_letters);
         let topic = self
@@ -140,7 +149,7 @@ impl Migration {
         }
         let port = self.take("/observability/metrics_port");
         if self
-            .take("/observability/metrics_enabled")
+            .choice("/observability/metrics_enabled", BOOLEANS)
             .map_or_else(|| port.is_some(), |enabled| enabled == "true")
         {
             self.line(&format!(
@@ -159,6 +168,15 @@ impl Migration {
                 "not needed, because `delivery` decides: {}",
                 obsolete.join(", ")
             ));
+        }
+        for (key, value) in std::mem::take(&mut self.unknown) {
+            self.refuse("", &key, &value);
+        }
+        if self.new.yaml.contains("\n    filter: ") {
+            self.note(
+                "filters: a test of a field that is missing, null or of another type is false, \
+                except that null differs from every constant and `is_null` holds for a missing field",
+            );
         }
         self.note("the consumer group keeps its name and offsets; stop StreamForge before you start the pipeline");
     }
@@ -213,7 +231,12 @@ impl Migration {
 
     /// A password in the old file is never printed.
     fn security(&mut self, at: &str) {
-        let protocol = self.take(&format!("{at}/protocol")).unwrap_or_default();
+        let protocol = self
+            .choice(
+                &format!("{at}/protocol"),
+                &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"],
+            )
+            .unwrap_or_default();
         if protocol.ends_with("SSL") {
             let keys = [
                 ("ca_location", "ca_file"),
@@ -290,30 +313,17 @@ impl Migration {
             self.line(&format!("    name: {}", quoted(&dotted(at))));
         }
         self.take(&key("description"));
-        let matched = self
-            .take(&key("match_value"))
-            .map(|wanted| format!("{},==,{wanted}", routing_path.unwrap_or_default()));
-        let filters: Vec<String> = matched
-            .into_iter()
-            .chain(self.take(&key("filter")))
-            .collect();
-        if !filters.is_empty() {
-            let all: Option<Vec<String>> =
-                filters.iter().map(|filter| dsl::filter(filter)).collect();
-            self.step(
-                "filter",
-                &key("filter"),
-                &filters.join(" and "),
-                all.map(|all| all.join(" && ")),
-            );
-        }
+        self.filter(at, routing_path);
         if let Some(old) = self.take(&key("transform")) {
             match dsl::hash(&old) {
-                Some((field, hash)) => self.line(&format!(
-                    "    set: {{{}: {}}}",
-                    quoted(&field),
-                    scalar(&hash)
-                )),
+                Some((field, hash)) => {
+                    self.line(&format!(
+                        "    set: {{{}: {}}}",
+                        quoted(&field),
+                        scalar(&hash)
+                    ));
+                    self.note_differences(&key("transform"), &old);
+                }
                 None => self.step("value", &key("transform"), &old, dsl::value(&old)),
             }
         }
@@ -324,7 +334,17 @@ impl Migration {
             self.step("timestamp", &key("timestamp"), &old, dsl::timestamp(&old));
         }
         self.headers(at);
-        for name in ["aggregation", "udfs", "partition"] {
+        if let Some(path) = self.take(&key("partition")) {
+            let difference = format!(
+                "{}: records go to the partition of their key, not of the field {}; \
+                 set `key` to that field to keep its records together",
+                dotted(&key("partition")),
+                quoted(&path)
+            );
+            self.line(&format!("    # {difference}"));
+            self.note(&difference);
+        }
+        for name in ["aggregation", "udfs"] {
             if self
                 .old
                 .pointer_mut(&key(name))
@@ -335,16 +355,47 @@ impl Migration {
             }
         }
         if self
-            .take(&key("broadcast"))
+            .choice(&key("broadcast"), BOOLEANS)
             .is_some_and(|broadcast| broadcast == "true")
         {
             self.refuse("    ", &dotted(&key("broadcast")), "broadcast");
         }
-        match self.take(&key("error_policy")).as_deref() {
+        match self
+            .choice(
+                &key("error_policy"),
+                &["fail", "dlq", "skip_and_log", "continue"],
+            )
+            .as_deref()
+        {
             Some("dlq") if has_dead_letters => {}
             None if at.is_empty() => {}
             Some("skip_and_log" | "continue") => self.line("    on_error: skip"),
             _ => self.line("    on_error: halt"),
+        }
+    }
+
+    fn filter(&mut self, at: &str, routing_path: Option<&str>) {
+        let (route_key, key) = (format!("{at}/match_value"), format!("{at}/filter"));
+        let mut wanted = self.take(&route_key);
+        if wanted.take_if(|wanted| wanted == "*").is_some() {
+            self.note(&format!(
+                "{}: `*` gets every record, also those that another destination gets",
+                dotted(&route_key)
+            ));
+        }
+        let path = routing_path.unwrap_or_default();
+        let route = wanted.map(|wanted| (format!("{path},==,{wanted}"), dsl::route(path, &wanted)));
+        let filter = self.take(&key).map(|old| (old.clone(), dsl::filter(&old)));
+        let (old, new): (Vec<String>, Vec<Option<String>>) =
+            route.into_iter().chain(filter).unzip();
+        if !old.is_empty() {
+            let all: Option<Vec<String>> = new.into_iter().collect();
+            self.step(
+                "filter",
+                &key,
+                &old.join(" and "),
+                all.map(|all| all.join(" && ")),
+            );
         }
     }
 
@@ -374,8 +425,17 @@ impl Migration {
 
     fn step(&mut self, new_key: &str, old_key: &str, old: &str, cel: Option<String>) {
         match cel {
-            Some(cel) => self.line(&format!("    {new_key}: {}", scalar(&cel))),
+            Some(cel) => {
+                self.line(&format!("    {new_key}: {}", scalar(&cel)));
+                self.note_differences(old_key, old);
+            }
             None => self.refuse("    ", &dotted(old_key), old),
+        }
+    }
+
+    fn note_differences(&mut self, key: &str, old: &str) {
+        for difference in dsl::differences(old) {
+            self.note(&format!("{}: {difference}", dotted(key)));
         }
     }
 
@@ -407,6 +467,20 @@ impl Migration {
     /// Takes a scalar out of the old file.
     fn take(&mut self, pointer: &str) -> Option<String> {
         take_scalar(self.old.pointer_mut(pointer)?)
+    }
+
+    /// Takes a setting that has fixed choices. Any other value keeps the new file from running.
+    fn choice(&mut self, pointer: &str, choices: &[&str]) -> Option<String> {
+        let value = self.take(pointer)?;
+        let choice = choices
+            .iter()
+            .find(|choice| choice.eq_ignore_ascii_case(&value));
+        if choice.is_none() {
+            let advice = nearest(&value, choices.iter().copied());
+            self.unknown
+                .push((dotted(pointer), format!("{value}; {advice}")));
+        }
+        choice.map(|choice| (*choice).to_owned())
     }
 
     fn entries(&mut self, pointer: &str) -> Vec<(String, String)> {

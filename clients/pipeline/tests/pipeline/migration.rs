@@ -91,3 +91,106 @@ fn a_step_that_cannot_be_converted_keeps_the_pipeline_from_running() {
     assert!(!format!("{run:?}").contains("hunter2"));
     assert_eq!(Folder::with(&run.out).run(&["check"], b"").code, 1);
 }
+
+/// Converts these destinations, runs the tests on the result, and returns the notes.
+fn notes_after_testing(destinations: &str, tests: &str) -> String {
+    let old = format!("{BASE}routing:\n  path: /kind\n  destinations:\n{destinations}");
+    let converted = Folder::with(&old).run(&["migrate"], b"");
+    assert_eq!(converted.code, 0, "{converted:?}");
+    let run = Folder::with(&format!("{}tests:\n{tests}", converted.out)).run(&["test"], b"");
+    assert_eq!(run.code, 0, "{}{run:?}", converted.out);
+    converted.err
+}
+
+#[test]
+fn a_catch_all_gets_every_record() {
+    let notes = notes_after_testing(
+        "  - {output: seven, match_value: '7'}\n  - {output: all, match_value: '*'}",
+        "- {name: text, input: {json: {kind: '7'}}, expect: {seven: {}, all: {}}}\n\
+         - {name: number, input: {json: {kind: 7}}, expect: {seven: {}, all: {}}}\n\
+         - {name: other, input: {json: {}}, expect: {all: {}}}",
+    );
+    assert!(notes.contains("`*` gets every record"), "{notes}");
+}
+
+#[test]
+fn construct_leaves_out_a_missing_field() {
+    let wanted = r#"{value: '{"z":1.10,"none":null}'}"#;
+    notes_after_testing(
+        "  - {output: colon, transform: 'CONSTRUCT:z=/z:gone=/user/name:first=/l/0:none=/user'}\n  \
+         - {output: call, transform: \"construct(z=$z, gone='/user/name', none=$user)\"}",
+        &format!(
+            r#"- {{name: t, input: {{value: '{{"user":null,"z":1.10,"l":[]}}'}}, expect: {{colon: {wanted}, call: {wanted}}}}}"#
+        ),
+    );
+}
+
+#[test]
+fn a_filter_that_meets_null_leaves_the_record_out() {
+    let filters = [
+        ("/a,>,1", "2"),
+        ("/a/b,==,1", "{b: 1}"),
+        ("REGEX:/a,^x", "x"),
+        ("ARRAY_ANY:/a,/n,>,1", "[{n: null}, {n: 2}]"),
+        ("ARRAY_CONTAINS:/a,x", "[x]"),
+        ("ARRAY_LENGTH:/a,>,0", "[x]"),
+        ("EXISTS:/a/b", "{b: 1}"),
+        ("$a >= 1", "1.5"),
+        ("$a >= $a", "2"),
+        ("starts_with('/a', 'x')", "x"),
+        ("is_not_empty($a)", "x"),
+        ("is_not_null('/a')", "x"),
+        ("length('/a') > 0", "x"),
+        ("contains(trim($a), '/x')", "/x"),
+    ];
+    for (filter, passing) in filters {
+        notes_after_testing(
+            &format!("  - {{output: out, filter: \"{filter}\"}}"),
+            &format!(
+                "- {{name: is null, input: {{json: {{a: null}}}}}}\n- {{name: missing, input: {{json: {{}}}}}}\n\
+                 - {{name: passes, input: {{json: {{a: {passing}}}}}, expect: {{out: {{}}}}}}"
+            ),
+        );
+    }
+}
+
+#[test]
+fn arithmetic_lists_hashed_keys_and_partitions_convert_with_their_differences() {
+    let notes = notes_after_testing(
+        "  - {output: taxed, transform: 'ARITHMETIC:MUL,/price,1.5', partition: /id}\n  \
+         - {output: skus, transform: 'ARRAY_MAP:/items,/sku', key_transform: 'HASH:SHA256,/id'}",
+        "- name: t\n  input: {json: {id: a, price: 3, items: [{sku: x}, {sku: z}]}}\n  expect:\n    taxed: {json: 4.5}\n    \
+         skus: {json: [x, z], key: ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb}",
+    );
+    for key in [
+        "0.transform",
+        "0.partition",
+        "1.transform",
+        "1.key_transform",
+    ] {
+        assert!(
+            notes.contains(&format!("routing.destinations.{key}: ")),
+            "{notes}"
+        );
+    }
+}
+
+#[test]
+fn a_misspelt_choice_keeps_the_pipeline_from_running() {
+    let cases = [
+        (
+            "performance: {processing_mode: partition_orderd}",
+            "partition_ordered",
+        ),
+        ("offset: earlist", "earliest"),
+        ("security: {protocol: SASL_SLL}", "SASL_SSL"),
+        ("error_policy: skip_and_lgo", "skip_and_log"),
+    ];
+    for (setting, meant) in cases {
+        let run = Folder::with(&format!("{BASE}output: copy\n{setting}")).run(&["migrate"], b"");
+        assert!(
+            run.code == 1 && run.err.contains(&format!("did you mean `{meant}`")),
+            "{run:?}"
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! Writes the CEL that reads or tests the field at a JSON pointer.
+
+use super::quoted;
+use crate::expression::json::field_path;
+
+/// How many names a pointer may have.
+const NAMES_MAX: usize = 32;
+
+/// What a field must hold before a test can be applied to it.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    /// Anything, null included.
+    Any,
+    NotNull,
+    Number,
+    Text,
+    List,
+    /// Text, a list or an object.
+    Sized,
+}
+
+/// Fails when the field is missing.
+pub(super) fn field(root: &str, pointer: &str) -> Option<String> {
+    select(root, pointer, "")
+}
+
+/// An optional value, which is empty when the field is missing.
+pub(super) fn optional(root: &str, pointer: &str) -> Option<String> {
+    select(root, pointer, "?")
+}
+
+/// Null when the field is missing.
+pub(super) fn or_null(root: &str, pointer: &str) -> Option<String> {
+    Some(format!("{}.orValue(null)", optional(root, pointer)?))
+}
+
+/// Whether the field holds this kind of value. It never fails.
+pub(super) fn holds(root: &str, pointer: &str, kind: Kind) -> Option<String> {
+    let value = or_null(root, pointer)?;
+    Some(match kind {
+        Kind::Any => format!("{}.hasValue()", optional(root, pointer)?),
+        Kind::NotNull => format!("{value} != null"),
+        Kind::Number => format!("type({value}) in [int, uint, double]"),
+        Kind::Text => format!("type({value}) == string"),
+        Kind::List => format!("type({value}) == list"),
+        Kind::Sized => format!("type({value}) in [string, list, map]"),
+    })
+}
+
+/// A test of a field that is false, rather than an error, when the field is missing or of another kind.
+pub(super) fn guarded(
+    root: &str,
+    pointer: &str,
+    kind: Kind,
+    test: impl FnOnce(&str) -> Option<String>,
+) -> Option<String> {
+    Some(format!(
+        "({} && {})",
+        holds(root, pointer, kind)?,
+        test(&field(root, pointer)?)?
+    ))
+}
+
+fn select(root: &str, pointer: &str, mark: &str) -> Option<String> {
+    let names = (pointer.starts_with('/') && pointer.len() > 1)
+        .then(|| field_path(pointer))
+        .filter(|names| names.len() < NAMES_MAX)?;
+    let step = |parent: String, name: &String| {
+        let is_word = name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+            && !["in", "true", "false", "null"].contains(&name.as_str());
+        match name.parse::<u32>() {
+            Ok(index) => format!("{parent}[{mark}{index}]"),
+            Err(_) if is_word => format!("{parent}.{mark}{name}"),
+            Err(_) => format!("{parent}[{mark}{}]", quoted(name)),
+        }
+    };
+    Some(names.iter().fold(root.to_owned(), step))
+}
