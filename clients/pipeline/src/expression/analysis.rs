@@ -185,14 +185,14 @@ impl<'a> Walk<'a> {
 }
 
 fn warning(call: &CallExpr) -> Option<&'static str> {
-    let is_optional = |node: &IdedExpr| {
-        let optional = [operators::OPT_INDEX, operators::OPT_SELECT, "first", "last"];
-        matches!(&node.expr, Expr::Call(call) if optional.contains(&call.func_name.as_str()))
+    let is_plain = |node: &IdedExpr| {
+        !is_optional(node)
+            && (matches!(node.expr, Expr::Literal(_))
+                || path(node).is_some_and(|(name, _)| is_among(name, VARIABLES)))
     };
-    let is_literal = |node: &IdedExpr| matches!(node.expr, Expr::Literal(_));
     match (call.func_name.as_str(), call.args.as_slice()) {
         (operators::EQUALS | operators::NOT_EQUALS, both) => (both.iter().any(is_optional)
-            && both.iter().any(is_literal))
+            && both.iter().any(is_plain))
         .then_some("an optional value never equals a plain one; add .orValue(null)"),
         (
             "format",
@@ -209,6 +209,16 @@ fn warning(call: &CallExpr) -> Option<&'static str> {
         }
         _ => None,
     }
+}
+
+/// Whether a node is known to give an optional value. A field of an optional value is optional too.
+fn is_optional(node: &IdedExpr) -> bool {
+    let optional = [operators::OPT_INDEX, operators::OPT_SELECT, "first", "last"];
+    matches!(&node.expr, Expr::Call(call) if optional.contains(&call.func_name.as_str()))
+        || match &node.expr {
+            Expr::Select(select) if select.test => false,
+            _ => selection(node).is_some_and(|(operand, _)| is_optional(operand)),
+        }
 }
 
 /// The `math` of `math.abs(x)`.

@@ -137,6 +137,7 @@ fn a_loop_over_a_map_follows_the_order_of_its_keys() {
 fn check_reports_a_step_that_cannot_do_what_it_says() {
     let cases = [
         ("filter: value.?a == 1", 3, "orValue"),
+        ("filter: value.l.first().id == value.id", 3, "orValue"),
         ("value: \"'%s'.format([1, 2])\"", 3, "leaves the rest out"),
         ("remove: [/cards/0/number]", 3, "picks no item"),
         ("value: math.flor(1.5)", 1, "did you mean `math.floor`?"),
