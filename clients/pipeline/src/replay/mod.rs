@@ -259,14 +259,19 @@ impl<'a> Replay<'a> {
         records: &[Record],
     ) -> Outcome<Vec<Transformed>> {
         let (destinations, lookup) = (std::slice::from_ref(destination), self.connector.lookup());
-        let outputs = transform_all(
-            destinations,
-            self.evaluator,
-            lookup.as_deref(),
-            partition,
-            records,
-        );
-        Ok(outputs.await?.into_iter().flatten().collect())
+        let mut outputs = Vec::with_capacity(records.len());
+        // Each call stops early at costly records.
+        while let Some(rest @ [_, ..]) = records.get(outputs.len()..) {
+            let some = transform_all(
+                destinations,
+                self.evaluator,
+                lookup.as_deref(),
+                partition,
+                rest,
+            );
+            outputs.extend(some.await?.into_iter().flatten());
+        }
+        Ok(outputs)
     }
 
     async fn send(
