@@ -197,6 +197,12 @@ fn campaign(profile: &str) -> Result<(), String> {
 fn run_faults(profile: &str, plan: &Arc<Plan>, state: fn() -> State) -> Result<(), String> {
     let seeds = std::env::var_os("FELIX_PIPELINE_SEEDS")
         .map_or(SEEDS, |seeds| seeds.to_str().unwrap().parse().unwrap());
+    // Splitting makes a run longer, so it gets fewer seeds.
+    let seeds = if state().splits {
+        seeds.div_ceil(2)
+    } else {
+        seeds
+    };
     for fault in FAULTS {
         for seed in 0..seeds {
             let history = simulate(plan, fault, seed, state());
