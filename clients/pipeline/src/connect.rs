@@ -6,17 +6,18 @@ use std::sync::Arc;
 use ring::hmac;
 
 use crate::config::file::Start;
-use crate::config::{Input, Plan, Target};
+use crate::config::{Input, Plan, SOURCE_TOPIC, Target};
 use crate::engine::Endpoints;
+use crate::event_id::EventIds;
 use crate::expression::Secrets;
 use crate::failure::{Failure, Outcome};
 use crate::felix::{self, CacheSink, Connection, CounterSink, StreamSink, StreamSource, Tables};
 use crate::file::{self, FileSink, FileSource};
 use crate::kafka::{self, TopicSink, TopicSource};
 use crate::limits::FILE_BYTES_MAX;
-use crate::record::Position;
+use crate::record::{Partition, Position};
 use crate::sink::{Lookup, Sink};
-use crate::source::{Feed, Source};
+use crate::source::{Feed, Seek, Source};
 use crate::webhook::Webhook;
 
 pub(crate) struct Connector<'a> {
@@ -60,6 +61,7 @@ impl<'a> Connector<'a> {
     pub(crate) fn source(&self) -> Outcome<Arc<dyn Source>> {
         Ok(match &self.plan.input {
             Input::Topics(cluster, topics) => {
+                kafka::try_login(cluster, &self.plan.directory)?;
                 Arc::new(TopicSource::new(self.plan, cluster, topics)?)
             }
             Input::Streams(streams) => {
@@ -77,7 +79,10 @@ impl<'a> Connector<'a> {
 
     async fn open_sink(&self, target: &Target, name: &str) -> Outcome<Arc<dyn Sink>> {
         Ok(match target {
-            Target::Topic(topic) => Arc::new(TopicSink::connect(self.plan, topic).await?),
+            Target::Topic(topic) => {
+                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                Arc::new(TopicSink::connect(self.plan, topic).await?)
+            }
             Target::Stream(stream, partitioning) => {
                 Arc::new(StreamSink::connect(self.felix()?, stream, *partitioning, name).await?)
             }
@@ -94,27 +99,16 @@ impl<'a> Connector<'a> {
                     .map_err(felix::failure)?;
                 Arc::new(CounterSink {
                     counter,
-                    writer: format!("{} {name}", self.plan.name),
+                    ids: EventIds::new(self.plan, name),
                 })
             }
-            Target::Webhook(webhook) => {
-                let secret = webhook
-                    .secret_file
-                    .as_deref()
-                    .map(read_secret)
-                    .transpose()?;
-                Arc::new(Webhook::new(
-                    &webhook.url,
-                    secret.as_deref(),
-                    webhook.targets,
-                )?)
-            }
+            Target::Webhook(webhook) => Arc::new(Webhook::open(self.plan, name, webhook)?),
             Target::File(path, format) => Arc::new(FileSink::open(path, *format)?),
         })
     }
 
     /// A token that may only write cannot tell, so only "not found" counts.
-    async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
+    pub(crate) async fn existing_cache(&self, name: &str) -> Outcome<felix_client::Cache> {
         let cache = self.felix()?.client.cache(name).map_err(felix::failure)?;
         match cache.get(name).await {
             Err(error) if error.code() == "not_found" => Err(felix::failure(error)),
@@ -142,12 +136,44 @@ impl<'a> Connector<'a> {
     /// Reads everything that a topic, stream or file holds now.
     pub(crate) async fn scan(&self, target: &Target) -> Outcome<Box<dyn Feed>> {
         match target {
-            Target::Topic(topic) => kafka::scan(topic, &self.plan.directory).await,
+            Target::Topic(topic) => {
+                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                kafka::scan(topic, &self.plan.directory).await
+            }
             Target::Stream(stream, _) => felix::scan(self.felix()?, stream).await,
             Target::File(path, format) if !file::is_standard(path) => Ok(file::scan(path, *format)),
             Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => Err(
                 Failure::rejected("invalid_config", "these dead letters cannot be read back"),
             ),
+        }
+    }
+
+    /// Reads what one partition of the source holds now. A file is read from its beginning.
+    pub(crate) async fn scan_source(
+        &self,
+        partition: &Partition,
+        seek: Seek,
+    ) -> Outcome<Box<dyn Feed>> {
+        match &self.plan.input {
+            Input::Topics(cluster, _) => {
+                kafka::scan_from(cluster, &self.plan.directory, partition, seek).await
+            }
+            Input::Streams(_) => felix::scan_from(self.felix()?, partition, seek).await,
+            Input::File(path, format) => Ok(file::scan(path, *format)),
+        }
+    }
+
+    /// Whether this partition's records go to a compacted topic or stream.
+    pub(crate) async fn is_compacted(&self, target: &Target, from: &Partition) -> Outcome<bool> {
+        match target {
+            Target::Topic(topic) => {
+                let name = topic.name.replace(SOURCE_TOPIC, &from.topic);
+                kafka::is_compacted(&topic.cluster, &self.plan.directory, &name).await
+            }
+            Target::Stream(stream, _) => felix::is_compacted(self.felix()?, stream).await,
+            Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => {
+                Ok(false)
+            }
         }
     }
 

@@ -12,8 +12,10 @@
 pub mod commands;
 pub mod config;
 mod connect;
+pub mod cutover;
 mod dead_letter;
 pub mod engine;
+mod event_id;
 mod expression;
 pub mod failure;
 mod felix;
@@ -23,6 +25,7 @@ mod limits;
 pub mod migrate;
 pub mod once;
 pub mod record;
+mod replay;
 mod sample;
 pub mod sink;
 pub mod source;

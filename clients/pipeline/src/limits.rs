@@ -20,14 +20,22 @@ pub(crate) const EXPRESSION_BYTES_MAX: usize = 16 << 10;
 pub(crate) const PARSER_STACK_BYTES: usize = 256 << 20;
 /// Evaluation is recursive too.
 pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
+/// Enough to evaluate an expression of that depth in a build that is not optimised.
+pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
 /// How many lookups may depend on each other's results.
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
+/// A task delivers what it has once evaluation has cost this much. That bounds its memory, and lets it be stopped.
+pub(crate) const SLICE_COST: u64 = 2_000_000;
 /// A request to a broker or a webhook.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first login to a Kafka cluster, or a request for a token.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A send without an answer counts as blocked after this long.
 pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);
 /// The longest wait between attempts to reach a broker or a webhook that is down.
 pub(crate) const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The longest pause that a webhook can ask for.
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// How often lag is measured and the status is published.
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the status of a dead instance stays visible.

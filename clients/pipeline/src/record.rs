@@ -10,6 +10,8 @@ use bytes::Bytes;
 pub struct Record {
     /// Its offset in the source partition.
     pub offset: u64,
+    /// For a record that `split` made, the index of its item. The parts of a source record share its offset.
+    pub part: Option<u32>,
     /// Unix milliseconds.
     pub timestamp_ms: Option<i64>,
     /// An empty key differs from none.
@@ -33,10 +35,26 @@ impl Record {
         size(&self.key) + size(&self.value) + headers + 32
     }
 
+    /// The SHA-256 of its key and value, in hexadecimal digits.
+    pub(crate) fn digest(&self) -> String {
+        let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+        for part in [&self.key, &self.value] {
+            hash.update(format!("{:?}", part.as_ref().map(Bytes::len)).as_bytes());
+            hash.update(part.as_deref().unwrap_or_default());
+        }
+        crate::hex(hash.finish().as_ref())
+    }
+
     /// The last header with this name, if it is text.
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().rfind(|(own, _)| own == name)?;
         std::str::from_utf8(value.as_ref()?).ok()
+    }
+
+    /// What follows the offset in the id of a part: `.PART`. It is empty for a whole record.
+    pub(crate) fn part_suffix(&self) -> String {
+        self.part
+            .map_or_else(String::new, |part| format!(".{part}"))
     }
 
     pub(crate) fn push_header(&mut self, name: &str, value: impl Into<Bytes>) {

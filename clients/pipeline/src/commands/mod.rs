@@ -1,6 +1,8 @@
 //! The command line of `felix-pipeline`.
 
+mod access;
 mod admin;
+mod cutover;
 mod dlq;
 mod offline;
 mod run;
@@ -57,6 +59,8 @@ enum Command {
     /// List, show, replay or drop dead letters
     #[command(subcommand)]
     Dlq(dlq::Command),
+    /// Move consumer groups from the source topics to their copies, without skipping a record
+    Cutover(cutover::Cutover),
     /// Convert a StreamForge file. What cannot be carried over is named on standard error
     Migrate {
         /// The StreamForge file, as YAML or JSON
@@ -87,8 +91,12 @@ impl From<Failure> for Exit {
 /// Runs the command that the arguments name, and exits.
 pub fn main() -> ! {
     let cli = Cli::parse();
-    felix_process::log_to_stderr();
+    // These print their own results. librdkafka would add an error for each broker that it does not need.
+    if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
+        felix_process::log_to_stderr();
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_stack_size(crate::limits::TASK_STACK_BYTES)
         .enable_all()
         .build();
     // The runtime is never dropped, because that would wait for calls to brokers that are down.
@@ -120,6 +128,7 @@ async fn execute(command: Command) -> Result<(), Exit> {
         }
         Command::Skip { instance, id } => status::skip(&instance.plan()?, &id).await,
         Command::Dlq(command) => command.run().await,
+        Command::Cutover(cutover) => cutover.run().await,
         Command::Migrate { file } => {
             let migrated = crate::migrate::migrate(&read(&file)?)
                 .map_err(|problem| invalid(&file, &[problem]))?;
@@ -148,14 +157,21 @@ impl Instance {
     fn plan(&self) -> Result<Plan, Exit> {
         let mut plan = load(&self.file)?;
         if let Some(listen) = self.admin {
-            let token_file = plan.admin.and_then(|admin| admin.token_file);
+            let files = plan
+                .admin
+                .map(|admin| (admin.token_file, admin.skip_token_file));
+            let (token_file, skip_token_file) = files.unwrap_or_default();
             if !listen.ip().is_loopback() && token_file.is_none() {
                 return Err(Exit(
                     2,
                     "an address beyond loopback needs `admin.token_file` in the file".to_owned(),
                 ));
             }
-            plan.admin = Some(crate::config::file::Admin { listen, token_file });
+            plan.admin = Some(crate::config::file::Admin {
+                listen,
+                token_file,
+                skip_token_file,
+            });
         }
         Ok(plan)
     }

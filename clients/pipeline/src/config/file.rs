@@ -32,6 +32,8 @@ pub(crate) struct PipelineFile {
     pub(crate) dead_letters: Option<At<DeadLetters>>,
     /// How a record that a destination refused is tried again. An outage is always waited out.
     pub(crate) retry: Option<At<Retry>>,
+    /// Bounds the work of one destination on one record. A record over a limit is never skipped.
+    pub(crate) limits: Option<Limits>,
     /// Records of one partition that may be read and not committed; 10000 by default.
     pub(crate) max_in_flight: Option<At<u64>>,
     /// How often offsets are committed; `1s` by default.
@@ -93,6 +95,14 @@ pub(crate) struct KafkaCluster {
     pub(crate) properties: BTreeMap<String, String>,
 }
 
+impl KafkaCluster {
+    /// Whether the login is OAUTHBEARER, with which rdkafka's admin client cannot log in.
+    pub(crate) fn uses_tokens(&self) -> bool {
+        let sasl = self.sasl.as_ref();
+        sasl.is_some_and(|sasl| sasl.mechanism == Mechanism::OAuthBearer)
+    }
+}
+
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
@@ -110,11 +120,23 @@ pub(crate) struct Tls {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sasl {
     pub(crate) mechanism: Mechanism,
-    pub(crate) username: String,
-    pub(crate) password_file: PathBuf,
+    /// For PLAIN and SCRAM.
+    pub(crate) username: Option<String>,
+    /// Holds the password for PLAIN and SCRAM.
+    pub(crate) password_file: Option<PathBuf>,
+    /// Holds the token for OAUTHBEARER. It is read again every few seconds.
+    pub(crate) token_file: Option<PathBuf>,
+    /// The OAuth endpoint that issues tokens for OAUTHBEARER, by the client credentials grant.
+    pub(crate) token_url: Option<String>,
+    /// The client's id at `token_url`.
+    pub(crate) client_id: Option<String>,
+    /// Holds the client's secret.
+    pub(crate) client_secret_file: Option<PathBuf>,
+    /// The scopes to ask `token_url` for, separated by spaces.
+    pub(crate) scope: Option<String>,
 }
 
-#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 pub(crate) enum Mechanism {
     #[serde(rename = "PLAIN")]
     Plain,
@@ -122,6 +144,8 @@ pub(crate) enum Mechanism {
     ScramSha256,
     #[serde(rename = "SCRAM-SHA-512")]
     ScramSha512,
+    #[serde(rename = "OAUTHBEARER")]
+    OAuthBearer,
 }
 
 #[derive(Clone, Default, Deserialize, JsonSchema)]
@@ -196,6 +220,8 @@ pub(crate) struct Destination {
     pub(crate) stream: Option<String>,
     /// How a record picks its partition or shard; `key` by default.
     pub(crate) partition: Option<Partitioning>,
+    /// Marks each copy with its source offset, so that `pipeline cutover` can move consumer groups to this topic.
+    pub(crate) cutover: Option<bool>,
     /// A Felix cache. The record's key is set to its value; a tombstone deletes it.
     pub(crate) cache: Option<String>,
     /// How long a cache entry lives.
@@ -204,8 +230,11 @@ pub(crate) struct Destination {
     pub(crate) counter: Option<String>,
     /// A webhook, which gets each value in a POST request.
     pub(crate) url: Option<At<String>>,
-    /// Holds the key that signs webhook requests.
+    /// Holds the keys that sign webhook requests, one on each line.
     pub(crate) secret_file: Option<PathBuf>,
+    /// HTTP headers of a webhook whose values are secret, such as `Authorization`.
+    #[serde(default)]
+    pub(crate) secret_headers: Entries<At<SecretHeader>>,
     /// Lets the webhook be on a private or loopback address.
     pub(crate) allow_private: Option<bool>,
     /// Requests at once from each partition to a webhook, cache or counter; 32 by default.
@@ -217,6 +246,11 @@ pub(crate) struct Destination {
     /// Only records for which this is true are delivered.
     #[serde(default, deserialize_with = "present")]
     pub(crate) filter: Option<At<String>>,
+    /// Makes one record of each item of this list. The other steps see `item` and `index`.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) split: Option<At<String>>,
+    /// What is written when the value is JSON's `null`; `keep` by default.
+    pub(crate) null_value: Option<NullValue>,
     /// Replaces the value.
     #[serde(default, deserialize_with = "present")]
     pub(crate) value: Option<At<String>>,
@@ -264,6 +298,25 @@ pub(crate) enum Tombstones {
     Drop,
 }
 
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NullValue {
+    /// The text `null`.
+    #[default]
+    Keep,
+    /// A tombstone, which deletes its key.
+    Tombstone,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Limits {
+    /// Operations, where 16 bytes that are read or written count as one; 10000000 by default.
+    pub(crate) cost: Option<At<u64>>,
+    /// The largest value that a step reads or builds, and all parts of a split record together; `64MiB` by default.
+    pub(crate) size: Option<At<String>>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OnError {
@@ -273,6 +326,18 @@ pub(crate) enum OnError {
     Halt,
     /// Drop the record, and count it.
     Skip,
+}
+
+/// Give one of `file` and `env`.
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SecretHeader {
+    /// The file that holds the value.
+    pub(crate) file: Option<PathBuf>,
+    /// The environment variable that holds the value.
+    pub(crate) env: Option<String>,
+    /// Goes before the value, such as `"Bearer "`.
+    pub(crate) prefix: Option<String>,
 }
 
 /// Give one of `topic`, `stream` and `file`.
@@ -299,7 +364,7 @@ pub(crate) struct Retry {
     pub(crate) attempts: Option<At<u64>>,
     /// The first wait; `100ms` by default.
     pub(crate) backoff: Option<At<String>>,
-    /// The longest wait; `30s` by default.
+    /// The longest wait; by default `30s`, or `backoff` if that is longer.
     pub(crate) backoff_max: Option<At<String>>,
     /// How each wait grows; 2 by default.
     pub(crate) multiplier: Option<At<f64>>,
@@ -312,8 +377,10 @@ pub(crate) struct Retry {
 pub(crate) struct Admin {
     /// Such as `127.0.0.1:9464`.
     pub(crate) listen: SocketAddr,
-    /// Holds the bearer token that requests need. Required beyond loopback.
+    /// Holds the bearer token for reading metrics and status. Required beyond loopback.
     pub(crate) token_file: Option<PathBuf>,
+    /// Holds the bearer token for `pipeline skip`. With `token_file` alone, no record can be skipped.
+    pub(crate) skip_token_file: Option<PathBuf>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -327,6 +394,9 @@ pub(crate) struct Test {
     /// The record that each destination gets. Only the parts given are compared. Other destinations must filter it out.
     #[serde(default)]
     pub(crate) expect: BTreeMap<String, Sample>,
+    /// The records that each destination with `split` gets, in order.
+    #[serde(default)]
+    pub(crate) expect_parts: BTreeMap<String, Vec<Sample>>,
     /// The error code of each destination that must fail.
     #[serde(default)]
     pub(crate) fails: BTreeMap<String, String>,

@@ -1,20 +1,28 @@
 //! Reads a pipeline file and turns it into a checked [`Plan`].
 
 mod check;
+mod cutover;
 mod destination;
 pub(crate) mod file;
 mod problem;
+mod steps;
+mod unused;
 mod values;
+mod webhook;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use reqwest::header::HeaderName;
 
 use self::file::{
     Admin, Delivery, Felix, Format, KafkaCluster, OnError, Partitioning, Start, Test,
 };
 pub use self::problem::Problem;
 pub(crate) use self::problem::{nearest, parse_yaml};
+use crate::expression::is_over_limit;
+use crate::failure::Failure;
 use crate::transform::Transform;
 
 /// A pipeline whose file has passed every check that needs no broker.
@@ -80,6 +88,9 @@ pub(crate) struct Webhook {
     pub(crate) url: String,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) targets: crate::webhook::Targets,
+    /// The names under `headers`, as written and as sent.
+    pub(crate) headers: Vec<(String, HeaderName)>,
+    pub(crate) secret_headers: Vec<(HeaderName, file::SecretHeader)>,
 }
 
 pub(crate) struct Destination {
@@ -87,6 +98,8 @@ pub(crate) struct Destination {
     pub(crate) target: Target,
     pub(crate) transform: Transform,
     pub(crate) on_error: OnError,
+    /// Whether `pipeline cutover` moves groups to it.
+    pub(crate) cutover: bool,
     pub(crate) concurrency: usize,
 }
 
@@ -118,6 +131,19 @@ impl Retry {
 }
 
 impl Plan {
+    /// What happens to a record that failed at a destination. One that is over a limit is never skipped.
+    pub(crate) fn on_error(&self, destination: &Destination, failure: &Failure) -> OnError {
+        match (
+            destination.on_error,
+            is_over_limit(failure),
+            &self.dead_letters,
+        ) {
+            (OnError::Skip, true, Some(_)) => OnError::DeadLetter,
+            (OnError::Skip, true, None) => OnError::Halt,
+            (chosen, ..) => chosen,
+        }
+    }
+
     /// Whether the pipeline needs a connection to Felix.
     pub(crate) fn uses_felix(&self) -> bool {
         let targets = self

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_client::{Cache, Client, Counter};
+use felix_client::{Cache, Client, Condition, Counter};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use super::{failure, unavailable};
+use crate::event_id::EventIds;
 use crate::failure::{Failure, Outcome};
 use crate::record::Record;
 use crate::sink::{Lookup, Origin, Sink, Table};
@@ -22,8 +23,7 @@ pub(crate) struct CacheSink {
 
 pub(crate) struct CounterSink {
     pub(crate) counter: Counter,
-    /// The pipeline and the destination.
-    pub(crate) writer: String,
+    pub(crate) ids: EventIds,
 }
 
 pub(crate) struct Tables(pub(crate) Client);
@@ -56,6 +56,31 @@ impl CacheSink {
         };
         written.map_err(failure)
     }
+
+    /// The version of a key's entry, if it has one.
+    pub(crate) async fn version(&self, key: &[u8]) -> Outcome<Option<u64>> {
+        let Some(key) = std::str::from_utf8(key).ok().filter(|key| is_key(key)) else {
+            return Ok(None);
+        };
+        let entry = self.cache.get(key).await.map_err(unavailable)?;
+        Ok(entry.and_then(|entry| entry.version))
+    }
+
+    /// Writes only if the key still has this version, and returns its new one.
+    pub(crate) async fn replace(
+        &self,
+        record: &Record,
+        version: Option<u64>,
+    ) -> Outcome<Option<u64>> {
+        let key = key_of(record)?;
+        let condition = version.map_or(Condition::Absent, Condition::Version);
+        let written = match (record.value.clone(), version) {
+            (Some(value), _) => self.cache.put_if(key, value, condition, self.ttl).await,
+            (None, Some(version)) => self.cache.delete_if(key, version).await.map(|()| None),
+            (None, None) => Ok(None),
+        };
+        written.map_err(failure)
+    }
 }
 
 impl Sink for CacheSink {
@@ -83,15 +108,7 @@ impl CounterSink {
                 "a counter adds whole numbers; set `value`, for example to 1",
             )
         })?;
-        let id = format!(
-            "{} {} {:?}",
-            self.writer,
-            origin.partition.record_id(record.offset),
-            record.timestamp_ms
-        );
-        let once = ring::digest::digest(&ring::digest::SHA256, id.as_bytes())
-            .as_ref()
-            .to_vec();
+        let once = self.ids.of(origin, record).as_ref().to_vec();
         self.counter
             .add_once(key_of(record)?, amount, once)
             .await
