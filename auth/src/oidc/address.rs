@@ -1,4 +1,4 @@
-//! Which network addresses an identity provider may have.
+//! Which network addresses an identity provider or a pipeline's webhook may have.
 //!
 //! Whoever may name an issuer makes the control plane send a request to it. Addresses inside the operator's network are
 //! therefore refused, both as they are written and as names resolve.
@@ -63,11 +63,11 @@ fn reach_v4(address: Ipv4Addr) -> Reach {
         (10, ..) | (172, 16..=31, _) | (192, 168, _) | (169, 254, _) | (100, 64..=127, _) => {
             Reach::Private
         }
-        // This network, protocol assignments, documentation, benchmarks, multicast, reserved.
+        // This network, protocol assignments, documentation, benchmarks, 6to4 relays, multicast, reserved.
         (0, ..) | (192, 0, 0 | 2) | (198, 18 | 19, _) | (198, 51, 100) | (203, 0, 113) => {
             Reach::Never
         }
-        (224.., ..) => Reach::Never,
+        (192, 88, 99) | (224.., ..) => Reach::Never,
         _ => Reach::Public,
     }
 }
@@ -86,8 +86,9 @@ fn reach_v6(address: Ipv6Addr) -> Reach {
     match head {
         // Unique local, link-local, and the site-local that came before.
         0xfc00..=0xfdff | 0xfe80..=0xfeff => Reach::Private,
-        // Teredo hides an address in a way that is not worth reading, and documentation is nobody's.
-        0x2001 if matches!(second, 0 | 0xdb8) => Reach::Never,
+        // Protocol assignments, such as Teredo, and documentation.
+        0x2001 if matches!(second, 0..=0x1ff | 0xdb8) => Reach::Never,
+        0x3fff if second <= 0xfff => Reach::Never,
         0x2000..=0x3fff => Reach::Public,
         _ => Reach::Never,
     }
@@ -144,6 +145,9 @@ mod tests {
         "ff02::1",
         "2001:db8::1",
         "2001::1",
+        "2001:2::1",
+        "3fff::1",
+        "192.88.99.1",
     ];
 
     #[test]
