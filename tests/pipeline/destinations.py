@@ -261,5 +261,12 @@ def the_relay_starts_as_its_guide_says(machine: Machine) -> None:
         assert Webhook((directory / "billing.secret").read_text().strip()).verify(body, headers) == {"paid": 7}
 
 
+@check
+def the_help_of_felixctl_lists_every_pipeline_command(machine: Machine) -> None:
+    own = subprocess.check_output([f"{sys.argv[1]}/felix-pipeline", "--help"], text=True)
+    listed = [re.findall(r"^  ([a-z]+)  +[A-Z]", text, re.M) for text in (own, machine.felixctl("pipeline", "--help"))]
+    assert set(listed[0]) - {"help"} == set(listed[1])
+
+
 if __name__ == "__main__":
     sys.exit(harness.main(restartable.start))

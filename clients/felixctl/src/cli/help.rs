@@ -5,6 +5,19 @@ use clap::{Arg, ArgAction, Command};
 /// Examples for the commands that have none in their definition.
 const EXAMPLES: &str = include_str!("examples.txt");
 const FOOTER: &str = "See `felixctl --help` for --json, --context and the connection options.";
+/// The commands of `felix-pipeline`, which need not be installed for this help.
+pub(super) const PIPELINE_COMMANDS: &str = "\
+Pipeline commands (each has its own --help):
+  run      Run a pipeline
+  check    Check a pipeline file
+  test     Run the tests of a pipeline file
+  explain  Show what each step makes of one record
+  status   Show the lag of each partition and what blocks it
+  skip     Drop the record that blocks a running instance
+  dlq      List, show, replay or drop dead letters
+  cutover  Move consumer groups from the source topics to their copies
+  migrate  Convert a StreamForge file
+  schema   Print the JSON Schema of pipeline files";
 
 /// The command line as help shows it. Only `felixctl --help` lists the global options.
 #[must_use]

@@ -273,6 +273,7 @@ pub enum Command {
     #[command(subcommand)]
     Schedule(ScheduleCommand),
     /// Run pipelines with felix-pipeline, on this connection
+    #[command(after_help = help::PIPELINE_COMMANDS)]
     Pipeline(Passed),
     /// Set up, grow, back up and restore a cluster
     #[command(subcommand)]
