@@ -83,9 +83,10 @@ def test_two_damaged_copies_wait_for_the_one_that_has_the_record(cluster):
     assert_served_and_repaired(cluster, "payments")
 
 
-def test_files_that_are_removed_from_one_broker_are_copied_again(cluster):
-    # Retention by size makes the segments small.
-    cluster.run("stream", "create", "oldest", "--retention-size", "16MiB")
+def test_files_that_are_removed_from_one_broker_are_copied_again(start):
+    # A small disk has small segments.
+    cluster = start(disk_mib=64)
+    cluster.run("stream", "create", "oldest")
     large = [record.ljust(900_000, "x") for record in RECORDS]
     cluster.publish("oldest", large)
     for stream in ("idle", "shrinking"):

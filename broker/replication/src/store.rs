@@ -123,7 +123,10 @@ impl Store {
         }
         self.close_here()?;
         match op {
-            DiskOp::Open => replica::finish_replacement(disk.as_ref(), dir)?,
+            DiskOp::Open => {
+                replica::finish_replacement(disk.as_ref(), dir)?;
+                self.check_start()?;
+            }
             DiskOp::OpenIntact => {
                 replica::finish_replacement(disk.as_ref(), dir)?;
                 if !replica::is_intact(disk.as_ref(), dir, self.storage.options)? {
@@ -176,7 +179,7 @@ impl Store {
         };
         let missing = format!("the segment from offset {start} is missing");
         match Mender::new(&self.repairs, None).fetch(start, &|_| true) {
-            Ok(_) => Err(Failure(Fault::Missing, missing)),
+            Ok(_) => Err(Failure(Fault::Damaged, missing)),
             Err(NotMended::Gone) => Ok(()),
             Err(why) => Err(Failure(Fault::Refused, format!("{missing}; {why}"))),
         }

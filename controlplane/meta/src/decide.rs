@@ -157,7 +157,9 @@ pub enum Conflict {
     #[error("every shard already has a broker, so there is nothing to adopt")]
     AlreadyAssigned,
     /// There is no replica to give up.
-    #[error("every replica of the shard is on a live broker, so it needs no promotion")]
+    #[error(
+        "every replica of the shard is on a live broker, so it needs no promotion; to give up copies that have lost records, stop their brokers first"
+    )]
     NothingLost,
     /// No broker could lead.
     #[error("every broker is down; start one first")]

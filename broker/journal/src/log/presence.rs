@@ -66,8 +66,13 @@ fn marker(dir: &Path, base: u64) -> PathBuf {
 }
 
 fn marked(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, DiskError> {
-    let entries = disk.list(dir).doing("list", dir)?.into_iter();
-    let bases = entries.filter_map(|entry| entry.name.strip_prefix(PREFIX)?.parse().ok());
+    let entries = match disk.list(dir).doing("list", dir) {
+        Err(error) if error.is_missing() => Vec::new(),
+        entries => entries?,
+    };
+    let bases = entries
+        .iter()
+        .filter_map(|entry| entry.name.strip_prefix(PREFIX)?.parse().ok());
     Ok(bases.collect())
 }
 
