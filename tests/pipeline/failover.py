@@ -32,6 +32,8 @@ def effectively_once_survives_the_loss_of_a_broker(nodes: list[Node]) -> None:
         os.kill(nodes[2].pid, signal.SIGKILL)
         kafka.numbered(source, ALL[600:])
         until(lambda: len(kafka.read(copy)) >= len(ALL), "every record")
+        # Each new leader appends a control record, which is neither a loss nor a reason to start again.
+        assert instance.metric("records_lost_total") == instance.metric("source_resets_total") == 0
         instance.stop()
     result = tally(kafka.read(copy), set(ALL))
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)

@@ -1,7 +1,7 @@
 //! Opens the sources and sinks that a plan names.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ring::hmac;
 
@@ -23,6 +23,7 @@ use crate::webhook::Webhook;
 pub(crate) struct Connector<'a> {
     plan: &'a Plan,
     felix: Option<Connection>,
+    source: OnceLock<Arc<dyn Source>>,
 }
 
 impl<'a> Connector<'a> {
@@ -32,16 +33,21 @@ impl<'a> Connector<'a> {
         } else {
             None
         };
-        Ok(Self { plan, felix })
+        Ok(Self {
+            plan,
+            felix,
+            source: OnceLock::new(),
+        })
     }
 
     /// Fails if a topic, stream, cache or file is missing.
     pub(crate) async fn endpoints(&self) -> Outcome<Endpoints> {
         let source = self.source()?;
-        source
+        let partitions = source
             .partitions()
             .await
             .map_err(|failure| failure.during("source"))?;
+        self.refuse_loops(&partitions).await?;
         let mut sinks = Vec::new();
         for destination in &self.plan.destinations {
             sinks.push(self.sink(&destination.target, &destination.name).await?);
@@ -58,7 +64,20 @@ impl<'a> Connector<'a> {
         })
     }
 
+    /// Fails if the source, which has these partitions, would read what the pipeline writes.
+    pub(crate) async fn refuse_loops(&self, partitions: &[Partition]) -> Outcome {
+        crate::loops::check(self.plan, self.felix.as_ref(), partitions).await
+    }
+
     pub(crate) fn source(&self) -> Outcome<Arc<dyn Source>> {
+        if let Some(source) = self.source.get() {
+            return Ok(source.clone());
+        }
+        let source = self.open_source()?;
+        Ok(self.source.get_or_init(|| source).clone())
+    }
+
+    fn open_source(&self) -> Outcome<Arc<dyn Source>> {
         Ok(match &self.plan.input {
             Input::Topics(cluster, topics) => {
                 kafka::try_login(cluster, &self.plan.directory)?;
@@ -81,7 +100,12 @@ impl<'a> Connector<'a> {
         Ok(match target {
             Target::Topic(topic) => {
                 kafka::try_login(&topic.cluster, &self.plan.directory)?;
-                Arc::new(TopicSink::connect(self.plan, topic).await?)
+                let mut destinations = self.plan.destinations.iter();
+                let model = match destinations.find(|own| std::ptr::eq(&own.target, target)) {
+                    Some(destination) if topic.create => Some((self.source()?, destination)),
+                    Some(_) | None => None,
+                };
+                Arc::new(TopicSink::connect(self.plan, topic, model).await?)
             }
             Target::Stream(stream, partitioning) => {
                 Arc::new(StreamSink::connect(self.felix()?, stream, *partitioning, name).await?)
@@ -209,6 +233,10 @@ pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome
             lineage: String::new(),
         });
     let positions: Vec<_> = partitions.iter().cloned().zip(ends).collect();
+    tracing::warn!(
+        group = plan.group,
+        "the group has no offsets, as when it is new or its source was recreated, so `start: latest` skips the records that exist now"
+    );
     match source.commit(&positions).await {
         Err(failure) if is_new().await? => Err(failure),
         // Another instance may have been first.

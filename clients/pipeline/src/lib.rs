@@ -22,6 +22,8 @@ mod felix;
 mod file;
 mod kafka;
 mod limits;
+mod loops;
+mod marks;
 pub mod migrate;
 pub mod once;
 pub mod record;

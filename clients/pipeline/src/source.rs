@@ -1,5 +1,7 @@
 //! Defines the interface to sources of records.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,6 +18,16 @@ pub trait Source: Send + Sync {
         &'a self,
         partitions: &'a [Partition],
     ) -> BoxFuture<'a, Outcome<Vec<Option<Position>>>>;
+
+    /// The oldest offset of each partition.
+    fn starts<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
+        Box::pin(async move { Ok(vec![0; partitions.len()]) })
+    }
+
+    /// How a topic must be created to hold a copy of this topic or stream, if the source can tell.
+    fn layout<'a>(&'a self, _topic: &'a str) -> BoxFuture<'a, Outcome<Option<Layout>>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// The offset after the last record of each partition.
     fn ends<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>>;
@@ -55,7 +67,45 @@ pub(crate) enum Seek {
 
 /// The records of one partition, in order.
 pub trait Feed: Send {
-    /// Waits for more records; none means that the input has ended. Call it again after a failure, unless that is
-    /// [`Rejected`](crate::failure::Class::Rejected).
+    /// Waits for more records; none means that the position has jumped, or else that the input has ended. Call it again
+    /// after a failure, unless that is [`Rejected`](crate::failure::Class::Rejected).
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>>;
+
+    /// The jump for which [`next`](Self::next) last gave no records.
+    fn take_jump(&mut self) -> Option<Jump> {
+        None
+    }
+}
+
+/// A move of a feed's position that no record accounts for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Jump {
+    /// Why it moved.
+    pub cause: Cause,
+    /// The offset that was to be read next.
+    pub from: u64,
+    /// The offset that is read next.
+    pub to: u64,
+}
+
+/// Why a position jumped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The offsets hold no records, only transaction markers, control records or gaps from compaction.
+    NoRecords,
+    /// Retention or a deletion removed records that were not read.
+    Removed,
+    /// The log lost its newest records, and gives their offsets to others.
+    Truncated,
+    /// The topic or stream was deleted and created again.
+    Recreated,
+}
+
+/// What a copy of a topic or stream is created with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// The number of partitions.
+    pub partitions: u32,
+    /// Topic settings under Kafka's names.
+    pub settings: BTreeMap<String, String>,
 }

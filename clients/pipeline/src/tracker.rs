@@ -101,6 +101,13 @@ impl Tracker {
         }
     }
 
+    /// Moves the position of a window whose records are all finished.
+    pub fn seek(&mut self, ticket: &Ticket, offset: u64) {
+        if let Some(window) = self.window(ticket) {
+            window.position = Some(offset);
+        }
+    }
+
     /// Ends an assignment, and returns how much was still in flight.
     pub fn remove(&mut self, partition: &Partition) -> u64 {
         self.windows

@@ -16,7 +16,7 @@ use super::Exit;
 use super::access::{Tokens, authorize};
 use crate::config::file::Admin;
 use crate::engine::Engine;
-use crate::engine::status::{PartitionStatus, Status};
+use crate::engine::status::{Blocked, PartitionStatus, Status};
 use crate::limits::STATUS_INTERVAL;
 
 const BUCKETS: [f64; 10] = [0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0, 600.0, 3600.0];
@@ -47,6 +47,8 @@ pub(super) async fn serve(
         .map_err(|error| Exit(1, error.to_string()))?;
     // An alert needs the zero before the first failure.
     metrics::counter!("felix_pipeline_dlq_failures_total").increment(0);
+    metrics::counter!("felix_pipeline_records_lost_total").increment(0);
+    metrics::counter!("felix_pipeline_source_resets_total").increment(0);
     let server = Server {
         engine: engine.clone(),
         instance: instance.to_owned(),
@@ -66,7 +68,7 @@ pub(super) async fn serve(
         .route("/skip", post(skip))
         .route_layer(middleware::from_fn_with_state(tokens, authorize))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .route("/health", get(async || "ok\n"))
+        .route("/health", get(health))
         .with_state(server);
     let listener = tokio::net::TcpListener::bind(settings.listen).await;
     let listener = listener.map_err(|error| {
@@ -99,6 +101,14 @@ pub(super) async fn serve(
     Ok(())
 }
 
+/// Needs no token, so it gives no details.
+async fn health(State(server): State<Arc<Server>>) -> (StatusCode, &'static str) {
+    match server.status().source_down {
+        None => (StatusCode::OK, "ok\n"),
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "the source is down\n"),
+    }
+}
+
 async fn skip(State(server): State<Arc<Server>>, Json(id): Json<String>) -> StatusCode {
     if server.engine.skip(&id) {
         StatusCode::NO_CONTENT
@@ -121,8 +131,7 @@ impl Server {
                 Some(u64::from(!part.blocked.is_empty()))
             }),
             ("lane_blocked_seconds", |part| {
-                let since = part.blocked.iter().map(|blocked| blocked.since_ms).min();
-                Some(since.map_or(0, |since| crate::now_ms().abs_diff(since) / 1000))
+                Some(part.blocked.iter().map(Blocked::seconds).max().unwrap_or(0))
             }),
             ("committed_offset", |part| part.committed),
             ("end_offset", |part| part.end),
@@ -145,7 +154,23 @@ impl Server {
                     part.topic, part.partition
                 );
             }
+            // The alert must outlive the partitions, which an outage takes away.
+            if let Some(down) = status
+                .source_down
+                .as_ref()
+                .filter(|_| status.partitions.is_empty())
+                && name.starts_with("lane_blocked")
+            {
+                let value = if name == "lane_blocked" {
+                    1
+                } else {
+                    down.seconds()
+                };
+                let _ = writeln!(text, "felix_pipeline_{name} {value}");
+            }
         }
+        let (name, is_up) = ("felix_pipeline_source_up", status.source_down.is_none());
+        let _ = writeln!(text, "# TYPE {name} gauge\n{name} {}", u8::from(is_up));
         let name = "felix_pipeline_time_since_commit_seconds";
         let _ = writeln!(
             text,

@@ -124,7 +124,7 @@ async fn execute(command: Command) -> Result<(), Exit> {
             } else {
                 report.print()
             }
-            Ok(())
+            report.outcome()
         }
         Command::Skip { instance, id } => status::skip(&instance.plan()?, &id).await,
         Command::Dlq(command) => command.run().await,

@@ -86,7 +86,9 @@ async fn connect(plan: &Plan) -> Outcome {
     secrets(plan)?;
     let connector = Connector::new(plan).await?;
     let source = connector.source()?;
-    source.committed(&source.partitions().await?).await?;
+    let partitions = source.partitions().await?;
+    source.committed(&partitions).await?;
+    connector.refuse_loops(&partitions).await?;
     let targets = plan
         .destinations
         .iter()

@@ -7,8 +7,11 @@ use serde::Serialize;
 use super::{Exit, access, say};
 use crate::config::Plan;
 use crate::connect::Connector;
+use crate::engine::jumps::{Warning, removed};
 use crate::engine::status::Status;
+use crate::failure::Outcome;
 use crate::record::Partition;
+use crate::source::Source;
 
 #[derive(Serialize)]
 pub(super) struct Report {
@@ -23,33 +26,12 @@ struct Row {
     committed: Option<u64>,
     end: u64,
     lag: Option<u64>,
+    /// How many records after the committed offset the source no longer has.
+    lost: u64,
 }
 
 impl Report {
     pub(super) async fn gather(plan: &Plan) -> Result<Self, Exit> {
-        let connector = Connector::new(plan).await?;
-        let source = connector.source()?;
-        let partitions = source.partitions().await?;
-        let (committed, ends) = (
-            source.committed(&partitions).await?,
-            source.ends(&partitions).await?,
-        );
-        let rows =
-            partitions
-                .iter()
-                .zip(committed)
-                .zip(ends)
-                .map(|((partition, committed), end)| {
-                    let committed = committed.map(|position| position.offset);
-                    let lag = committed.map(|committed| end.saturating_sub(committed));
-                    Row {
-                        topic: partition.topic.to_string(),
-                        partition: partition.index,
-                        committed,
-                        end,
-                        lag,
-                    }
-                });
         let mut instances: Vec<Status> = Vec::new();
         if let Some(request) = request(plan, Method::GET, "status")?
             && let Ok(answer) = request.send().await
@@ -62,6 +44,18 @@ impl Report {
                     .filter(|status| status.pipeline == plan.name),
             );
         }
+        // An instance already knows that asking the source would only time out.
+        if instances
+            .iter()
+            .any(|instance| instance.source_down.is_some())
+        {
+            return Ok(Self {
+                partitions: Vec::new(),
+                instances,
+            });
+        }
+        let connector = Connector::new(plan).await?;
+        let partitions = rows(connector.source()?.as_ref()).await?;
         if let Some(cache) = connector.status_cache() {
             let options = ListOptions {
                 prefix: format!("{}/", plan.name),
@@ -84,9 +78,24 @@ impl Report {
             }
         }
         Ok(Self {
-            partitions: rows.collect(),
+            partitions,
             instances,
         })
+    }
+
+    /// Fails if the report lacks the partitions because the source is down.
+    pub(super) fn outcome(&self) -> Result<(), Exit> {
+        match self
+            .instances
+            .iter()
+            .find_map(|instance| instance.source_down.as_ref())
+        {
+            Some(down) if self.partitions.is_empty() => Err(Exit(
+                1,
+                format!("the source is down: {} ({})", down.reason, down.code),
+            )),
+            Some(_) | None => Ok(()),
+        }
     }
 
     pub(super) fn print(&self) {
@@ -108,6 +117,7 @@ impl Report {
             committed,
             end,
             lag,
+            lost,
         } in &self.partitions
         {
             say(&format!(
@@ -116,6 +126,9 @@ impl Report {
                 number(*committed),
                 number(*lag)
             ));
+            if let Some(committed) = committed.filter(|_| *lost > 0) {
+                say(&format!("  {}", removed(committed, committed + lost)));
+            }
         }
         if self.instances.is_empty() {
             say(
@@ -128,6 +141,26 @@ impl Report {
                 instance.instance,
                 instance.partitions.len()
             ));
+            if let Some(down) = &instance.source_down {
+                say(&format!(
+                    "  the source has been down for {}s: {} ({})",
+                    down.seconds(),
+                    down.reason,
+                    down.code
+                ));
+            }
+            for Warning {
+                topic,
+                partition,
+                code,
+                reason,
+                ..
+            } in &instance.warnings
+            {
+                say(&format!(
+                    "  warning at {topic}/{partition}: {reason} ({code})"
+                ));
+            }
             for part in &instance.partitions {
                 let partition = Partition::new(&part.topic, part.partition);
                 for blocked in &part.blocked {
@@ -143,6 +176,27 @@ impl Report {
             }
         }
     }
+}
+
+async fn rows(source: &dyn Source) -> Outcome<Vec<Row>> {
+    let partitions = source.partitions().await?;
+    // In this order, an instance that moves on meanwhile cannot seem to have lost records.
+    let starts = source.starts(&partitions).await?;
+    let committed = source.committed(&partitions).await?;
+    let bounds = starts.into_iter().zip(source.ends(&partitions).await?);
+    let rows = partitions.iter().zip(committed).zip(bounds);
+    let rows = rows.map(|((partition, committed), (start, end))| {
+        let committed = committed.map(|position| position.offset);
+        Row {
+            topic: partition.topic.to_string(),
+            partition: partition.index,
+            committed,
+            end,
+            lag: committed.map(|committed| end.saturating_sub(committed)),
+            lost: committed.map_or(0, |committed| start.saturating_sub(committed)),
+        }
+    });
+    Ok(rows.collect())
 }
 
 pub(super) async fn skip(plan: &Plan, id: &str) -> Result<(), Exit> {

@@ -10,6 +10,13 @@ use super::{
     Cluster, DeadLetters, Input, Plan, Problem, Retry, SOURCE_TOPIC, Target, nearest, parse_yaml,
 };
 
+/// Properties of librdkafka that would take the place of a key of the file.
+const OVERRIDES: [(&str, &str); 3] = [
+    ("metadata.broker.list", "`brokers`"),
+    ("security.protocol", "`tls` and `sasl`"),
+    ("allow.auto.create.topics", "`create`"),
+];
+
 /// Collects every problem of a file, so that one run shows them all.
 pub(super) struct Checker<'a> {
     pub(super) file: &'a PipelineFile,
@@ -78,6 +85,7 @@ impl Checker<'_> {
             delivery: self.delivery,
             group: source.group.as_ref().unwrap_or(&file.name.value).clone(),
             start: source.start.unwrap_or_default(),
+            on_data_loss: source.on_data_loss.unwrap_or_default(),
             session_timeout: self
                 .duration(source.session_timeout.as_ref())
                 .unwrap_or(Duration::from_secs(30)),
@@ -141,6 +149,16 @@ impl Checker<'_> {
                     self.refuse(cluster.place, format!("kafka.{name}.properties: {why}"));
                 }
             }
+            for (property, key) in OVERRIDES {
+                if cluster.value.properties.contains_key(property) {
+                    self.warn(
+                        cluster.place,
+                        format!(
+                            "kafka.{name}.properties: `{property}` can override {key}; remove it"
+                        ),
+                    );
+                }
+            }
             if let Err(why) = crate::kafka::check_sasl(&cluster.value) {
                 self.refuse(cluster.place, format!("kafka.{name}.sasl: {why}"));
             }
@@ -178,6 +196,7 @@ impl Checker<'_> {
                 ("group", source.group.is_some(), shared),
                 ("start", source.start.is_some(), shared),
                 ("session_timeout", source.session_timeout.is_some(), shared),
+                ("on_data_loss", source.on_data_loss.is_some(), shared),
             ],
         );
         if let Some(path) = &source.file {
@@ -217,10 +236,17 @@ impl Checker<'_> {
                 self.refuse(*place, format!("`{name}` is not a topic name; a pattern begins with `^`, and a list goes in `topics`"));
             }
         }
-        Some(Input::Topics(
-            Box::new(self.cluster(source.cluster.as_ref(), *place)?),
-            names,
-        ))
+        let cluster = self.cluster(source.cluster.as_ref(), *place)?;
+        let properties = &cluster.settings.properties;
+        if let Some(timeout) = &source.session_timeout
+            && (properties.contains_key("session.timeout.ms")
+                || properties
+                    .get("group.protocol")
+                    .is_some_and(|protocol| protocol == "consumer"))
+        {
+            self.warn(timeout.place, "`session_timeout` has no effect, because `properties` sets `session.timeout.ms` or `group.protocol: consumer`");
+        }
+        Some(Input::Topics(Box::new(cluster), names))
     }
 
     fn dead_letters(
@@ -423,10 +449,11 @@ pub(super) fn is_name(name: &str) -> bool {
 fn is_same(a: &Target, b: &Target) -> bool {
     match (a, b) {
         (Target::Topic(a), Target::Topic(b)) => {
-            a.name == b.name && a.cluster.settings.brokers == b.cluster.settings.brokers
+            a.name == b.name
+                && super::loops::is_same_cluster(&a.cluster.settings, &b.cluster.settings)
         }
         (Target::Stream(a, _), Target::Stream(b, _)) => a == b,
-        (Target::File(a, _), Target::File(b, _)) => a == b,
+        (Target::File(a, _), Target::File(b, _)) => super::loops::is_same_file(a, b),
         _ => false,
     }
 }

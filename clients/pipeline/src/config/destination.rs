@@ -2,6 +2,7 @@
 
 use super::check::{Checker, is_name};
 use super::file::{self, At, Delivery, LineColumn, OnError};
+use super::loops::reads;
 use super::{Destination, Input, SOURCE_TOPIC, Target, Topic};
 use crate::expression::Limits;
 
@@ -189,37 +190,5 @@ impl Checker<'_> {
             );
         }
         Some((name, target))
-    }
-}
-
-/// Whether the source would read what is written to this target.
-fn reads(input: &Input, target: &Target) -> bool {
-    match (input, target) {
-        (Input::Topics(cluster, names), Target::Topic(topic)) => {
-            let written = |source: &String| {
-                // A pattern's literal beginning stands for the topics that it matches.
-                let example: String = source
-                    .trim_start_matches('^')
-                    .chars()
-                    .take_while(|c| c.is_alphanumeric() || "_-".contains(*c))
-                    .collect();
-                topic.name.replace(
-                    SOURCE_TOPIC,
-                    if source.starts_with('^') {
-                        &example
-                    } else {
-                        source
-                    },
-                )
-            };
-            let loops = names
-                .iter()
-                .any(|source| crate::kafka::matches(names, &written(source)));
-            cluster.settings.brokers == topic.cluster.settings.brokers
-                && (loops || topic.name == SOURCE_TOPIC)
-        }
-        (Input::Streams(names), Target::Stream(name, _)) => names.contains(name),
-        (Input::File(from, _), Target::File(to, _)) => from == to && !crate::file::is_standard(to),
-        _ => false,
     }
 }

@@ -183,6 +183,18 @@ pub(crate) struct Source {
     pub(crate) start: Option<Start>,
     /// How long a dead instance keeps its partitions; `30s` by default.
     pub(crate) session_timeout: Option<At<String>>,
+    /// What happens when records were removed from the source before they were read; `warn` by default.
+    pub(crate) on_data_loss: Option<OnDataLoss>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OnDataLoss {
+    /// Log and count them, and go on with the oldest record.
+    #[default]
+    Warn,
+    /// Block their partition until an operator skips them.
+    Halt,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -214,7 +226,7 @@ pub(crate) struct Destination {
     pub(crate) topic: Option<String>,
     /// The topic's entry under `kafka`, if there are several.
     pub(crate) cluster: Option<At<String>>,
-    /// Creates the topic if it is missing.
+    /// Creates a missing topic like its source: with its partitions, compaction, retention and size limit.
     pub(crate) create: Option<bool>,
     /// A Felix stream.
     pub(crate) stream: Option<String>,

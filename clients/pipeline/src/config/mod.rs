@@ -4,6 +4,7 @@ mod check;
 mod cutover;
 mod destination;
 pub(crate) mod file;
+mod loops;
 mod problem;
 mod steps;
 mod unused;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use reqwest::header::HeaderName;
 
 use self::file::{
-    Admin, Delivery, Felix, Format, KafkaCluster, OnError, Partitioning, Start, Test,
+    Admin, Delivery, Felix, Format, KafkaCluster, OnDataLoss, OnError, Partitioning, Start, Test,
 };
 pub use self::problem::Problem;
 pub(crate) use self::problem::{nearest, parse_yaml};
@@ -35,6 +36,7 @@ pub struct Plan {
     pub(crate) group: String,
     pub(crate) start: Start,
     pub(crate) session_timeout: Duration,
+    pub(crate) on_data_loss: OnDataLoss,
     pub(crate) destinations: Vec<Destination>,
     pub(crate) dead_letters: Option<DeadLetters>,
     pub(crate) retry: Retry,

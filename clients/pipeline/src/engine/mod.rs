@@ -3,6 +3,7 @@
 //! Commits and changes of ownership happen on that one loop, so a commit never overtakes the loss of its partition.
 
 mod delivery;
+pub(crate) mod jumps;
 mod partition_task;
 mod parts;
 pub(crate) mod status;
@@ -53,6 +54,8 @@ pub struct Engine {
     tracker: Mutex<Tracker>,
     board: Mutex<Board>,
     commit_wanted: Notify,
+    /// Why the last commit failed, so that repeats are not logged.
+    commit_failure: Mutex<Option<Failure>>,
     /// Changes after each commit.
     committed: watch::Sender<Instant>,
     /// The id of the record that an operator last asked to skip.
@@ -84,6 +87,7 @@ impl Engine {
             tracker: Mutex::new(Tracker::new(rule, plan.max_in_flight)),
             board: Mutex::default(),
             commit_wanted: Notify::new(),
+            commit_failure: Mutex::default(),
             committed: watch::Sender::new(Instant::now()),
             skipped: watch::Sender::default(),
             letters_sent: Mutex::new((Instant::now(), 0)),
@@ -141,6 +145,7 @@ impl Engine {
         match self.endpoints.source.commit(&positions).await {
             Ok(()) => {
                 counter!("felix_pipeline_commit_total", "result" => "ok").increment(1);
+                *lock(&self.commit_failure) = None;
                 let mut tracker = lock(&self.tracker);
                 for commit in due {
                     tracker.confirm(commit);
@@ -149,7 +154,9 @@ impl Engine {
             }
             Err(failure) => {
                 counter!("felix_pipeline_commit_total", "result" => "failed").increment(1);
-                tracing::warn!(%failure, "offsets were not committed");
+                if lock(&self.commit_failure).replace(failure.clone()).as_ref() != Some(&failure) {
+                    tracing::warn!(%failure, "offsets were not committed");
+                }
                 sleep(COMMIT_RETRY).await;
                 self.commit_wanted.notify_one();
             }

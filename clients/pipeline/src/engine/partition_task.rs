@@ -21,7 +21,7 @@ use crate::limits::{LOOKUP_ROUNDS_MAX, OUTAGE_DELAY_MAX, SLICE_COST};
 use crate::lock;
 use crate::record::{Partition, Position, Record};
 use crate::sink::{Lookup, Origin};
-use crate::source::Feed;
+use crate::source::{Cause, Feed, Jump};
 use crate::tracker::Ticket;
 use crate::transform::Transformed;
 
@@ -65,12 +65,33 @@ impl PartitionTask {
             .await
         {
             let batch = batch?;
-            if batch.is_empty() {
-                break;
+            if !batch.is_empty() {
+                self.process(&batch).await?;
+                continue;
             }
-            self.process(&batch).await?;
+            let Some(jump) = feed.take_jump() else { break };
+            if jump.cause == Cause::Removed {
+                let halted = self.engine.halt_at_loss(&self.origin.partition, jump);
+                if stop.run_until_cancelled(halted).await.is_none() {
+                    break;
+                }
+            }
+            self.follow(jump);
         }
         Ok(())
+    }
+
+    fn follow(&mut self, jump: Jump) {
+        self.engine.report(&self.origin.partition, jump);
+        self.position = jump.to;
+        let mut tracker = lock(&self.engine.tracker);
+        tracker.seek(&self.ticket, jump.to);
+        if matches!(jump.cause, Cause::Truncated | Cause::Recreated) {
+            // Under the old lineage, the new records would be taken for duplicates.
+            self.origin.lineage.clear();
+            tracker.set_lineage(&self.ticket, "");
+            self.engine.commit_wanted.notify_one();
+        }
     }
 
     /// Asks the group for the position at every assignment, because another instance may have moved it.
@@ -140,20 +161,20 @@ impl PartitionTask {
     async fn process(&mut self, batch: &[Record]) -> Outcome {
         let engine = self.engine.clone();
         let plan = &engine.plan;
-        let is_rewound = batch
-            .first()
-            .is_some_and(|first| first.offset < self.position);
+        // librdkafka goes back by itself when leader epochs show a truncation.
+        if let Some(first) = batch.first().filter(|first| first.offset < self.position) {
+            self.follow(Jump {
+                cause: Cause::Truncated,
+                from: self.position,
+                to: first.offset,
+            });
+        }
         self.position = batch.last().map_or(self.position, |last| last.offset + 1);
         let offsets = batch.iter().map(|record| record.offset);
         let owed = u32::try_from(plan.destinations.len()).unwrap_or(u32::MAX);
         let first = lock(&engine.tracker).admit(&self.ticket, offsets, owed);
         counter!("felix_pipeline_records_in_total").increment(batch.len() as u64);
-        if is_rewound {
-            tracing::warn!(partition = %self.origin.partition, "the source was truncated or recreated, so its offsets start again");
-        }
-        if plan.delivery == Delivery::EffectivelyOnce
-            && (is_rewound || self.origin.lineage.is_empty())
-        {
+        if plan.delivery == Delivery::EffectivelyOnce && self.origin.lineage.is_empty() {
             // The next owner must know the lineage before any record carries it.
             self.origin.lineage = format!("{LINEAGE_PREFIX}{}", crate::random_id());
             lock(&engine.tracker).set_lineage(&self.ticket, &self.origin.lineage);

@@ -1,12 +1,13 @@
 //! Reports how far each partition has come and what blocks it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::Engine;
+use super::jumps::Warning;
 use crate::failure::Failure;
 use crate::limits::ALARM_AFTER;
 use crate::record::Partition;
@@ -24,6 +25,12 @@ pub(crate) struct Status {
     pub(crate) delivery: String,
     pub(crate) updated_at_ms: i64,
     pub(crate) partitions: Vec<PartitionStatus>,
+    /// Present while the source cannot be reached. It blocks every partition too.
+    #[serde(default)]
+    pub(crate) source_down: Option<Blocked>,
+    /// The newest losses and resets of the source.
+    #[serde(default)]
+    pub(crate) warnings: Vec<Warning>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,6 +60,8 @@ pub(super) struct Board {
     /// By the number of the alarm.
     blocked: BTreeMap<u64, (Partition, Blocked)>,
     alarms: u64,
+    source_down: Option<Blocked>,
+    pub(super) warnings: VecDeque<Warning>,
 }
 
 /// Shows a task as blocked from [`raise`](Self::raise) until it is cleared or dropped.
@@ -87,7 +96,11 @@ impl Engine {
                     .zip(part.committed)
                     .map(|(end, committed)| end.saturating_sub(committed)),
                 in_flight: part.in_flight,
-                blocked: blocked.map(|(_, blocked)| blocked.clone()).collect(),
+                blocked: blocked
+                    .map(|(_, blocked)| blocked)
+                    .chain(&board.source_down)
+                    .cloned()
+                    .collect(),
             }
         });
         Status {
@@ -96,18 +109,51 @@ impl Engine {
             delivery: self.plan.delivery.word().to_owned(),
             updated_at_ms: now_ms(),
             partitions: partitions.collect(),
+            source_down: board.source_down.clone(),
+            warnings: board.warnings.iter().cloned().collect(),
         }
     }
 
-    /// Asks the source where the assigned partitions end. A blocked task reads nothing, so it would not know.
+    /// Asks the source where the assigned partitions end, and notes whether it answers. A task would know neither: a
+    /// blocked one reads nothing, and an outage looks like an idle partition.
     pub(crate) async fn measure_lag(&self) {
         let progress = lock(&self.tracker).progress();
         let partitions: Vec<Partition> = progress.into_iter().map(|part| part.partition).collect();
-        if !partitions.is_empty()
-            && let Ok(ends) = self.endpoints.source.ends(&partitions).await
-        {
-            lock(&self.board).ends = partitions.into_iter().zip(ends).collect();
+        let source = &self.endpoints.source;
+        let mut ends = pin!(async {
+            if partitions.is_empty() {
+                // An instance loses its partitions when it cannot reach its group.
+                source.committed(&source.partitions().await?).await?;
+            }
+            source.ends(&partitions).await
+        });
+        let ends = if let Ok(ends) = timeout(ALARM_AFTER, &mut ends).await {
+            ends
+        } else {
+            self.note_source_down(&Failure::unavailable(
+                "no_answer",
+                "the source does not answer",
+            ));
+            ends.await
+        };
+        match ends {
+            Ok(ends) => {
+                let mut board = lock(&self.board);
+                board.ends = partitions.iter().cloned().zip(ends).collect();
+                if board.source_down.take().is_some() {
+                    tracing::info!("the source answers again");
+                }
+            }
+            Err(failure) => self.note_source_down(&failure),
         }
+    }
+
+    fn note_source_down(&self, failure: &Failure) {
+        let down = &mut lock(&self.board).source_down;
+        if down.is_none() {
+            tracing::warn!(%failure, "the source is down");
+        }
+        *down = Some(Blocked::new(None, SOURCE, failure, down.as_ref()));
     }
 
     pub(crate) fn seconds_since_commit(&self) -> f64 {
@@ -132,6 +178,28 @@ impl Engine {
     }
 }
 
+impl Blocked {
+    /// Keeps the start time of the block that it continues.
+    fn new(
+        offset: Option<u64>,
+        destination: &str,
+        failure: &Failure,
+        before: Option<&Self>,
+    ) -> Self {
+        Self {
+            offset,
+            destination: destination.to_owned(),
+            code: failure.code.clone(),
+            reason: failure.message.clone(),
+            since_ms: before.map_or_else(now_ms, |before| before.since_ms),
+        }
+    }
+
+    pub(crate) fn seconds(&self) -> u64 {
+        now_ms().abs_diff(self.since_ms) / 1000
+    }
+}
+
 impl<'a> Alarm<'a> {
     pub(super) fn new(engine: &'a Engine, partition: &'a Partition, destination: &'a str) -> Self {
         let mut board = lock(&engine.board);
@@ -150,13 +218,7 @@ impl<'a> Alarm<'a> {
         if before.is_none_or(|before| before.code != failure.code) {
             tracing::warn!(partition = %self.partition, offset, destination = self.destination, %failure, "blocked");
         }
-        let blocked = Blocked {
-            offset,
-            destination: self.destination.to_owned(),
-            code: failure.code.clone(),
-            reason: failure.message.clone(),
-            since_ms: before.map_or_else(now_ms, |before| before.since_ms),
-        };
+        let blocked = Blocked::new(offset, self.destination, failure, before);
         board
             .blocked
             .insert(self.number, (self.partition.clone(), blocked));

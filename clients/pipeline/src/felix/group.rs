@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_client::raw::{
-    Asks, KafkaCommit, KafkaHeartbeat, KafkaJoin, KafkaLeave, KafkaSync, Leaving, List, OffsetOf,
-    OffsetsOf, Protocol, Raw, RawError, Share, Text,
+    Asks, KafkaCommit, KafkaDelete, KafkaHeartbeat, KafkaJoin, KafkaLeave, KafkaSync, Leaving,
+    List, OffsetOf, OffsetsOf, Protocol, Raw, RawError, Share, Text,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -19,6 +19,7 @@ use crate::config::Plan;
 use crate::failure::{Failure, Outcome};
 use crate::limits::REFRESH_INTERVAL;
 use crate::lock;
+use crate::marks::Marks;
 use crate::record::{Partition, Position};
 use crate::source::Change;
 
@@ -34,6 +35,7 @@ const FATAL: [RawError; 4] = [
 pub(super) struct Group {
     pub(super) connection: Connection,
     pub(super) name: Text,
+    pub(super) marks: Marks,
     raw: Raw,
     streams: Vec<String>,
     session: Duration,
@@ -49,6 +51,7 @@ impl Group {
         Self {
             connection: connection.clone(),
             name: plan.group.as_str().into(),
+            marks: Marks::default(),
             raw: connection.client.raw(),
             streams: streams.to_vec(),
             session: plan.session_timeout,
@@ -71,10 +74,14 @@ impl Group {
 
     /// Stays in the group, and reports each change of ownership.
     pub(super) async fn take_part(self: Arc<Self>, changes: mpsc::UnboundedSender<Change>) {
+        let mut logged = None;
         loop {
             let mut owned = Vec::new();
             let ended = match self.join().await {
-                Ok(share) => self.hold(share, &mut owned, &changes).await,
+                Ok(share) => {
+                    logged = None;
+                    self.hold(share, &mut owned, &changes).await
+                }
                 Err(failure) => failure,
             };
             let is_orderly = is(&ended, RawError::RebalanceInProgress);
@@ -98,7 +105,9 @@ impl Group {
             if is(&ended, RawError::UnknownMemberId) {
                 lock(&self.member).0 = "".into();
             } else if !is_orderly && !is(&ended, RawError::MemberIdRequired) {
-                tracing::warn!(failure = %ended, "not a member of the group");
+                if logged.replace(ended.code.clone()).as_ref() != Some(&ended.code) {
+                    tracing::warn!(failure = %ended, "not a member of the group");
+                }
                 sleep(self.heartbeat).await;
             }
         }
@@ -180,6 +189,13 @@ impl Group {
                 && let Ok(Ok(mut added)) = timeout(self.session / 2, self.partitions()).await
             {
                 refresh = Instant::now() + REFRESH_INTERVAL;
+                let gone: Vec<_> = owned
+                    .extract_if(.., |partition| !added.contains(partition))
+                    .collect();
+                if !gone.is_empty() {
+                    // The stream was recreated with fewer shards.
+                    let _ = changes.send(Change::Lost(gone, oneshot::channel().0));
+                }
                 added.retain(|partition| is_ours(partition) && !owned.contains(partition));
                 if !added.is_empty() {
                     owned.extend(added.clone());
@@ -222,12 +238,12 @@ impl Group {
     pub(super) async fn commit(&self, positions: &[(Partition, Position)]) -> Outcome {
         let mut streams = Vec::new();
         for (partition, position) in positions {
-            let metadata = Some(position.lineage.as_str().into());
+            let (metadata, generation) = self.marks.encode(partition, position);
             let offset = OffsetOf {
                 shard: partition.index,
                 offset: position.offset,
-                generation: -1,
-                metadata,
+                generation: generation.map_or(-1, u64::cast_signed),
+                metadata: Some(metadata.as_str().into()),
             };
             streams.push(OffsetsOf {
                 namespace: self.connection.namespace.as_str().into(),
@@ -275,6 +291,29 @@ impl Group {
     fn member(&self) -> (Text, i64) {
         lock(&self.member).clone()
     }
+}
+
+/// Gives a new group an offset in the stream's first shard while `step` runs, and then deletes the group.
+pub(crate) async fn with_offset<T>(
+    plan: &Plan,
+    connection: &Connection,
+    name: &str,
+    stream: &str,
+    step: impl Future<Output = Outcome<T>>,
+) -> Outcome<T> {
+    let group = Group {
+        name: name.into(),
+        ..Group::new(plan, connection, &[])
+    };
+    group
+        .commit(&[(Partition::new(stream, 0), Position::default())])
+        .await?;
+    let result = step.await;
+    let groups = List::build([group.name.clone()]).map_err(bad_call)?;
+    if let Err(failure) = group.ask(KafkaDelete { groups }).await {
+        tracing::warn!(group = name, %failure, "a temporary group was not deleted");
+    }
+    result
 }
 
 fn is(failure: &Failure, error: RawError) -> bool {

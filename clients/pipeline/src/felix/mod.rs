@@ -1,5 +1,6 @@
 //! Reads and writes Felix streams, caches and counters over the native protocol.
 
+mod feed;
 mod group;
 mod keyed;
 mod scan;
@@ -7,9 +8,10 @@ mod shard;
 mod sink;
 mod source;
 
-use felix_client::raw::RawError;
+use felix_client::raw::{DescribedStream, List, RawDescribe, RawError, StreamName};
 use felix_client::{CacheFailed, CallFailed, Client, Error, PublishFailed, Retry};
 
+pub(crate) use self::group::with_offset;
 pub(crate) use self::keyed::{CacheSink, CounterSink, Tables, is_key};
 pub(crate) use self::scan::{is_compacted, scan, scan_from};
 pub(crate) use self::sink::StreamSink;
@@ -45,6 +47,34 @@ impl Connection {
         let builder = builder.map_err(|why| Failure::rejected("invalid_config", why))?;
         let client = builder.connect().await.map_err(failure)?;
         Ok(Self { client, namespace })
+    }
+
+    /// The name of a stream at the Kafka listener.
+    pub(crate) fn topic_name(&self, stream: &str) -> String {
+        match self.namespace.as_str() {
+            "default" => stream.to_owned(),
+            namespace => format!("{namespace}.{stream}"),
+        }
+    }
+
+    async fn describe(&self, stream: &str) -> Outcome<DescribedStream> {
+        let name = StreamName {
+            namespace: self.namespace.as_str().into(),
+            stream: stream.into(),
+        };
+        let describe = RawDescribe {
+            streams: Some(List::build([name]).map_err(bad_call)?),
+            want_shards: false,
+        };
+        let described = self
+            .client
+            .raw()
+            .describe(describe)
+            .await
+            .map_err(unavailable)?;
+        let found = described.streams.iter().next();
+        let found = found.ok_or_else(|| bad_call("the answer has no stream"))?;
+        check(found.error).map(|()| found)
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
+use felix_client::raw::DescribedStream;
 use futures_util::future::BoxFuture;
 
 use super::shard::Shard;
-use super::{Connection, bad_call, check, unavailable};
+use super::{Connection, unavailable};
 use crate::failure::Outcome;
 use crate::once::Log;
 use crate::record::{Partition, Record};
@@ -49,18 +49,7 @@ pub(crate) async fn scan_from(
 
 /// Whether the stream keeps only the newest record of each key.
 pub(crate) async fn is_compacted(connection: &Connection, stream: &str) -> Outcome<bool> {
-    let name = StreamName {
-        namespace: connection.namespace.as_str().into(),
-        stream: stream.into(),
-    };
-    let ask = RawDescribe {
-        streams: Some(List::build([name]).map_err(bad_call)?),
-        want_shards: false,
-    };
-    let described = connection.client.raw().describe(ask).await;
-    let found = described.map_err(unavailable)?.streams.iter().next();
-    let found = found.ok_or_else(|| bad_call("the broker left out the stream"))?;
-    check(found.error)?;
+    let found = connection.describe(stream).await?;
     Ok(found.is(DescribedStream::COMPACTED))
 }
 

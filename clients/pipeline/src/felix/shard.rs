@@ -29,6 +29,18 @@ pub(super) struct Shard {
     leader: Mutex<Option<Raw>>,
 }
 
+/// What a fetch found.
+pub(super) enum Page {
+    Records {
+        records: Vec<Record>,
+        next: u64,
+        /// That of the last batch.
+        generation: Option<u64>,
+    },
+    /// The reader's records differ from the shard's from `end` on, where this generation ended.
+    Diverged { generation: u64, end: u64 },
+}
+
 impl Shard {
     pub(super) fn new(connection: &Connection, partition: Partition) -> Self {
         Self {
@@ -65,19 +77,36 @@ impl Shard {
         Ok(answer)
     }
 
-    async fn fetch(&self, leader: Raw, from: u64) -> Outcome<(Vec<Record>, u64)> {
+    /// Reads only from this incarnation, unless it is 0. `last_generation` is that of the record before `from`.
+    pub(super) async fn page(
+        &self,
+        from: u64,
+        incarnation: u64,
+        last_generation: Option<u64>,
+    ) -> Outcome<Page> {
+        self.at_leader(|leader| self.fetch(leader, from, incarnation, last_generation))
+            .await
+    }
+
+    async fn fetch(
+        &self,
+        leader: Raw,
+        from: u64,
+        incarnation: u64,
+        last_generation: Option<u64>,
+    ) -> Outcome<Page> {
         let max_bytes = u32::try_from(READ_BYTES).unwrap_or(u32::MAX);
         let shard = FetchShard {
             shard: self.partition.index,
             offset: from,
             max_bytes,
             generation: None,
-            last_generation: None,
+            last_generation,
         };
         let stream = FetchStream {
             namespace: self.connection.namespace.as_str().into(),
             stream: self.partition.topic.as_ref().into(),
-            incarnation: 0,
+            incarnation,
             shards: List::build([shard]).map_err(bad_call)?,
         };
         let streams = List::build([stream]).map_err(bad_call)?;
@@ -89,17 +118,36 @@ impl Shard {
             streams,
         };
         let fetched = leader.fetch(fetch).await.map_err(unavailable)?;
-        let (FetchedShard { error, .. }, batches) = fetched
+        let (
+            FetchedShard {
+                error,
+                diverging,
+                diverging_end,
+                ..
+            },
+            batches,
+        ) = fetched
             .iter()
             .next()
             .ok_or_else(|| bad_call("the fetch has no shard"))?;
         check(error)?;
+        if let Some(generation) = diverging {
+            return Ok(Page::Diverged {
+                generation,
+                end: diverging_end,
+            });
+        }
+        let mut generation = None;
         let (mut batches, mut records, mut bytes, mut next) =
             (batches.joined(), Vec::new(), 0, from);
         // Compressed batches grow when they are unpacked, so the bound applies again.
         while !batches.is_empty() && bytes < READ_BYTES && records.len() < READ_RECORDS {
             let batch = Records::new(&batches).map_err(bad_call)?;
             let (size, is_control) = (batch.header().total_bytes(), batch.header().is_control());
+            generation = batch
+                .header()
+                .generation()
+                .map(|generation| generation.0.into());
             next = next.max(batch.header().next_offset().0);
             for record in batch.filter(|_| !is_control) {
                 let felix_model::Record {
@@ -127,7 +175,11 @@ impl Shard {
             }
             batches.advance(size.min(batches.len()));
         }
-        Ok((records, next))
+        Ok(Page::Records {
+            records,
+            next,
+            generation,
+        })
     }
 
     async fn offsets(&self, leader: Raw) -> Outcome<(u64, u64)> {
@@ -168,12 +220,16 @@ impl Log for Shard {
     /// Retention may have removed the first records; they are passed over.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>> {
         Box::pin(async move {
-            match self.at_leader(|leader| self.fetch(leader, from)).await {
+            match self.page(from, 0, None).await {
+                Ok(Page::Records { records, next, .. }) => Ok((records, next)),
+                Ok(Page::Diverged { .. }) => Err(bad_call(
+                    "the broker compared a generation that was not sent",
+                )),
                 Err(failure) if is_out_of_range(&failure) => match self.bounds().await? {
                     (oldest, _) if from < oldest => Ok((Vec::new(), oldest)),
                     _ => Err(failure),
                 },
-                read => read,
+                Err(failure) => Err(failure),
             }
         })
     }

@@ -2,29 +2,25 @@
 
 use std::sync::{Arc, Mutex};
 
-use felix_client::raw::{KafkaOffsets, List, ShardsOf};
+use felix_client::raw::{DescribedStream, KafkaOffsets, List, ShardsOf};
 use futures_util::future::{BoxFuture, try_join_all};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use super::feed::ShardFeed;
 use super::group::Group;
-use super::shard::{Shard, is_out_of_range};
+use super::shard::Shard;
 use super::{Connection, bad_call, check};
 use crate::config::Plan;
 use crate::failure::Outcome;
 use crate::lock;
 use crate::once::Log;
-use crate::record::{Partition, Position, Record};
-use crate::source::{Change, Feed, Source};
+use crate::record::{Partition, Position};
+use crate::source::{Change, Feed, Layout, Source};
 
 pub(crate) struct StreamSource {
     group: Arc<Group>,
     member: Mutex<Option<JoinHandle<()>>>,
-}
-
-struct ShardFeed {
-    shard: Shard,
-    next: Option<u64>,
 }
 
 impl StreamSource {
@@ -33,6 +29,16 @@ impl StreamSource {
             group: Arc::new(Group::new(plan, connection, streams)),
             member: Mutex::default(),
         }
+    }
+
+    /// The starts of the shards, and their ends.
+    async fn bounds(&self, partitions: &[Partition]) -> Outcome<(Vec<u64>, Vec<u64>)> {
+        let shards: Vec<Shard> = partitions
+            .iter()
+            .map(|partition| Shard::new(&self.group.connection, partition.clone()))
+            .collect();
+        let bounds: Vec<_> = shards.iter().map(Log::bounds).collect();
+        Ok(try_join_all(bounds).await?.into_iter().unzip())
     }
 }
 
@@ -70,29 +76,50 @@ impl Source for StreamSource {
                 .streams
                 .iter()
                 .flat_map(|stream| stream.shards.iter());
-            let positions = shards.map(|shard| {
-                let position = |offset| Position {
-                    offset,
-                    lineage: shard.metadata.to_string(),
-                };
-                check(shard.error).map(|()| u64::try_from(shard.offset).ok().map(position))
+            let positions = partitions.iter().zip(shards).map(|(partition, shard)| {
+                check(shard.error)?;
+                let (offset, generation) = (
+                    shard.offset.try_into().ok(),
+                    shard.generation.try_into().ok(),
+                );
+                Ok(self
+                    .group
+                    .marks
+                    .decode(partition, offset, shard.metadata.as_str(), generation))
             });
             positions.collect()
         })
     }
 
+    fn starts<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
+        Box::pin(async move { Ok(self.bounds(partitions).await?.0) })
+    }
+
     fn ends<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
-        let shards: Vec<Shard> = partitions
-            .iter()
-            .map(|partition| Shard::new(&self.group.connection, partition.clone()))
-            .collect();
+        Box::pin(async move { Ok(self.bounds(partitions).await?.1) })
+    }
+
+    fn layout<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Outcome<Option<Layout>>> {
         Box::pin(async move {
-            let bounds: Vec<_> = shards.iter().map(Log::bounds).collect();
-            Ok(try_join_all(bounds)
-                .await?
+            let stream = self.group.connection.describe(topic).await?;
+            let settings = if stream.is(DescribedStream::COMPACTED) {
+                vec![("cleanup.policy", "compact".to_owned())]
+            } else if stream.is(DescribedStream::DURABLE) {
+                vec![
+                    ("cleanup.policy", "delete".to_owned()),
+                    ("retention.ms", stream.retention_ms.to_string()),
+                    ("retention.bytes", stream.retention_bytes.to_string()),
+                ]
+            } else {
+                Vec::new()
+            };
+            let settings = settings
                 .into_iter()
-                .map(|(_, end)| end)
-                .collect())
+                .map(|(name, value)| (name.to_owned(), value));
+            Ok(Some(Layout {
+                partitions: stream.shard_count,
+                settings: settings.collect(),
+            }))
         })
     }
 
@@ -103,10 +130,10 @@ impl Source for StreamSource {
     }
 
     fn open(&self, partition: &Partition, committed: Option<u64>) -> Outcome<Box<dyn Feed>> {
-        Ok(Box::new(ShardFeed {
-            shard: Shard::new(&self.group.connection, partition.clone()),
-            next: committed,
-        }))
+        let (connection, mark) = (&self.group.connection, self.group.marks.open(partition));
+        Ok(Box::new(ShardFeed::new(
+            connection, partition, committed, mark,
+        )))
     }
 
     fn commit<'a>(&'a self, positions: &'a [(Partition, Position)]) -> BoxFuture<'a, Outcome> {
@@ -118,31 +145,5 @@ impl Source for StreamSource {
             member.abort();
         }
         Box::pin(self.group.leave())
-    }
-}
-
-impl Feed for ShardFeed {
-    fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
-        Box::pin(async move {
-            loop {
-                let from = match self.next {
-                    Some(next) => next,
-                    None => self.shard.bounds().await?.0,
-                };
-                match self.shard.read(from).await {
-                    Ok((records, next)) => {
-                        self.next = Some(next);
-                        if !records.is_empty() {
-                            return Ok(records);
-                        }
-                    }
-                    // The stream was truncated or recreated. Starting again repeats records, but loses none.
-                    Err(failure) if is_out_of_range(&failure) && self.next.is_some() => {
-                        self.next = None
-                    }
-                    Err(failure) => return Err(failure),
-                }
-            }
-        })
     }
 }

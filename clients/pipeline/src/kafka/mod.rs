@@ -1,10 +1,17 @@
 //! Reads and writes the topics of any Kafka broker, through librdkafka.
 
+mod admin;
+mod client_log;
 mod cutover;
+mod feed;
+mod group;
+mod identity;
 mod login;
+mod notices;
 mod oauth;
 mod offsets;
 mod scan;
+mod sender;
 mod sink;
 mod source;
 
@@ -17,6 +24,7 @@ use rdkafka::ClientConfig;
 use rdkafka::message::{BorrowedMessage, Headers, Message};
 
 pub(crate) use self::cutover::{GroupMove, Moved};
+pub(crate) use self::identity::{Identity, has_offset, is_same_cluster};
 pub(crate) use self::login::{check_sasl, try_login};
 pub(crate) use self::scan::{is_compacted, scan, scan_from};
 pub(crate) use self::sink::TopicSink;
@@ -155,6 +163,15 @@ fn missing_topic(topic: &str, why: impl Display) -> Failure {
     Failure::unavailable(
         "no_such_topic",
         format!("topic {topic} cannot be used: {why}"),
+    )
+}
+
+pub(crate) fn endless_loop(topic: &str) -> Failure {
+    Failure::unavailable(
+        "endless_loop",
+        format!(
+            "the source reads `{topic}` too, so records would loop for ever; change the source or the destination"
+        ),
     )
 }
 

@@ -4,12 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
-use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset, TopicPartitionList};
 
+use super::admin::Admin;
 use super::offsets::Quiet;
 use super::source::partitions_of;
 use super::{blocking, client_config, login, record_of, unavailable};
@@ -67,19 +66,10 @@ pub(crate) async fn is_compacted(
     directory: &Path,
     topic: &str,
 ) -> Outcome<bool> {
-    if cluster.settings.uses_tokens() {
-        return Err(unavailable("the admin client cannot log in with a token"));
-    }
-    let admin: AdminClient<DefaultClientContext> = client_config(cluster, directory, &[])?
-        .create()
-        .map_err(unavailable)?;
-    let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
-    let resource = ResourceSpecifier::Topic(topic);
-    let described = admin.describe_configs([&resource], &options).await;
-    let settings = described.map_err(unavailable)?.pop().transpose();
-    let policy = settings
-        .map_err(unavailable)?
-        .and_then(|settings| settings.get("cleanup.policy")?.value.clone());
+    let mut settings = Admin::new(cluster, directory)?
+        .settings_to_copy(topic)
+        .await?;
+    let policy = settings.remove("cleanup.policy");
     let policy = policy.ok_or_else(|| unavailable("the broker does not show cleanup.policy"))?;
     Ok(policy.contains("compact"))
 }

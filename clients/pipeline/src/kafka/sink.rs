@@ -1,71 +1,70 @@
-//! Writes to a topic with an idempotent producer, which keeps the order through its own retries.
+//! Writes to a topic, or to one topic for each source topic. Creates them like their sources if the file says so.
 
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Once};
+use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
-use rdkafka::client::DefaultClientContext;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{
-    BaseRecord, DeliveryResult, Producer, ProducerContext, PurgeConfig, ThreadedProducer,
-};
-use rdkafka::{ClientConfig, ClientContext};
-use tokio::sync::oneshot;
+use futures_util::future::{BoxFuture, try_join_all};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
 
-use super::{blocking, client_config, missing_topic, unavailable};
+use super::admin::Admin;
+use super::sender::{Sender, TOO_LARGE};
+use super::{client_config, endless_loop, is_same_cluster, matches, missing_topic};
 use crate::config::file::{Delivery, Partitioning};
-use crate::config::{Plan, SOURCE_TOPIC, Topic};
+use crate::config::{Destination, Input, Plan, SOURCE_TOPIC, Topic};
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::lock;
 use crate::record::Record;
 use crate::sink::{Origin, Sink};
+use crate::source::{Layout, Source};
 
-/// librdkafka's own batch size, which fits Kafka's default limit.
-const BATCH_BYTES: u64 = 1_000_000;
+/// How many topics are prepared at once. Each takes its own clients.
+const PREPARING_MAX: usize = 4;
+const CREATION_POLL: Duration = Duration::from_millis(50);
 
 pub(crate) struct TopicSink {
     topic: Topic,
-    config: ClientConfig,
-    producer: Mutex<Arc<ThreadedProducer<Reports>>>,
+    directory: PathBuf,
     may_repeat: bool,
+    /// What new topics are modelled on. Dead letters have none.
+    model: Option<Model>,
+    /// The source's patterns, if a topic that appears later could be copied to one that they match.
+    read_too: Vec<String>,
+    /// The topics that are known to exist.
+    prepared: Mutex<BTreeSet<String>>,
+    preparing: Semaphore,
+    batches: Sender,
+    /// Sends each record in a batch of its own.
+    singles: Sender,
+    zero_time_warning: Once,
 }
 
-struct Reports;
-
-/// Collects the failures of one call. Each record in flight holds it, and the last to let go hands them over.
-struct Call {
-    failures: Mutex<Vec<(usize, KafkaError)>>,
-    done: Option<oneshot::Sender<Vec<(usize, KafkaError)>>>,
+struct Model {
+    source: Arc<dyn Source>,
+    /// Whether a key means in the copy what it means in the source. Otherwise compaction would delete records.
+    keeps_keys: bool,
 }
 
 impl TopicSink {
-    pub(crate) async fn connect(plan: &Plan, topic: &Topic) -> Outcome<Self> {
-        let is_template = topic.name.contains(SOURCE_TOPIC);
-        let batch_bytes = if is_template {
-            BATCH_BYTES
-        } else {
-            Self::prepare(plan, topic).await?
-        };
-        let batch_bytes = batch_bytes.to_string();
+    /// `model` is the source and the destination, if missing topics are to be created like their sources.
+    pub(crate) async fn connect(
+        plan: &Plan,
+        topic: &Topic,
+        model: Option<(Arc<dyn Source>, &Destination)>,
+    ) -> Outcome<Self> {
         let defaults = [
             ("partitioner", "murmur2_random"),
             ("linger.ms", "2"),
             // The broker judges the size. It refuses whole batches, so a record near the limit must travel alone.
             ("message.max.bytes", "1000000000"),
-            ("batch.size", batch_bytes.as_str()),
+            // librdkafka's own default, which fits Kafka's default limit.
+            ("batch.size", "1000000"),
             // The tasks bound what is queued.
             ("queue.buffering.max.messages", "0"),
             ("queue.buffering.max.kbytes", "2147483647"),
-            (
-                "allow.auto.create.topics",
-                if is_template && topic.create {
-                    "true"
-                } else {
-                    "false"
-                },
-            ),
         ];
         let may_repeat = plan.delivery != Delivery::AtMostOnce;
         let timeout_ms = if may_repeat {
@@ -77,126 +76,211 @@ impl TopicSink {
         config
             .set("enable.idempotence", "true")
             .set("message.timeout.ms", timeout_ms.to_string());
-        let producer = config.create_with_context(Reports).map_err(unavailable)?;
-        Ok(Self {
+        let batches = Sender::new(config.clone());
+        config.set("batch.num.messages", "1");
+        let is_template = topic.name.contains(SOURCE_TOPIC);
+        let mut read_too = Vec::new();
+        if let Input::Topics(cluster, names) = &plan.input
+            && is_template
+            && names.iter().any(|name| name.starts_with('^'))
+            && is_same_cluster(cluster, &topic.cluster, &plan.directory).await?
+        {
+            read_too.clone_from(names);
+        }
+        let is_merged = !is_template && !reads_one(&plan.input);
+        let sink = Self {
             topic: topic.clone(),
-            config,
-            producer: Mutex::new(Arc::new(producer)),
+            directory: plan.directory.clone(),
             may_repeat,
-        })
+            model: model.map(|(source, destination)| Model {
+                source,
+                keeps_keys: !is_merged
+                    && destination.transform.key.is_none()
+                    && destination.transform.split.is_none(),
+            }),
+            read_too,
+            prepared: Mutex::default(),
+            preparing: Semaphore::new(PREPARING_MAX),
+            batches,
+            singles: Sender::new(config),
+            zero_time_warning: Once::new(),
+        };
+        if !is_template {
+            sink.prepare(&topic.name, None).await?;
+        } else if let Some(model) = &sink.model {
+            let sources = model.topics().await?;
+            let each: Vec<_> = sources
+                .iter()
+                .map(|source| sink.topic_for(source))
+                .collect();
+            try_join_all(each).await?;
+        }
+        Ok(sink)
     }
 
-    /// Makes sure that the topic exists, and returns the size of batches that it takes.
-    async fn prepare(plan: &Plan, topic: &Topic) -> Outcome<u64> {
-        let admin: AdminClient<DefaultClientContext> =
-            client_config(&topic.cluster, &plan.directory, &[])?
-                .create()
-                .map_err(unavailable)?;
-        let (admin, name) = (Arc::new(admin), topic.name.clone());
-        let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
-        let asked = admin.clone();
-        let error = blocking(move || {
-            let metadata = asked.inner().fetch_metadata(Some(&name), REQUEST_TIMEOUT);
-            let metadata = metadata.map_err(|error| {
-                Failure::unavailable("unreachable", format!("no broker answered: {error}"))
-            })?;
-            Ok(metadata
-                .topics()
-                .first()
-                .and_then(|topic| topic.error())
-                .map(Code::from))
-        });
-        match error.await? {
-            None | Some(Code::LeaderNotAvailable) => {}
-            Some(Code::UnknownTopicOrPartition) if topic.create => {
-                let new = NewTopic::new(&topic.name, -1, TopicReplication::Fixed(-1));
-                let created = admin.create_topics([&new], &options);
-                if let Some(Err((_, code))) = created.await.map_err(unavailable)?.pop()
-                    && code != Code::TopicAlreadyExists
-                {
-                    return Err(missing_topic(&topic.name, code));
-                }
-            }
-            Some(Code::UnknownTopicOrPartition) => {
-                return Err(missing_topic(
-                    &topic.name,
-                    "it does not exist; create it, or add `create: true`",
-                ));
-            }
-            Some(code) => return Err(missing_topic(&topic.name, code)),
+    /// The topic that takes the records of a source topic.
+    async fn topic_for(&self, source: &Arc<str>) -> Outcome<String> {
+        let name = self.topic.name.replace(SOURCE_TOPIC, source);
+        if matches(&self.read_too, &name) {
+            return Err(endless_loop(&name));
+        }
+        self.prepare(&name, Some(source)).await?;
+        Ok(name)
+    }
+
+    /// Makes sure that the topic exists, and that batches fit it. Without a `source`, it takes every source topic.
+    async fn prepare(&self, name: &str, source: Option<&Arc<str>>) -> Outcome {
+        let is_prepared = || lock(&self.prepared).contains(name);
+        if is_prepared() {
+            return Ok(());
+        }
+        let _turn = self.preparing.acquire().await;
+        if is_prepared() {
+            return Ok(());
+        }
+        if self.batches.partitions(name).await?.is_none() {
+            self.create(name, source).await?;
         }
         // The login may lack the right to read settings.
-        let resource = ResourceSpecifier::Topic(&topic.name);
-        let described = admin.describe_configs([&resource], &options);
-        let settings = described.await.ok().and_then(|mut all| all.pop()?.ok());
-        let limit = settings.and_then(|settings| {
-            settings
-                .get("max.message.bytes")?
-                .value
-                .as_ref()?
-                .parse::<u64>()
-                .ok()
-        });
-        Ok(limit.map_or(BATCH_BYTES, |limit| {
-            limit.saturating_sub(128).clamp(1, BATCH_BYTES)
-        }))
-    }
-
-    /// A producer that has lost its place in the sequence is replaced.
-    fn producer(&self) -> Outcome<Arc<ThreadedProducer<Reports>>> {
-        let mut producer = lock(&self.producer);
-        if producer.client().fatal_error().is_some() {
-            *producer = Arc::new(
-                self.config
-                    .create_with_context(Reports)
-                    .map_err(unavailable)?,
-            );
-        }
-        Ok(producer.clone())
-    }
-
-    fn enqueue(&self, origin: &Origin, records: &[Record], call: &Arc<Call>) -> Outcome {
-        let producer = self.producer()?;
-        let topic = self
-            .topic
-            .name
-            .replace(SOURCE_TOPIC, &origin.partition.topic);
-        for (index, record) in records.iter().enumerate() {
-            let headers = (!record.headers.is_empty()).then(|| {
-                record.headers.iter().fold(
-                    OwnedHeaders::new_with_capacity(record.headers.len()),
-                    |all, (name, value)| {
-                        all.insert(Header {
-                            key: &String::from_utf8_lossy(name),
-                            value: value.as_deref(),
-                        })
-                    },
-                )
-            });
-            let message = BaseRecord {
-                topic: &topic,
-                partition: (self.topic.partitioning == Partitioning::Preserve)
-                    .then_some(origin.partition.index.cast_signed()),
-                payload: record.value.as_deref(),
-                key: record.key.as_deref(),
-                timestamp: record.timestamp_ms,
-                headers,
-                delivery_opaque: Box::new((call.clone(), index)),
-            };
-            if let Err((error, _)) = producer.send(message) {
-                let is_rejected = failure_of(&error).class == Class::Rejected;
-                let end = if is_rejected {
-                    index + 1
-                } else {
-                    records.len()
-                };
-                lock(&call.failures).extend((index..end).map(|index| (index, error.clone())));
-                if !is_rejected {
-                    break;
+        let settings = async {
+            Admin::new(&self.topic.cluster, &self.directory)?
+                .settings(name)
+                .await
+        };
+        for entry in settings.await.unwrap_or_default() {
+            match (entry.name.as_str(), entry.value.as_deref()) {
+                ("max.message.bytes", Some(limit)) => {
+                    let limit = limit.parse().unwrap_or(usize::MAX);
+                    self.batches.limit_batches(limit.saturating_sub(128));
                 }
+                ("message.timestamp.type", Some("LogAppendTime")) => tracing::warn!(
+                    topic = name,
+                    "the broker replaces the records' timestamps; set message.timestamp.type to CreateTime to keep them"
+                ),
+                _ => {}
             }
         }
+        lock(&self.prepared).insert(name.to_owned());
         Ok(())
+    }
+
+    async fn create(&self, name: &str, source: Option<&Arc<str>>) -> Outcome {
+        if !self.topic.create {
+            return Err(missing_topic(
+                name,
+                "it does not exist; create it, or add `create: true`",
+            ));
+        }
+        let layout = match (&self.model, source) {
+            (Some(model), Some(source)) => model.layout(std::slice::from_ref(source)).await?,
+            (Some(model), None) => model.layout(&model.topics().await?).await?,
+            (None, _) => None,
+        };
+        let admin = Admin::new(&self.topic.cluster, &self.directory)?;
+        admin.create(name, layout.as_ref()).await?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        while self
+            .batches
+            .partitions(name)
+            .await?
+            .is_none_or(|count| count == 0)
+        {
+            if Instant::now() > deadline {
+                return Err(missing_topic(
+                    name,
+                    "it was created, but its brokers do not know it yet",
+                ));
+            }
+            sleep(CREATION_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// A broker refuses a whole batch for its size, so each of its records gets another attempt alone. Returns whether
+    /// any of them arrived.
+    async fn resend_singly(
+        &self,
+        topic: &str,
+        partition: Option<u32>,
+        records: &[Record],
+        outcomes: &mut [Outcome],
+    ) -> bool {
+        let is_too_large = |outcome: &Outcome| {
+            outcome
+                .as_ref()
+                .is_err_and(|failure| failure.code == TOO_LARGE)
+        };
+        let refused: Vec<bool> = outcomes.iter().map(is_too_large).collect();
+        self.send_chosen(topic, partition, records, &refused, outcomes)
+            .await;
+
+        // A record that overtook one of its key is sent again, so that the key ends with its newest value.
+        let (mut late_keys, mut overtaken_keys, mut any_arrived) =
+            (BTreeSet::new(), BTreeSet::new(), false);
+        let mut again = Vec::new();
+        for ((record, outcome), was_refused) in records.iter().zip(outcomes.iter()).zip(refused) {
+            let key = record.key.as_deref().filter(|_| outcome.is_ok());
+            if was_refused && outcome.is_ok() {
+                any_arrived = true;
+                late_keys.extend(key);
+            } else {
+                overtaken_keys.extend(key.filter(|key| late_keys.contains(key)));
+            }
+            again.push(self.may_repeat && key.is_some_and(|key| overtaken_keys.contains(key)));
+        }
+        self.send_chosen(topic, partition, records, &again, outcomes)
+            .await;
+        any_arrived
+    }
+
+    async fn send_chosen(
+        &self,
+        topic: &str,
+        partition: Option<u32>,
+        records: &[Record],
+        chosen: &[bool],
+        outcomes: &mut [Outcome],
+    ) {
+        let all = records.iter().zip(outcomes).zip(chosen);
+        let (records, outcomes): (Vec<Record>, Vec<&mut Outcome>) = all
+            .filter(|(_, is_chosen)| **is_chosen)
+            .map(|((record, outcome), _)| (record.clone(), outcome))
+            .unzip();
+        if !records.is_empty() {
+            let sent = self.singles.send(topic, partition, &records).await;
+            for (outcome, sent) in outcomes.into_iter().zip(sent) {
+                *outcome = sent;
+            }
+        }
+    }
+}
+
+impl Model {
+    async fn topics(&self) -> Outcome<Vec<Arc<str>>> {
+        let partitions = self.source.partitions().await?.into_iter();
+        let mut topics: Vec<_> = partitions.map(|partition| partition.topic).collect();
+        topics.dedup();
+        Ok(topics)
+    }
+
+    /// The most partitions that any of the sources has, and the settings on which they agree.
+    async fn layout(&self, sources: &[Arc<str>]) -> Outcome<Option<Layout>> {
+        let mut merged: Option<Layout> = None;
+        for source in sources {
+            if let Some(layout) = self.source.layout(source).await? {
+                let merged = merged.get_or_insert_with(|| layout.clone());
+                merged.partitions = merged.partitions.max(layout.partitions);
+                merged
+                    .settings
+                    .retain(|name, value| layout.settings.get(name) == Some(value));
+            }
+        }
+        if let Some(layout) = merged.as_mut().filter(|_| !self.keeps_keys) {
+            layout
+                .settings
+                .insert("cleanup.policy".to_owned(), "delete".to_owned());
+        }
+        Ok(merged)
     }
 }
 
@@ -207,24 +291,25 @@ impl Sink for TopicSink {
         records: &'a [Record],
     ) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
-            let (done, failures) = oneshot::channel();
-            let queued = self.enqueue(
-                origin,
-                records,
-                &Arc::new(Call {
-                    failures: Mutex::default(),
-                    done: Some(done),
-                }),
-            );
-            let failures = match queued.and(failures.await.map_err(unavailable)) {
-                Ok(failures) => failures,
+            let topic = match self.topic_for(&origin.partition.topic).await {
+                Ok(topic) => topic,
                 Err(failure) => return vec![Err(failure); records.len()],
             };
-            let mut outcomes = vec![Ok(()); records.len()];
-            for (index, error) in failures {
-                if let Some(outcome) = outcomes.get_mut(index) {
-                    *outcome = Err(failure_of(&error));
-                }
+            if records.iter().any(|record| record.timestamp_ms == Some(0)) {
+                self.zero_time_warning.call_once(|| {
+                    tracing::warn!(topic, "records with the timestamp 0 get the current time, because librdkafka cannot send 0")
+                });
+            }
+            let partition = (self.topic.partitioning == Partitioning::Preserve)
+                .then_some(origin.partition.index);
+            let batch_bytes = self.batches.batch_bytes();
+            let mut outcomes = self.batches.send(&topic, partition, records).await;
+            if outcomes.iter().any(Result::is_err)
+                && self
+                    .resend_singly(&topic, partition, records, &mut outcomes)
+                    .await
+            {
+                self.batches.limit_batches(batch_bytes / 2);
             }
             if self.may_repeat {
                 // What overtook a record that is sent again must follow it again.
@@ -251,58 +336,16 @@ impl Sink for TopicSink {
 
     /// Other tasks lose their queued records too, and send them again.
     fn cancel(&self) {
-        lock(&self.producer).purge(PurgeConfig::default().queue().non_blocking());
+        self.batches.purge();
+        self.singles.purge();
     }
 }
 
-impl ClientContext for Reports {}
-
-impl ProducerContext for Reports {
-    type DeliveryOpaque = Box<(Arc<Call>, usize)>;
-
-    fn delivery(&self, result: &DeliveryResult<'_>, record: Self::DeliveryOpaque) {
-        if let Err((error, _)) = result {
-            lock(&record.0.failures).push((record.1, error.clone()));
+fn reads_one(input: &Input) -> bool {
+    match input {
+        Input::Topics(_, names) | Input::Streams(names) => {
+            matches!(names.as_slice(), [name] if !name.starts_with('^'))
         }
+        Input::File(..) => true,
     }
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        if let Some(done) = self.done.take() {
-            let _ = done.send(std::mem::take(&mut lock(&self.failures)));
-        }
-    }
-}
-
-fn failure_of(error: &KafkaError) -> Failure {
-    let code = error.rdkafka_error_code().unwrap_or(Code::Unknown);
-    let kinds = [
-        (Code::MessageSizeTooLarge, Class::Rejected, "too_large"),
-        (Code::MessageBatchTooLarge, Class::Rejected, "too_large"),
-        (Code::InvalidRecord, Class::Rejected, "invalid_record"),
-        (Code::InvalidTimestamp, Class::Rejected, "invalid_timestamp"),
-        (Code::InvalidMessage, Class::Transient, "invalid_record"),
-        (
-            Code::TopicAuthorizationFailed,
-            Class::Unavailable,
-            "forbidden",
-        ),
-        (Code::UnknownTopic, Class::Unavailable, "no_such_topic"),
-        (
-            Code::UnknownTopicOrPartition,
-            Class::Unavailable,
-            "no_such_topic",
-        ),
-        (
-            Code::UnknownPartition,
-            Class::Unavailable,
-            "no_such_partition",
-        ),
-    ];
-    let found = kinds.iter().find(|(own, ..)| *own == code);
-    let (class, word) = found.map_or((Class::Unknown, "kafka"), |(_, class, word)| {
-        (*class, *word)
-    });
-    Failure::new(class, word, code)
 }

@@ -1,97 +1,73 @@
-//! Reads topics as a member of a consumer group.
-//!
-//! Each partition has its own bounded queue in librdkafka, so a slow task holds up only its own fetches. One thread
-//! polls for the group's events and nothing else, so it never misses `max.poll.interval.ms`.
+//! Reads topics as a member of a consumer group: lists their partitions, and reads and commits the group's offsets.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rdkafka::consumer::base_consumer::PartitionQueue;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance};
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
-use rdkafka::{ClientContext, Offset, TopicPartitionList};
-use tokio::sync::{Notify, mpsc, oneshot};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use tokio::sync::mpsc;
 
-use super::{blocking, client_config, missing_topic, record_of, unavailable};
+use super::admin::{Admin, partitions_of_topic, unreachable};
+use super::feed::QueueFeed;
+use super::group::{Group, Member};
+use super::{blocking, client_config, missing_topic, unavailable};
 use crate::config::{Cluster, Plan};
-use crate::failure::{Failure, Outcome};
-use crate::limits::{READ_BYTES, READ_RECORDS, REQUEST_TIMEOUT};
+use crate::failure::Outcome;
+use crate::limits::REQUEST_TIMEOUT;
 use crate::lock;
-use crate::record::{Partition, Position, Record};
-use crate::source::{Change, Feed, Source};
+use crate::marks::Marks;
+use crate::record::{Partition, Position};
+use crate::source::{Change, Feed, Layout, Source};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// librdkafka's default for `max.poll.interval.ms`, and the most that it accepts.
+const POLL_GAP_MIN: Duration = Duration::from_secs(300);
+const POLL_GAP_MAX: Duration = Duration::from_secs(86_400);
 
 pub(crate) struct TopicSource {
-    consumer: Arc<BaseConsumer<Member>>,
-    topics: Vec<String>,
+    group: Arc<Group>,
+    marks: Arc<Marks>,
+    cluster: Cluster,
+    directory: PathBuf,
     poller: Mutex<Option<JoinHandle<()>>>,
-}
-
-#[derive(Default)]
-struct Member {
-    consumer: OnceLock<Weak<BaseConsumer<Self>>>,
-    changes: OnceLock<mpsc::UnboundedSender<Change>>,
-    /// Split off at the assignment, until a task takes them.
-    queues: Mutex<BTreeMap<Partition, PartitionQueue<Self>>>,
-    is_leaving: AtomicBool,
-}
-
-struct QueueFeed {
-    queue: PartitionQueue<Member>,
-    filled: Arc<Notify>,
 }
 
 impl TopicSource {
     pub(crate) fn new(plan: &Plan, cluster: &Cluster, topics: &[String]) -> Outcome<Self> {
-        let session = plan.session_timeout.as_millis().to_string();
-        let heartbeat = (plan.session_timeout / 6)
-            .as_millis()
-            .clamp(1, 3000)
-            .to_string();
-        let mut defaults = vec![
-            ("queued.max.messages.kbytes", "4096"),
-            ("fetch.queue.backoff.ms", "10"),
-            ("fetch.wait.max.ms", "100"),
-        ];
-        // The newer group protocol takes these from the broker, and refuses them here.
-        if cluster
-            .settings
-            .properties
-            .get("group.protocol")
-            .is_none_or(|protocol| protocol != "consumer")
-        {
-            defaults.extend([
-                ("partition.assignment.strategy", "cooperative-sticky"),
-                ("session.timeout.ms", session.as_str()),
-                ("heartbeat.interval.ms", heartbeat.as_str()),
-            ]);
-        }
-        let consumer: BaseConsumer<Member> = client_config(cluster, &plan.directory, &defaults)?
-            .set("group.id", &plan.group)
-            .set("enable.auto.commit", "false")
-            .set("enable.auto.offset.store", "false")
-            .set("auto.offset.reset", "earliest")
-            .create_with_context(Member::default())
-            .map_err(unavailable)?;
-        let consumer = Arc::new(consumer);
-        let _ = consumer.context().consumer.set(Arc::downgrade(&consumer));
         Ok(Self {
-            consumer,
-            topics: topics.to_vec(),
+            group: Arc::new(Group::new(consumer_config(plan, cluster)?, topics)?),
+            marks: Arc::default(),
+            cluster: cluster.clone(),
+            directory: plan.directory.clone(),
             poller: Mutex::default(),
         })
+    }
+
+    /// The start or the end of each partition.
+    fn bounds<'a>(
+        &'a self,
+        partitions: &'a [Partition],
+        at: Offset,
+    ) -> BoxFuture<'a, Outcome<Vec<u64>>> {
+        Box::pin(self.ask(
+            partitions,
+            at,
+            |consumer, list| consumer.offsets_for_times(list, REQUEST_TIMEOUT),
+            |found| offset_of(found).unwrap_or(0),
+        ))
     }
 
     /// Makes a call about partitions, and reads each one's answer.
     async fn ask<T: Send + 'static>(
         &self,
         partitions: &[Partition],
+        at: Offset,
         call: fn(
             &BaseConsumer<Member>,
             TopicPartitionList,
@@ -101,13 +77,13 @@ impl TopicSource {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
-        let (consumer, partitions) = (self.consumer.clone(), partitions.to_vec());
+        let (consumer, partitions) = (self.group.consumer(), partitions.to_vec());
         blocking(move || {
             let asked = partitions.iter().map(|partition| {
                 (
                     partition.topic.to_string(),
                     partition.index.cast_signed(),
-                    Offset::End,
+                    at,
                 )
             });
             let answers = call(&consumer, asked.collect()).map_err(unavailable)?;
@@ -125,65 +101,100 @@ impl TopicSource {
 
 impl Source for TopicSource {
     fn partitions(&self) -> BoxFuture<'_, Outcome<Vec<Partition>>> {
-        let (consumer, topics) = (self.consumer.clone(), self.topics.clone());
-        Box::pin(blocking(move || partitions_of(&consumer, &topics)))
+        let group = self.group.clone();
+        Box::pin(blocking(move || {
+            partitions_of(&group.consumer(), &group.names)
+        }))
     }
 
     fn committed<'a>(
         &'a self,
         partitions: &'a [Partition],
     ) -> BoxFuture<'a, Outcome<Vec<Option<Position>>>> {
-        Box::pin(self.ask(
+        let stored = self.ask(
             partitions,
+            Offset::Invalid,
             |consumer, list| consumer.committed_offsets(list, REQUEST_TIMEOUT),
-            |found| {
-                Some(Position {
-                    offset: offset_of(found)?,
-                    lineage: found.metadata().to_owned(),
-                })
-            },
-        ))
+            |found| (offset_of(found), found.metadata().to_owned()),
+        );
+        Box::pin(async move {
+            let stored = partitions.iter().zip(stored.await?);
+            let positions = stored.map(|(partition, (offset, metadata))| {
+                self.marks.decode(partition, offset, &metadata, None)
+            });
+            Ok(positions.collect())
+        })
+    }
+
+    fn starts<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
+        self.bounds(partitions, Offset::Beginning)
     }
 
     fn ends<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
-        Box::pin(self.ask(
-            partitions,
-            |consumer, list| consumer.offsets_for_times(list, REQUEST_TIMEOUT),
-            |found| offset_of(found).unwrap_or(0),
-        ))
+        self.bounds(partitions, Offset::End)
+    }
+
+    fn layout<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Outcome<Option<Layout>>> {
+        Box::pin(async move {
+            let (consumer, name) = (self.group.consumer(), topic.to_owned());
+            let partitions =
+                blocking(move || partitions_of_topic(consumer.client(), &name)).await?;
+            let settings = async {
+                Admin::new(&self.cluster, &self.directory)?
+                    .settings_to_copy(topic)
+                    .await
+            };
+            let settings = settings.await.unwrap_or_else(|failure| {
+                tracing::warn!(topic, %failure, "the source's settings cannot be read, so its copy gets the broker's defaults");
+                BTreeMap::new()
+            });
+            Ok(partitions.map(|partitions| Layout {
+                partitions,
+                settings,
+            }))
+        })
     }
 
     fn join(&self) -> Outcome<mpsc::UnboundedReceiver<Change>> {
         let (sender, changes) = mpsc::unbounded_channel();
-        let _ = self.consumer.context().changes.set(sender);
-        let topics: Vec<&str> = self.topics.iter().map(String::as_str).collect();
-        self.consumer.subscribe(&topics).map_err(unavailable)?;
-        let consumer = self.consumer.clone();
-        *lock(&self.poller) = Some(std::thread::spawn(move || follow_group(consumer)));
+        *lock(&self.poller) = Some(self.group.clone().join(sender)?);
         Ok(changes)
     }
 
     /// librdkafka reads the committed offset for itself.
-    fn open(&self, partition: &Partition, _: Option<u64>) -> Outcome<Box<dyn Feed>> {
-        let queue = lock(&self.consumer.context().queues).remove(partition);
-        let mut queue = queue.ok_or_else(|| unavailable(format!("{partition} is not assigned")))?;
-        let filled = Arc::new(Notify::new());
-        let notify = filled.clone();
-        queue.set_nonempty_callback(move || notify.notify_one());
-        Ok(Box::new(QueueFeed { queue, filled }))
+    fn open(&self, partition: &Partition, committed: Option<u64>) -> Outcome<Box<dyn Feed>> {
+        let mark = self.marks.open(partition);
+        Ok(Box::new(QueueFeed::open(
+            self.group.consumer(),
+            partition,
+            committed,
+            mark,
+        )?))
     }
 
     fn commit<'a>(&'a self, positions: &'a [(Partition, Position)]) -> BoxFuture<'a, Outcome> {
-        let (consumer, positions) = (self.consumer.clone(), positions.to_vec());
+        let consumer = self.group.consumer();
+        let entries = positions.iter().map(|(partition, position)| {
+            let (metadata, _) = self.marks.encode(partition, position);
+            (partition.clone(), position.offset, metadata)
+        });
+        let entries: Vec<_> = entries.collect();
         Box::pin(blocking(move || {
-            let mut list = TopicPartitionList::new();
-            for (partition, position) in &positions {
-                let mut entry = list.add_partition(&partition.topic, partition.index.cast_signed());
+            // Only this list carries leader epochs, which let the next owner notice a truncated log.
+            let mut list = consumer.position().map_err(unavailable)?;
+            // librdkafka leaves these out of the commit.
+            list.set_all_offsets(Offset::Invalid).map_err(unavailable)?;
+            for (partition, offset, metadata) in &entries {
+                let index = partition.index.cast_signed();
+                let mut entry = match list.find_partition(&partition.topic, index) {
+                    Some(entry) => entry,
+                    None => list.add_partition(&partition.topic, index),
+                };
                 entry
-                    .set_offset(Offset::Offset(position.offset.cast_signed()))
+                    .set_offset(Offset::Offset(offset.cast_signed()))
                     .map_err(unavailable)?;
-                if !position.lineage.is_empty() {
-                    entry.set_metadata(&position.lineage);
+                if !metadata.is_empty() {
+                    entry.set_metadata(metadata);
                 }
             }
             consumer
@@ -193,10 +204,7 @@ impl Source for TopicSource {
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {
-        self.consumer
-            .context()
-            .is_leaving
-            .store(true, Ordering::Relaxed);
+        self.group.leave();
         let poller = lock(&self.poller).take();
         Box::pin(async move {
             let _ = tokio::task::spawn_blocking(move || poller.map(JoinHandle::join)).await;
@@ -204,110 +212,46 @@ impl Source for TopicSource {
     }
 }
 
-fn follow_group(consumer: Arc<BaseConsumer<Member>>) {
-    let member = consumer.context();
-    while !member.is_leaving.load(Ordering::Relaxed) {
-        match consumer.poll(POLL_INTERVAL) {
-            None => {}
-            Some(Ok(_)) => member.tell(Change::Failed(unavailable(
-                "a record arrived outside its partition's queue",
-            ))),
-            Some(Err(error @ KafkaError::MessageConsumptionFatal(_))) => {
-                member.tell(Change::Failed(unavailable(error)))
-            }
-            Some(Err(error)) => tracing::warn!(%error, "the source reported an error"),
-        }
+fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {
+    let millis = |time: Duration| time.as_millis().to_string();
+    let session = millis(plan.session_timeout);
+    let heartbeat =
+        millis((plan.session_timeout / 6).clamp(Duration::from_millis(1), Duration::from_secs(3)));
+    // The group is not polled while tasks drain, and librdkafka refuses a gap shorter than the session.
+    let poll_gap =
+        millis((plan.session_timeout + plan.drain_timeout).clamp(POLL_GAP_MIN, POLL_GAP_MAX));
+    let mut defaults = vec![
+        ("queued.max.messages.kbytes", "4096"),
+        ("fetch.queue.backoff.ms", "10"),
+        ("fetch.wait.max.ms", "100"),
+        ("max.poll.interval.ms", poll_gap.as_str()),
+    ];
+    // The newer group protocol takes these from the broker, and refuses them here.
+    if cluster
+        .settings
+        .properties
+        .get("group.protocol")
+        .is_none_or(|protocol| protocol != "consumer")
+    {
+        defaults.extend([
+            ("partition.assignment.strategy", "cooperative-sticky"),
+            ("session.timeout.ms", session.as_str()),
+            ("heartbeat.interval.ms", heartbeat.as_str()),
+        ]);
     }
-    if consumer.close_queue().is_ok() {
-        while !consumer.closed() {
-            consumer.poll(POLL_INTERVAL);
-        }
-    }
-    // Dropping it would close it again, and log that as an error.
-    std::mem::forget(consumer);
-}
-
-impl Member {
-    fn tell(&self, change: Change) {
-        if let Some(changes) = self.changes.get() {
-            let _ = changes.send(change);
-        }
-    }
-}
-
-impl ClientContext for Member {}
-
-impl ConsumerContext for Member {
-    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        match rebalance {
-            // A queue that is split before fetching begins gets all of the partition's records.
-            Rebalance::Assign(list) => {
-                let Some(consumer) = self.consumer.get().and_then(Weak::upgrade) else {
-                    return;
-                };
-                for partition in listed(list) {
-                    if let Some(queue) = consumer
-                        .split_partition_queue(&partition.topic, partition.index.cast_signed())
-                    {
-                        lock(&self.queues).insert(partition, queue);
-                    }
-                }
-            }
-            Rebalance::Revoke(list) => {
-                let (release, released) = oneshot::channel();
-                let change = if consumer.assignment_lost() {
-                    Change::Lost
-                } else {
-                    Change::Revoked
-                };
-                let partitions = listed(list);
-                self.tell(change(partitions.clone(), release));
-                let _ = released.blocking_recv();
-                lock(&self.queues).retain(|partition, _| !partitions.contains(partition));
-            }
-            Rebalance::Error(error) => self.tell(Change::Failed(unavailable(error))),
-        }
-    }
-
-    fn post_rebalance(&self, _: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        if let Rebalance::Assign(list) = rebalance {
-            self.tell(Change::Assigned(listed(list)));
-        }
-    }
-}
-
-impl Feed for QueueFeed {
-    fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
-        Box::pin(async move {
-            loop {
-                let records = self.drain()?;
-                if !records.is_empty() {
-                    return Ok(records);
-                }
-                // The callback reports only a queue that was empty, and a poll may stop short of that.
-                let _ = tokio::time::timeout(Duration::from_secs(1), self.filled.notified()).await;
-            }
-        })
-    }
-}
-
-impl QueueFeed {
-    fn drain(&self) -> Outcome<Vec<Record>> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < READ_BYTES && records.len() < READ_RECORDS {
-            match self.queue.poll(Duration::ZERO) {
-                Some(Ok(message)) => {
-                    let record = record_of(&message);
-                    bytes += record.bytes();
-                    records.push(record);
-                }
-                Some(Err(error)) if records.is_empty() => return Err(unavailable(error)),
-                Some(Err(error)) => tracing::warn!(%error, "the source reported an error"),
-                None => break,
-            }
-        }
-        Ok(records)
-    }
+    let mut config = client_config(cluster, &plan.directory, &defaults)?;
+    // `notices` reads these lines of the log.
+    let debug = config
+        .get("debug")
+        .map_or_else(|| "topic".to_owned(), |own| format!("{own},topic"));
+    config
+        .set("group.id", &plan.group)
+        .set("enable.auto.commit", "false")
+        .set("enable.auto.offset.store", "false")
+        .set("auto.offset.reset", "earliest")
+        .set("debug", debug)
+        .set_log_level(RDKafkaLogLevel::Debug);
+    Ok(config)
 }
 
 pub(super) fn partitions_of<C: ConsumerContext>(
@@ -319,7 +263,7 @@ pub(super) fn partitions_of<C: ConsumerContext>(
         let exact = Some(name.as_str()).filter(|name| !name.starts_with('^'));
         let metadata = consumer
             .fetch_metadata(exact, REQUEST_TIMEOUT)
-            .map_err(|error| unreachable(consumer, &error))?;
+            .map_err(unreachable)?;
         for topic in metadata
             .topics()
             .iter()
@@ -341,23 +285,7 @@ pub(super) fn partitions_of<C: ConsumerContext>(
     Ok(partitions)
 }
 
-/// Polling logs the cause, such as a refused login, which the failed call does not carry.
-fn unreachable<C: ConsumerContext>(consumer: &BaseConsumer<C>, error: &KafkaError) -> Failure {
-    consumer.poll(POLL_INTERVAL);
-    Failure::unavailable(
-        "unreachable",
-        format!("no broker answered; check `brokers`, `tls` and `sasl`: {error}"),
-    )
-}
-
-fn listed(list: &TopicPartitionList) -> Vec<Partition> {
-    list.elements()
-        .iter()
-        .map(|entry| Partition::new(entry.topic(), entry.partition().unsigned_abs()))
-        .collect()
-}
-
-fn offset_of(entry: &TopicPartitionListElem<'_>) -> Option<u64> {
+pub(super) fn offset_of(entry: &TopicPartitionListElem<'_>) -> Option<u64> {
     if let Offset::Offset(offset) = entry.offset() {
         offset.try_into().ok()
     } else {

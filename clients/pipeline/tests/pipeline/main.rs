@@ -15,5 +15,6 @@ mod migration;
 mod parsers;
 mod simulator;
 mod splitting;
+mod topics;
 mod tracker;
 mod webhooks;

@@ -1,0 +1,164 @@
+//! Reads one shard, and reports where its offsets do not go on from the last record.
+
+use std::time::Duration;
+
+use felix_client::raw::{DescribedStream, RawError};
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::shard::{Page, Shard, is_out_of_range};
+use super::{Connection, unavailable};
+use crate::failure::Outcome;
+use crate::lock;
+use crate::marks::{LogId, SharedMark};
+use crate::once::Log;
+use crate::record::{Partition, Record};
+use crate::source::{Cause, Feed, Jump};
+
+/// An in-memory shard loses its contents under the same incarnation, so its log is asked for again after this long.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) struct ShardFeed {
+    connection: Connection,
+    shard: Shard,
+    mark: SharedMark,
+    next: Option<u64>,
+    /// Forgotten when the broker no longer knows it.
+    stream: Option<Stream>,
+    jump: Option<Jump>,
+}
+
+#[derive(Clone, Copy)]
+struct Stream {
+    incarnation: u64,
+    is_durable: bool,
+    checked: Instant,
+}
+
+impl Feed for ShardFeed {
+    fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
+        Box::pin(async move {
+            loop {
+                let records = self.read().await?;
+                if !records.is_empty() || self.jump.is_some() {
+                    return Ok(records);
+                }
+            }
+        })
+    }
+
+    fn take_jump(&mut self) -> Option<Jump> {
+        self.jump.take()
+    }
+}
+
+impl ShardFeed {
+    pub(super) fn new(
+        connection: &Connection,
+        partition: &Partition,
+        committed: Option<u64>,
+        mark: SharedMark,
+    ) -> Self {
+        Self {
+            connection: connection.clone(),
+            shard: Shard::new(connection, partition.clone()),
+            mark,
+            next: committed,
+            stream: None,
+            jump: None,
+        }
+    }
+
+    async fn read(&mut self) -> Outcome<Vec<Record>> {
+        let Some((stream, from)) = self.stream.zip(self.next) else {
+            return self.identify().await.map(|()| Vec::new());
+        };
+        let generation = lock(&self.mark).generation;
+        let page = self.shard.page(from, stream.incarnation, generation).await;
+        if !stream.is_durable && (page.is_err() || stream.checked.elapsed() > MEMORY_CHECK_INTERVAL)
+        {
+            self.identify().await?;
+            if self.jump.is_some() {
+                return Ok(Vec::new());
+            }
+        }
+        match page {
+            Ok(Page::Records {
+                records,
+                next,
+                generation,
+            }) => {
+                if generation.is_some() {
+                    lock(&self.mark).generation = generation;
+                }
+                self.next = Some(next);
+                if records.is_empty() && next > from {
+                    self.jump_to(Cause::NoRecords, from, next);
+                }
+                return Ok(records);
+            }
+            Ok(Page::Diverged { generation, end }) => {
+                lock(&self.mark).generation = Some(generation);
+                if end < from {
+                    self.jump_to(Cause::Truncated, from, end);
+                }
+            }
+            Err(failure) if failure.code == RawError::UnknownTopicId.word() => self.stream = None,
+            Err(failure) if is_out_of_range(&failure) => match self.shard.bounds().await? {
+                (oldest, _) if from < oldest => self.restart(Cause::Removed, oldest),
+                // Starting again repeats records, but loses none.
+                (oldest, end) if from > end => self.restart(Cause::Truncated, oldest),
+                _ => return Err(failure),
+            },
+            Err(failure) => return Err(failure),
+        }
+        Ok(Vec::new())
+    }
+
+    /// Learns which log the stream's name stands for, and starts again if it is a new one.
+    async fn identify(&mut self) -> Outcome {
+        let Partition { topic, index } = &self.shard.partition;
+        let described = self.connection.describe(topic).await?;
+        let (incarnation, is_durable) = (
+            described.incarnation,
+            described.is(DescribedStream::DURABLE),
+        );
+        let mut id = incarnation;
+        if !is_durable {
+            let subscription = self.connection.client.subscribe(topic).shard(*index).await;
+            id = subscription
+                .map_err(unavailable)?
+                .log()
+                .map_or(id, |log| log.incarnation);
+        }
+        let log = LogId::new("stream", &id.to_string());
+        let is_recreated = lock(&self.mark)
+            .log
+            .as_ref()
+            .is_some_and(|old| log.replaces(old));
+        if is_recreated || self.next.is_none() {
+            let (oldest, _) = self.shard.bounds().await?;
+            if is_recreated {
+                self.restart(Cause::Recreated, oldest);
+            }
+            self.next = Some(oldest);
+        }
+        lock(&self.mark).log = Some(log);
+        self.stream = Some(Stream {
+            incarnation,
+            is_durable,
+            checked: Instant::now(),
+        });
+        Ok(())
+    }
+
+    fn restart(&mut self, cause: Cause, oldest: u64) {
+        lock(&self.mark).generation = None;
+        self.jump_to(cause, self.next.unwrap_or(0), oldest);
+    }
+
+    fn jump_to(&mut self, cause: Cause, from: u64, to: u64) {
+        self.next = Some(to);
+        self.jump = Some(Jump { cause, from, to });
+    }
+}

@@ -1,0 +1,83 @@
+//! Tells whether two entries under `kafka` lead to the same cluster.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use rdkafka::consumer::Consumer;
+use rdkafka::{Offset, TopicPartitionList};
+
+use super::admin::unreachable;
+use super::client_log::ClientLog;
+use super::source::offset_of;
+use super::{blocking, client_config, login, unavailable};
+use crate::config::Cluster;
+use crate::failure::Outcome;
+use crate::limits::REQUEST_TIMEOUT;
+
+pub(crate) struct Identity {
+    id: Option<String>,
+    /// The hosts and ports that the brokers advertise.
+    brokers: BTreeSet<(String, i32)>,
+}
+
+impl Identity {
+    pub(crate) async fn of(cluster: &Cluster, directory: &Path) -> Outcome<Self> {
+        let config = client_config(cluster, directory, &[])?;
+        blocking(move || {
+            let consumer = login::consumer(&config, ClientLog::default())?;
+            let metadata = consumer
+                .fetch_metadata(None, REQUEST_TIMEOUT)
+                .map_err(unreachable)?;
+            let brokers = metadata.brokers().iter();
+            Ok(Self {
+                id: consumer.client().fetch_cluster_id(Duration::ZERO),
+                brokers: brokers
+                    .map(|broker| (broker.host().to_owned(), broker.port()))
+                    .collect(),
+            })
+        })
+        .await
+    }
+
+    /// Felix gives the id `felix.TENANT`, which many clusters share.
+    pub(crate) fn is_felix(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| id.starts_with("felix."))
+    }
+}
+
+pub(crate) async fn is_same_cluster(a: &Cluster, b: &Cluster, directory: &Path) -> Outcome<bool> {
+    if a.name == b.name {
+        return Ok(true);
+    }
+    let (a, b) = tokio::try_join!(Identity::of(a, directory), Identity::of(b, directory))?;
+    let is_unique = a.id.is_some() && !a.is_felix();
+    Ok(a.id == b.id && (is_unique || !a.brokers.is_disjoint(&b.brokers)))
+}
+
+/// Whether the group has an offset for the topic's first partition.
+pub(crate) async fn has_offset(
+    cluster: &Cluster,
+    directory: &Path,
+    group: &str,
+    topic: &str,
+) -> Outcome<bool> {
+    let mut config = client_config(cluster, directory, &[])?;
+    config
+        .set("group.id", group)
+        .set("enable.auto.commit", "false");
+    let asked: TopicPartitionList = [(topic.to_owned(), 0, Offset::Invalid)]
+        .into_iter()
+        .collect();
+    blocking(move || {
+        let consumer = login::consumer(&config, ClientLog::default())?;
+        let found = consumer
+            .committed_offsets(asked, REQUEST_TIMEOUT)
+            .map_err(unavailable)?;
+        Ok(found
+            .elements()
+            .iter()
+            .any(|entry| offset_of(entry).is_some()))
+    })
+    .await
+}

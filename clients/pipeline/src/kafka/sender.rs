@@ -1,0 +1,224 @@
+//! Sends records with idempotent producers, which keep the order through their own retries.
+
+use std::sync::{Arc, Mutex};
+
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{
+    BaseRecord, DeliveryResult, Producer, ProducerContext, PurgeConfig, ThreadedProducer,
+};
+use rdkafka::{ClientConfig, ClientContext};
+use tokio::sync::oneshot;
+
+use super::admin::partitions_of_topic;
+use super::client_log::ClientLog;
+use super::{blocking, unavailable};
+use crate::failure::{Class, Failure, Outcome};
+use crate::lock;
+use crate::record::Record;
+
+pub(super) const TOO_LARGE: &str = "too_large";
+
+/// A producer that is started at its first use, and replaced when it has failed or its batches are too large.
+pub(super) struct Sender(Mutex<(ClientConfig, Option<Arc<ThreadedProducer<Reports>>>)>);
+
+#[derive(Default)]
+struct Reports(ClientLog);
+
+/// Collects the failures of one call. Each record in flight holds it, and the last to let go hands them over.
+struct Call {
+    failures: Mutex<Vec<(usize, Failure)>>,
+    done: Option<oneshot::Sender<Vec<(usize, Failure)>>>,
+}
+
+impl Sender {
+    pub(super) fn new(config: ClientConfig) -> Self {
+        Self(Mutex::new((config, None)))
+    }
+
+    fn producer(&self) -> Outcome<Arc<ThreadedProducer<Reports>>> {
+        let (config, producer) = &mut *lock(&self.0);
+        if let Some(producer) = producer
+            .as_ref()
+            .filter(|producer| producer.client().fatal_error().is_none())
+        {
+            return Ok(producer.clone());
+        }
+        let new = config
+            .create_with_context(Reports::default())
+            .map_err(unavailable)?;
+        Ok(producer.insert(Arc::new(new)).clone())
+    }
+
+    /// The number of partitions, or `None` if the topic does not exist.
+    pub(super) async fn partitions(&self, topic: &str) -> Outcome<Option<u32>> {
+        let (producer, topic) = (self.producer()?, topic.to_owned());
+        blocking(move || partitions_of_topic(producer.client(), &topic)).await
+    }
+
+    pub(super) fn batch_bytes(&self) -> usize {
+        let size = lock(&self.0)
+            .0
+            .get("batch.size")
+            .and_then(|size| size.parse().ok());
+        size.unwrap_or(usize::MAX)
+    }
+
+    /// Keeps later batches within this size.
+    pub(super) fn limit_batches(&self, bytes: usize) {
+        if bytes < self.batch_bytes() {
+            let (config, producer) = &mut *lock(&self.0);
+            config.set("batch.size", bytes.max(1).to_string());
+            // Stopping a producer blocks.
+            let old = producer.take();
+            tokio::task::spawn_blocking(move || drop(old));
+        }
+    }
+
+    /// Gives one outcome for each record.
+    pub(super) async fn send(
+        &self,
+        topic: &str,
+        partition: Option<u32>,
+        records: &[Record],
+    ) -> Vec<Outcome> {
+        let producer = match self.producer() {
+            Ok(producer) => producer,
+            Err(failure) => return vec![Err(failure); records.len()],
+        };
+        let (done, failures) = oneshot::channel();
+        let call = Arc::new(Call {
+            failures: Mutex::default(),
+            done: Some(done),
+        });
+        for (index, record) in records.iter().enumerate() {
+            let queued = headers_of(record).and_then(|headers| {
+                let message = BaseRecord {
+                    topic,
+                    partition: partition.map(u32::cast_signed),
+                    payload: record.value.as_deref(),
+                    key: record.key.as_deref(),
+                    timestamp: record.timestamp_ms,
+                    headers,
+                    delivery_opaque: Box::new((call.clone(), index)),
+                };
+                producer
+                    .send(message)
+                    .map_err(|(error, _)| failure_of(&error))
+            });
+            match queued {
+                Ok(()) => {}
+                Err(failure) if failure.class == Class::Rejected => {
+                    lock(&call.failures).push((index, failure))
+                }
+                Err(failure) => {
+                    lock(&call.failures)
+                        .extend((index..records.len()).map(|index| (index, failure.clone())));
+                    break;
+                }
+            }
+        }
+        drop(call);
+        let failures = match failures.await {
+            Ok(failures) => failures,
+            Err(error) => return vec![Err(unavailable(error)); records.len()],
+        };
+        let mut outcomes = vec![Ok(()); records.len()];
+        for (index, failure) in failures {
+            if let Some(outcome) = outcomes.get_mut(index) {
+                *outcome = Err(failure);
+            }
+        }
+        outcomes
+    }
+
+    /// Discards the records that are queued.
+    pub(super) fn purge(&self) {
+        if let Some(producer) = &lock(&self.0).1 {
+            producer.purge(PurgeConfig::default().queue().non_blocking());
+        }
+    }
+}
+
+fn headers_of(record: &Record) -> Outcome<Option<OwnedHeaders>> {
+    if record.headers.is_empty() {
+        return Ok(None);
+    }
+    let mut headers = OwnedHeaders::new_with_capacity(record.headers.len());
+    for (name, value) in &record.headers {
+        let key = std::str::from_utf8(name).map_err(|_| {
+            Failure::rejected(
+                "invalid_record",
+                "the name of a header is not UTF-8, which Kafka requires",
+            )
+        })?;
+        headers = headers.insert(Header {
+            key,
+            value: value.as_deref(),
+        });
+    }
+    Ok(Some(headers))
+}
+
+impl ClientContext for Reports {
+    super::oauth::token_callback!();
+
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        self.0.log(level, facility, line);
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        self.0.error(error, reason);
+    }
+}
+
+impl ProducerContext for Reports {
+    type DeliveryOpaque = Box<(Arc<Call>, usize)>;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, record: Self::DeliveryOpaque) {
+        if let Err((error, _)) = result {
+            lock(&record.0.failures).push((record.1, failure_of(error)));
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Some(done) = self.done.take() {
+            let _ = done.send(std::mem::take(&mut lock(&self.failures)));
+        }
+    }
+}
+
+fn failure_of(error: &KafkaError) -> Failure {
+    let code = error.rdkafka_error_code().unwrap_or(Code::Unknown);
+    let kinds = [
+        (Code::MessageSizeTooLarge, Class::Rejected, TOO_LARGE),
+        (Code::MessageBatchTooLarge, Class::Rejected, TOO_LARGE),
+        (Code::InvalidRecord, Class::Rejected, "invalid_record"),
+        (Code::InvalidTimestamp, Class::Rejected, "invalid_timestamp"),
+        (Code::InvalidMessage, Class::Transient, "invalid_record"),
+        (
+            Code::TopicAuthorizationFailed,
+            Class::Unavailable,
+            "forbidden",
+        ),
+        (Code::UnknownTopic, Class::Unavailable, "no_such_topic"),
+        (
+            Code::UnknownTopicOrPartition,
+            Class::Unavailable,
+            "no_such_topic",
+        ),
+        (
+            Code::UnknownPartition,
+            Class::Unavailable,
+            "no_such_partition",
+        ),
+    ];
+    let found = kinds.iter().find(|(own, ..)| *own == code);
+    let (class, word) = found.map_or((Class::Unknown, "kafka"), |(_, class, word)| {
+        (*class, *word)
+    });
+    Failure::new(class, word, code)
+}

@@ -1,0 +1,122 @@
+//! Stores with each committed offset which log it belongs to, so that it is never applied to a recreated one.
+//!
+//! An offset's metadata is its lineage, followed by `;log=SCOPE/ID@OFFSET` once the log is known.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use crate::lock;
+use crate::record::{Partition, Position};
+
+const SEPARATOR: &str = ";log=";
+
+/// Tells a topic or stream from earlier ones of its name.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct LogId {
+    /// The cluster that gave out the id.
+    scope: String,
+    id: String,
+}
+
+/// Where the records of a partition were read.
+#[derive(Clone, Default)]
+pub(crate) struct Mark {
+    pub(crate) log: Option<LogId>,
+    /// The generation of the last batch of a shard. librdkafka tracks it for topics.
+    pub(crate) generation: Option<u64>,
+    /// The offset that was committed. After a truncation, Felix's Kafka listener answers with a lower one.
+    pub(crate) committed: Option<u64>,
+}
+
+/// A feed keeps it current, and commits read it.
+pub(crate) type SharedMark = Arc<Mutex<Mark>>;
+
+/// The marks of one source.
+#[derive(Default)]
+pub(crate) struct Marks {
+    /// What the group had when it was last asked.
+    stored: Mutex<BTreeMap<Partition, Mark>>,
+    read: Mutex<BTreeMap<Partition, SharedMark>>,
+}
+
+impl LogId {
+    pub(crate) fn new(scope: &str, id: &str) -> Self {
+        Self {
+            scope: scope.replace('/', "_"),
+            id: id.to_owned(),
+        }
+    }
+
+    pub(crate) fn is_of(&self, cluster: &str) -> bool {
+        *self == Self::new(cluster, &self.id)
+    }
+
+    /// Offsets that a tool carried over from another cluster are meant for this log.
+    pub(crate) fn replaces(&self, old: &Self) -> bool {
+        self.scope == old.scope && self.id != old.id
+    }
+}
+
+impl Marks {
+    /// Splits what the group stores into a position, and a mark that is kept for [`open`](Self::open).
+    pub(crate) fn decode(
+        &self,
+        partition: &Partition,
+        offset: Option<u64>,
+        metadata: &str,
+        generation: Option<u64>,
+    ) -> Option<Position> {
+        let mut stored = lock(&self.stored);
+        stored.remove(partition);
+        let offset = offset?;
+        let (lineage, log) = metadata.split_once(SEPARATOR).unwrap_or((metadata, ""));
+        let (log, committed) = log.rsplit_once('@').unwrap_or((log, ""));
+        let committed = committed.parse().ok();
+        let log = log.split_once('/').map(|(scope, id)| LogId::new(scope, id));
+        stored.insert(
+            partition.clone(),
+            Mark {
+                log,
+                generation,
+                committed,
+            },
+        );
+        Some(Position {
+            offset,
+            lineage: lineage.to_owned(),
+        })
+    }
+
+    /// Brokers drop the offsets of a deleted topic. Then only the log that this instance read shows the change.
+    pub(crate) fn open(&self, partition: &Partition) -> SharedMark {
+        let shared = lock(&self.read)
+            .entry(partition.clone())
+            .or_default()
+            .clone();
+        let stored = lock(&self.stored).remove(partition);
+        let log = lock(&shared).log.take();
+        *lock(&shared) = stored.unwrap_or(Mark {
+            log,
+            ..Mark::default()
+        });
+        shared
+    }
+
+    /// The metadata and the generation to commit with a position.
+    pub(crate) fn encode(
+        &self,
+        partition: &Partition,
+        position: &Position,
+    ) -> (String, Option<u64>) {
+        let mark = lock(&self.read)
+            .get(partition)
+            .map(|mark| lock(mark).clone());
+        let Mark {
+            log, generation, ..
+        } = mark.unwrap_or_default();
+        let log = log.map_or_else(String::new, |LogId { scope, id }| {
+            format!("{SEPARATOR}{scope}/{id}@{}", position.offset)
+        });
+        (format!("{}{log}", position.lineage), generation)
+    }
+}
