@@ -51,6 +51,7 @@ step kafka-segments     full  clients  10 'programs python kafka' "$python" test
 step pipeline-native    full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
 step pipeline-hooks     full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/destinations.py "$bin"
 step pipeline-replay    full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/replay.py "$bin"
+step pipeline-changes   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/changes.py "$bin"
 step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
 step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
