@@ -1,12 +1,13 @@
 //! Opens the sources and sinks that a plan names.
 
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ring::hmac;
 
 use crate::config::file::Start;
-use crate::config::{Input, Plan, SOURCE_TOPIC, Target};
+use crate::config::{Cluster, Input, Plan, SOURCE_TOPIC, Target};
 use crate::engine::Endpoints;
 use crate::event_id::EventIds;
 use crate::expression::Secrets;
@@ -24,6 +25,8 @@ pub(crate) struct Connector<'a> {
     plan: &'a Plan,
     felix: Option<Connection>,
     source: OnceLock<Arc<dyn Source>>,
+    /// The Kafka clusters whose login was tried.
+    logins: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Connector<'a> {
@@ -37,6 +40,7 @@ impl<'a> Connector<'a> {
             plan,
             felix,
             source: OnceLock::new(),
+            logins: Mutex::default(),
         })
     }
 
@@ -66,7 +70,22 @@ impl<'a> Connector<'a> {
 
     /// Fails if the source, which has these partitions, would read what the pipeline writes.
     pub(crate) async fn refuse_loops(&self, partitions: &[Partition]) -> Outcome {
+        let destinations = self.plan.destinations.iter().map(|to| &to.target);
+        for target in destinations.chain(self.plan.dead_letters.iter().map(|to| &to.target)) {
+            if let Target::Topic(topic) = target {
+                self.try_login(&topic.cluster)?;
+            }
+        }
         crate::loops::check(self.plan, self.felix.as_ref(), partitions).await
+    }
+
+    /// Comes before the first request to a cluster, which would merely time out after a refused login.
+    fn try_login(&self, cluster: &Cluster) -> Outcome {
+        if !crate::lock(&self.logins).contains(&cluster.name) {
+            kafka::try_login(cluster, &self.plan.directory)?;
+            crate::lock(&self.logins).insert(cluster.name.clone());
+        }
+        Ok(())
     }
 
     pub(crate) fn source(&self) -> Outcome<Arc<dyn Source>> {
@@ -80,7 +99,7 @@ impl<'a> Connector<'a> {
     fn open_source(&self) -> Outcome<Arc<dyn Source>> {
         Ok(match &self.plan.input {
             Input::Topics(cluster, topics) => {
-                kafka::try_login(cluster, &self.plan.directory)?;
+                self.try_login(cluster)?;
                 Arc::new(TopicSource::new(self.plan, cluster, topics)?)
             }
             Input::Streams(streams) => {
@@ -99,7 +118,7 @@ impl<'a> Connector<'a> {
     async fn open_sink(&self, target: &Target, name: &str) -> Outcome<Arc<dyn Sink>> {
         Ok(match target {
             Target::Topic(topic) => {
-                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                self.try_login(&topic.cluster)?;
                 let mut destinations = self.plan.destinations.iter();
                 let model = match destinations.find(|own| std::ptr::eq(&own.target, target)) {
                     Some(destination) if topic.create => Some((self.source()?, destination)),
@@ -161,7 +180,7 @@ impl<'a> Connector<'a> {
     pub(crate) async fn scan(&self, target: &Target) -> Outcome<Box<dyn Feed>> {
         match target {
             Target::Topic(topic) => {
-                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                self.try_login(&topic.cluster)?;
                 kafka::scan(topic, &self.plan.directory).await
             }
             Target::Stream(stream, _) => felix::scan(self.felix()?, stream).await,

@@ -1,5 +1,6 @@
 //! `cutover`, which moves consumer groups from the source topics to their copies.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -54,8 +55,14 @@ impl Cutover {
             .map(|position| position.map_or(0, |position| position.offset))
             .collect();
 
+        let topics: BTreeSet<&str> = partitions.iter().map(|one| &*one.topic).collect();
         let (mut has_errors, mut has_warnings) = (false, false);
         for topic in copies {
+            let warnings = kafka::compare_settings(cluster, topic, &plan.directory, &topics).await;
+            has_warnings |= !warnings.is_empty();
+            for warning in &warnings {
+                report("warning", &format!("kafka.{}", topic.cluster.name), warning);
+            }
             for group in &self.groups {
                 let warnings = tokio::task::block_in_place(|| {
                     let mover = GroupMove::open(&plan, cluster, topic, group)?;

@@ -98,11 +98,6 @@ async fn connect(plan: &Plan) -> Outcome {
             .iter()
             .map(|letters| (&letters.target, "dead_letters")),
     ) {
-        if let Target::Topic(topic) = target
-            && topic.create
-        {
-            crate::kafka::try_login(&topic.cluster, &plan.directory)?;
-        }
         if !matches!(target, Target::File(..))
             && !matches!(target, Target::Topic(topic) if topic.create)
         {

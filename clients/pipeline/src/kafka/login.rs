@@ -32,7 +32,7 @@ enum Credentials<'a> {
 #[derive(Default)]
 struct Probe {
     cause: Mutex<Option<Failure>>,
-    has_given_up: AtomicBool,
+    has_tried_all: AtomicBool,
 }
 
 /// Checks that `sasl` has the keys of its mechanism, and no others.
@@ -131,7 +131,9 @@ fn probe(cluster: &Cluster, directory: &Path) -> Outcome {
         .create_with_context(Probe::default())
         .map_err(|error| invalid(format!("{error}; check the files under `tls`")))?;
     let (probe, deadline) = (consumer.context(), Instant::now() + LOGIN_TIMEOUT);
-    while !probe.has_given_up.load(Ordering::Relaxed) && Instant::now() < deadline {
+    // A broker may close the connection before its reason arrives, and give it at the next attempt.
+    let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && lock(&probe.cause).is_some();
+    while !is_refused() && Instant::now() < deadline {
         consumer.poll(PROBE_INTERVAL);
         if consumer.client().fetch_cluster_id(Duration::ZERO).is_some() {
             return Ok(());
@@ -146,7 +148,7 @@ impl ClientContext for Probe {
     fn generate_oauth_token(&self, source: Option<&str>) -> Result<OAuthToken, Box<dyn Error>> {
         Ok(oauth::token(source).inspect_err(|failure| {
             *lock(&self.cause) = Some(failure.clone());
-            self.has_given_up.store(true, Ordering::Relaxed);
+            self.has_tried_all.store(true, Ordering::Relaxed);
         })?)
     }
 
@@ -160,7 +162,7 @@ impl ClientContext for Probe {
             ("tls_failed", "TLS failed; check the files under `tls`")
         } else {
             let is_last = code == Some(Code::AllBrokersDown);
-            self.has_given_up.fetch_or(is_last, Ordering::Relaxed);
+            self.has_tried_all.fetch_or(is_last, Ordering::Relaxed);
             return;
         };
         lock(&self.cause)

@@ -12,6 +12,7 @@ mod oauth;
 mod offsets;
 mod scan;
 mod sender;
+mod settings;
 mod sink;
 mod source;
 
@@ -27,6 +28,7 @@ pub(crate) use self::cutover::{GroupMove, Moved};
 pub(crate) use self::identity::{Identity, has_offset, is_same_cluster};
 pub(crate) use self::login::{check_sasl, try_login};
 pub(crate) use self::scan::{is_compacted, scan, scan_from};
+pub(crate) use self::settings::compare_settings;
 pub(crate) use self::sink::TopicSink;
 pub(crate) use self::source::TopicSource;
 use crate::config::Cluster;

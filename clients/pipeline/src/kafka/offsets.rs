@@ -99,7 +99,10 @@ impl GroupOffsets {
                 Some(Err(KafkaError::PartitionEOF(_))) => break None,
                 // One broker may be down while another leads the partition.
                 Some(Err(KafkaError::MessageConsumption(
-                    Code::BrokerTransportFailure | Code::Resolve | Code::AllBrokersDown,
+                    Code::BrokerTransportFailure
+                    | Code::Resolve
+                    | Code::AllBrokersDown
+                    | Code::OperationTimedOut,
                 ))) if last_record.elapsed() < REQUEST_TIMEOUT => {}
                 Some(Err(error)) => return Err(unavailable(error)),
                 None => return Err(unavailable("the broker does not answer")),
