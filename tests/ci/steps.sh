@@ -54,6 +54,7 @@ step pipeline-replay    full  clients  10 'programs kafka' "$kafka_python" tests
 step pipeline-changes   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/changes.py "$bin"
 step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
 step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
+step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
@@ -97,6 +98,8 @@ step long-bindings      long  first    90 'programs bindings' "$cache/bindings-v
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
 step long-pipeline-src  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin" --long
+step long-pipeline-cut  long  first    20 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin" --apache
+step long-pipeline-auth long  first    20 'programs kafka' "$kafka_python" tests/pipeline/logins.py "$bin"
 step long-pipeline-sim  long  first    40 programs env FELIX_PIPELINE_SEEDS=200 cargo test --workspace --test pipeline simulator
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture

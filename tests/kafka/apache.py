@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import harness  # noqa: F401 (makes `node` importable)
@@ -23,15 +23,18 @@ class Broker:
 
 
 @contextlib.contextmanager
-def start() -> Iterator[Broker]:
-    """Yields once the broker hands out producer ids and coordinates groups."""
+def start(listeners: Sequence[str] = (), users: Sequence[str] = (), **more: object) -> Iterator[Broker]:
+    """Yields once the broker hands out producer ids and coordinates groups.
+
+    `listeners`, SCRAM `users` and `more` settings are added to those of a plain broker.
+    """
     port, controller = free_ports(2)
     with scratch() as directory:
         settings = {
             "process.roles": "broker,controller",
             "node.id": 1,
             "controller.quorum.voters": f"1@127.0.0.1:{controller}",
-            "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}",
+            "listeners": ",".join([f"PLAINTEXT://127.0.0.1:{port}", f"CONTROLLER://127.0.0.1:{controller}", *listeners]),
             "controller.listener.names": "CONTROLLER",
             "log.dirs": directory / "data",
             "log.retention.ms": -1,
@@ -42,10 +45,12 @@ def start() -> Iterator[Broker]:
             "offsets.topic.replication.factor": 1,
             "offsets.topic.num.partitions": 1,
             "group.initial.rebalance.delay.ms": 0,
+            **more,
         }
         config = directory / "server.properties"
         config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-        jvm.tool("kafka.tools.StorageTool", "format", "-t", "ZGlmZmVyZW50aWFsLXRlcw", "-c", str(config))
+        scram = [f"--add-scram={user}" for user in users]
+        jvm.tool("kafka.tools.StorageTool", "format", "-t", "ZGlmZmVyZW50aWFsLXRlcw", "-c", str(config), *scram)
         with jvm.running(directory, "kafka.Kafka", str(config)):
             until(lambda: listens(port), START_SECONDS)
             broker = Broker(f"127.0.0.1:{port}")

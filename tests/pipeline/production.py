@@ -19,6 +19,7 @@ from rig import Kafka, Pipeline, tally, until, webhook
 
 # isort: split
 import apache
+import cutover
 import harness
 import jvm
 import restartable
@@ -235,6 +236,11 @@ def a_retry_holds_the_commit_and_repeats_no_other_destination(brokers: Brokers) 
             brokers.await_commit(pipeline, source, 3)
     assert [body for _, body, status in requests if status == 200] == [b'{"n":0}', b'{"n":1}', b'{"n":2}']
     assert len(brokers.near.read(first)) == len(brokers.near.read(third)) == 3
+
+
+@check
+def a_group_that_has_read_half_a_topic_moves_to_felix_by_the_guide(brokers: Brokers) -> None:
+    cutover.follow_the_guide(brokers.near, brokers.spare or brokers.far)
 
 
 @contextlib.contextmanager
