@@ -51,7 +51,10 @@ step kafka-segments     full  clients  10 'programs python kafka' "$python" test
 step pipeline-native    full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
 step pipeline-hooks     full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/destinations.py "$bin"
 step pipeline-replay    full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/replay.py "$bin"
+step pipeline-changes   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/changes.py "$bin"
 step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
+step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
+step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
@@ -94,6 +97,9 @@ step long-outage        long  first    70 'programs cluster' python3 tests/clust
 step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
+step long-pipeline-src  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin" --long
+step long-pipeline-cut  long  first    20 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin" --apache
+step long-pipeline-auth long  first    20 'programs kafka' "$kafka_python" tests/pipeline/logins.py "$bin"
 step long-pipeline-sim  long  first    40 programs env FELIX_PIPELINE_SEEDS=200 cargo test --workspace --test pipeline simulator
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture

@@ -1,12 +1,13 @@
 //! Opens the sources and sinks that a plan names.
 
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ring::hmac;
 
 use crate::config::file::Start;
-use crate::config::{Input, Plan, SOURCE_TOPIC, Target};
+use crate::config::{Cluster, Input, Plan, SOURCE_TOPIC, Target};
 use crate::engine::Endpoints;
 use crate::event_id::EventIds;
 use crate::expression::Secrets;
@@ -23,6 +24,9 @@ use crate::webhook::Webhook;
 pub(crate) struct Connector<'a> {
     plan: &'a Plan,
     felix: Option<Connection>,
+    source: OnceLock<Arc<dyn Source>>,
+    /// The Kafka clusters whose login was tried.
+    logins: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Connector<'a> {
@@ -32,16 +36,22 @@ impl<'a> Connector<'a> {
         } else {
             None
         };
-        Ok(Self { plan, felix })
+        Ok(Self {
+            plan,
+            felix,
+            source: OnceLock::new(),
+            logins: Mutex::default(),
+        })
     }
 
     /// Fails if a topic, stream, cache or file is missing.
     pub(crate) async fn endpoints(&self) -> Outcome<Endpoints> {
         let source = self.source()?;
-        source
+        let partitions = source
             .partitions()
             .await
             .map_err(|failure| failure.during("source"))?;
+        self.refuse_loops(&partitions).await?;
         let mut sinks = Vec::new();
         for destination in &self.plan.destinations {
             sinks.push(self.sink(&destination.target, &destination.name).await?);
@@ -58,10 +68,38 @@ impl<'a> Connector<'a> {
         })
     }
 
+    /// Fails if the source, which has these partitions, would read what the pipeline writes.
+    pub(crate) async fn refuse_loops(&self, partitions: &[Partition]) -> Outcome {
+        let destinations = self.plan.destinations.iter().map(|to| &to.target);
+        for target in destinations.chain(self.plan.dead_letters.iter().map(|to| &to.target)) {
+            if let Target::Topic(topic) = target {
+                self.try_login(&topic.cluster)?;
+            }
+        }
+        crate::loops::check(self.plan, self.felix.as_ref(), partitions).await
+    }
+
+    /// Comes before the first request to a cluster, which would merely time out after a refused login.
+    fn try_login(&self, cluster: &Cluster) -> Outcome {
+        if !crate::lock(&self.logins).contains(&cluster.name) {
+            kafka::try_login(cluster, &self.plan.directory)?;
+            crate::lock(&self.logins).insert(cluster.name.clone());
+        }
+        Ok(())
+    }
+
     pub(crate) fn source(&self) -> Outcome<Arc<dyn Source>> {
+        if let Some(source) = self.source.get() {
+            return Ok(source.clone());
+        }
+        let source = self.open_source()?;
+        Ok(self.source.get_or_init(|| source).clone())
+    }
+
+    fn open_source(&self) -> Outcome<Arc<dyn Source>> {
         Ok(match &self.plan.input {
             Input::Topics(cluster, topics) => {
-                kafka::try_login(cluster, &self.plan.directory)?;
+                self.try_login(cluster)?;
                 Arc::new(TopicSource::new(self.plan, cluster, topics)?)
             }
             Input::Streams(streams) => {
@@ -80,8 +118,13 @@ impl<'a> Connector<'a> {
     async fn open_sink(&self, target: &Target, name: &str) -> Outcome<Arc<dyn Sink>> {
         Ok(match target {
             Target::Topic(topic) => {
-                kafka::try_login(&topic.cluster, &self.plan.directory)?;
-                Arc::new(TopicSink::connect(self.plan, topic).await?)
+                self.try_login(&topic.cluster)?;
+                let mut destinations = self.plan.destinations.iter();
+                let model = match destinations.find(|own| std::ptr::eq(&own.target, target)) {
+                    Some(destination) if topic.create => Some((self.source()?, destination)),
+                    Some(_) | None => None,
+                };
+                Arc::new(TopicSink::connect(self.plan, topic, model).await?)
             }
             Target::Stream(stream, partitioning) => {
                 Arc::new(StreamSink::connect(self.felix()?, stream, *partitioning, name).await?)
@@ -137,7 +180,7 @@ impl<'a> Connector<'a> {
     pub(crate) async fn scan(&self, target: &Target) -> Outcome<Box<dyn Feed>> {
         match target {
             Target::Topic(topic) => {
-                kafka::try_login(&topic.cluster, &self.plan.directory)?;
+                self.try_login(&topic.cluster)?;
                 kafka::scan(topic, &self.plan.directory).await
             }
             Target::Stream(stream, _) => felix::scan(self.felix()?, stream).await,
@@ -209,6 +252,10 @@ pub(crate) async fn place_new_group(plan: &Plan, source: &dyn Source) -> Outcome
             lineage: String::new(),
         });
     let positions: Vec<_> = partitions.iter().cloned().zip(ends).collect();
+    tracing::warn!(
+        group = plan.group,
+        "the group has no offsets, as when it is new or its source was recreated, so `start: latest` skips the records that exist now"
+    );
     match source.commit(&positions).await {
         Err(failure) if is_new().await? => Err(failure),
         // Another instance may have been first.

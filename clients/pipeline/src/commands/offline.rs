@@ -86,7 +86,9 @@ async fn connect(plan: &Plan) -> Outcome {
     secrets(plan)?;
     let connector = Connector::new(plan).await?;
     let source = connector.source()?;
-    source.committed(&source.partitions().await?).await?;
+    let partitions = source.partitions().await?;
+    source.committed(&partitions).await?;
+    connector.refuse_loops(&partitions).await?;
     let targets = plan
         .destinations
         .iter()
@@ -96,11 +98,6 @@ async fn connect(plan: &Plan) -> Outcome {
             .iter()
             .map(|letters| (&letters.target, "dead_letters")),
     ) {
-        if let Target::Topic(topic) = target
-            && topic.create
-        {
-            crate::kafka::try_login(&topic.cluster, &plan.directory)?;
-        }
         if !matches!(target, Target::File(..))
             && !matches!(target, Target::Topic(topic) if topic.create)
         {
