@@ -133,6 +133,17 @@ impl Promises {
         table.held.get(log).copied().unwrap_or_default()
     }
 
+    /// Call it before a log is cut, which would otherwise look like a restore.
+    pub(crate) async fn lower_held(&self, log: &LogId, end: Offset) {
+        if let Some((held, _)) = lock(&self.notes).marks.get_mut(log) {
+            *held = end.min(*held);
+        }
+        if self.held(log) > end {
+            // The writer logs a failure, after which the replica is only more cautious than it need be.
+            let _ = self.save(log, Change::Held(end)).await;
+        }
+    }
+
     /// Writes a change and waits for the flush.
     pub(crate) async fn save(&self, log: &LogId, change: Change) -> Result<(), DiskError> {
         self.write(vec![(Arc::clone(log), change)]).await

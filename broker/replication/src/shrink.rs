@@ -1,5 +1,7 @@
 //! Reads a leader's whole log before its set shrinks, while damage can still be mended from the copies that will go.
 
+use std::ops::ControlFlow;
+
 use felix_journal::LogReader;
 use felix_model::Generation;
 use tokio::time::sleep;
@@ -8,11 +10,15 @@ use crate::context::{Command, blocking, lock};
 use crate::limits::CLEANUP_RETRY;
 use crate::store::Store;
 
-/// Whether members leave the set and none joins it. A newcomer's copy was checked when it was sent.
-pub(crate) fn is_shrinking(store: &Store) -> bool {
-    let assignment = lock(&store.repairs.assignment);
+/// Whether a connected member leaves the set and none joins it. A newcomer's copy was checked when it was sent, and a
+/// member that is down can mend nothing.
+pub(crate) fn needs_check(store: &Store) -> bool {
+    let assignment = lock(&store.repairs.assignment).clone();
     let (replicas, next) = (&assignment.replicas, &assignment.joining);
-    !next.is_empty() && next.iter().all(|id| replicas.contains(id))
+    let mut leaving = replicas.iter().filter(|id| !next.contains(id));
+    !next.is_empty()
+        && next.iter().all(|id| replicas.contains(id))
+        && leaving.any(|id| store.context.peers.is_connected(*id))
 }
 
 /// Posts [`Command::Intact`] once every batch has passed its checks. It gives up when the change does.
@@ -23,33 +29,45 @@ pub(crate) fn check(store: &Store, generation: Generation) {
         return;
     };
     tokio::spawn(async move {
-        loop {
+        while is_current(&store, generation) {
             let turn = store.context.scrub.acquire().await;
-            if !is_shrinking(&store) || lock(&store.repairs.assignment).generation != generation {
-                return;
-            }
-            let reader = reader.clone();
-            let Err(error) = blocking(move || scrub(&reader)).await else {
-                return store
-                    .mailbox
-                    .post(Command::Intact(store.opening, generation));
-            };
+            let (copy, reader) = (store.clone(), reader.clone());
+            let checked = blocking(move || scrub(&reader, || is_current(&copy, generation))).await;
             drop(turn);
-            tracing::error!(
-                log = &*store.id,
-                error,
-                "no copy is dropped while the leader's is damaged"
-            );
-            tokio::select! {
-                () = sleep(CLEANUP_RETRY) => {}
-                () = store.mailbox.closed() => return,
+            match checked {
+                _ if !is_current(&store, generation) => return,
+                Ok(()) => {
+                    return store
+                        .mailbox
+                        .post(Command::Intact(store.opening, generation));
+                }
+                Err(error) => tracing::error!(
+                    log = &*store.id,
+                    error,
+                    "no copy is dropped while the leader's is damaged"
+                ),
             }
+            sleep(CLEANUP_RETRY).await;
         }
     });
 }
 
-fn scrub(log: &LogReader) -> Result<(), String> {
-    log.scrub(|_| {}).map_err(|error| error.to_string())?;
+fn is_current(store: &Store, generation: Generation) -> bool {
+    let assignment = lock(&store.repairs.assignment);
+    assignment.generation == generation
+        && !assignment.joining.is_empty()
+        && !store.mailbox.0.is_closed()
+}
+
+fn scrub(log: &LogReader, is_wanted: impl Fn() -> bool) -> Result<(), String> {
+    let go_on = |_| {
+        if is_wanted() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    };
+    log.scrub_until(go_on).map_err(|error| error.to_string())?;
     // An open file can be read after it was removed.
     match log.missing_segment() {
         Some(file) => Err(format!("{} is missing", file.display())),

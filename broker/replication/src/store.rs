@@ -174,7 +174,9 @@ impl Store {
     /// make them remove theirs.
     fn check_start(&self) -> Result<(), Failure> {
         let disk = self.context.options.disk.as_ref();
-        let Some(start) = replica::missing_start(disk, &self.storage.dir)? else {
+        let has_peers = lock(&self.repairs.assignment).replicas.len() > 1;
+        let Some(start) = replica::missing_start(disk, &self.storage.dir)?.filter(|_| has_peers)
+        else {
             return Ok(());
         };
         let missing = format!("the segment from offset {start} is missing");

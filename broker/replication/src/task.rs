@@ -265,7 +265,7 @@ impl Task {
                         .iter_mut()
                         .for_each(|writer| writer.confirm(round)),
                     Effect::Event(Event::Seated { generation })
-                        if shrink::is_shrinking(&self.store) =>
+                        if shrink::needs_check(&self.store) =>
                     {
                         shrink::check(&self.store, generation);
                     }
@@ -354,6 +354,10 @@ impl Task {
 
     async fn change_log(&mut self, op: DiskOp) {
         self.cleanup.cancel().await;
+        if let DiskOp::Truncate(end) | DiskOp::SetAside(end) = op {
+            let Store { context, id, .. } = &self.store;
+            context.promises.lower_held(id, end).await;
+        }
         let result = self
             .store
             .perform(op)

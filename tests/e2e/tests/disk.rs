@@ -260,6 +260,7 @@ async fn a_directory_of_another_cluster_or_a_newer_format_is_refused_in_words_an
         assert_eq!(std::fs::read_to_string(&file).unwrap(), other.to_string());
     }
     std::fs::remove_file(&file).unwrap();
+    std::fs::remove_file(file.with_added_extension("spare")).unwrap();
     match home.start().await {
         Err(NodeFailed::NotReady { log }) => assert!(log.contains("identity.json"), "{log}"),
         started => panic!("without an identity: {started:?}"),

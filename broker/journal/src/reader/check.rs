@@ -1,6 +1,6 @@
 //! Checks whole segments.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,13 +22,29 @@ impl LogReader {
     /// # Errors
     /// See [`ReadRefused`].
     pub fn scrub(&self, mut pause: impl FnMut(u64)) -> Result<Scrubbed, ReadRefused> {
+        self.scrub_until(|bytes| {
+            pause(bytes);
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Like [`LogReader::scrub`], but `pause` can end it early.
+    ///
+    /// # Errors
+    /// See [`ReadRefused`].
+    pub fn scrub_until(
+        &self,
+        mut pause: impl FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<Scrubbed, ReadRefused> {
         let segments: Vec<Arc<Segment>> = self.shared.segments().clone();
         let mut total = Scrubbed::default();
         for segment in segments {
             let checked = self.mending(|| self.check_segment(&segment))?;
             total.batches += checked.batches;
             total.bytes += checked.bytes;
-            pause(checked.bytes);
+            if pause(checked.bytes).is_break() {
+                break;
+            }
         }
         Ok(total)
     }
