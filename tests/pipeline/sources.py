@@ -17,7 +17,7 @@ import urllib.error
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from rig import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, until
 
@@ -77,6 +77,16 @@ class Broker:
     def trim(self, topic: str, before: int) -> None:
         (done,) = self.admin.delete_records([TopicPartition(topic, 0, before)]).values()
         done.result(SECONDS)
+
+    def offset(self, group: str, topic: str) -> TopicPartition:
+        with self.kafka.consumer(group) as consumer:
+            return consumer.committed([TopicPartition(topic, 0)], SECONDS)[0]
+
+    def commits(self, group: str, offset: TopicPartition) -> bool:
+        """librdkafka does not repeat a commit whose connection or coordinator was not ready."""
+        with self.kafka.consumer(group) as consumer, contextlib.suppress(KafkaException):
+            return consumer.commit(offsets=[offset], asynchronous=False)[0].error is None
+        return False
 
     def settings(self, topic: str) -> dict[str, str]:
         (described,) = self.admin.describe_configs([ConfigResource("topic", topic)]).values()
@@ -161,16 +171,14 @@ def a_source_that_is_recreated_under_a_running_pipeline_is_read_from_its_start(b
 @check
 def an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broker: Broker) -> None:
     source = broker.kafka.topic(1)
-    with broker.readers(source) as pipelines, contextlib.ExitStack() as stack:
+    with broker.readers(source) as pipelines:
         copy_and_stop(broker, source, pipelines)
-        groups = [stack.enter_context(broker.kafka.consumer(pipeline.name)) for pipeline in pipelines]
-        offsets = [group.committed([TopicPartition(source, 0)], SECONDS) for group in groups]
-        assert all(offset.leader_epoch is not None for (offset,) in offsets)
+        offsets = {pipeline.name: broker.offset(pipeline.name, source) for pipeline in pipelines}
+        assert all(offset.leader_epoch is not None for offset in offsets.values())
         broker.recreate(source)
         broker.write(source, range(100, 125))
-        for group, offset in zip(groups, offsets, strict=True):
-            group.list_topics(source, SECONDS)
-            group.commit(offsets=offset, asynchronous=False)
+        for group, offset in offsets.items():
+            until(lambda group=group, offset=offset: broker.commits(group, offset), "the late commit")
         for pipeline in pipelines:
             pipeline.start()
         for pipeline in pipelines:

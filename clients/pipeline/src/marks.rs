@@ -95,7 +95,7 @@ impl Marks {
             .clone();
         let stored = lock(&self.stored).remove(partition);
         let log = lock(&shared).log.take();
-        *lock(&shared) = stored.unwrap_or(Mark {
+        *lock(&shared) = stored.unwrap_or_else(|| Mark {
             log,
             ..Mark::default()
         });
