@@ -168,7 +168,7 @@ def a_source_that_is_recreated_under_a_running_pipeline_is_read_from_its_start(b
             assert instance.metric("source_resets_total") >= 1
 
 
-@check
+@slow_check
 def an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     with broker.readers(source) as pipelines:
