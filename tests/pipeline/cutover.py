@@ -12,6 +12,7 @@ import json
 import pathlib
 import re
 import shlex
+import string
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -66,6 +67,12 @@ class Mirror(Pipeline):
 
     def offsets(self) -> list[int]:
         return self.new.committed(self.group, self.copy)
+
+    def passed(self) -> list[int]:
+        """How many records lie before the group in each partition. A replicated copy also has control records."""
+        offsets = self.offsets()
+        passed = [one.partition() for one in self.new.read(self.copy) if one.offset() < offsets[one.partition()]]
+        return [passed.count(index) for index in range(3)]
 
 
 def commit(kafka: Kafka, group: str, topic: str, offset: int) -> None:
@@ -135,7 +142,7 @@ def follow_the_guide(old: Kafka, new: Kafka) -> None:
         with running(directory, shlex.split(run.removesuffix("&")), {}) as process:
             instance = Instance(process)
             until(has_no_lag, "the copy")
-            assert output_of(cutover).splitlines()[0] in guide
+            assert output_of(cutover).splitlines()[0].rstrip(string.digits) in guide
             old.numbered("payments", range(570, 600))
             until(has_no_lag, "the last records")
             instance.stop()
@@ -160,10 +167,10 @@ def repeats_after_a_kill_of_the_mirror_make_the_group_skip_nothing(sides: Sides)
         until(lambda: instance.metric("records_delivered_total") == 120)
         mirror.read_at_source(10)
         mirror.cutover()
-        assert mirror.offsets() == [10] * 3
+        assert mirror.passed() == [10] * 3
         mirror.read_at_source(30)
         mirror.cutover()
-        assert mirror.offsets() == [50] * 3
+        assert mirror.passed() == [50] * 3
         result = tally(consume(sides.new, mirror.group, mirror.copy), set(range(90, 120)))
         assert (result.lost, result.duplicates) == (0, 0)
 
@@ -180,11 +187,11 @@ def a_group_that_reads_the_copy_is_never_moved_back_or_from_under_its_members(si
         with member(sides.new, mirror.group, mirror.copy) as consumer:
             poll_to_end(consumer)
             assert "group_active" in mirror.cutover(code=1)
-            assert mirror.offsets() == [5] * 3
+            assert mirror.passed() == [5] * 3
             consumer.commit(asynchronous=False)
         rows = [json.loads(line) for line in mirror.cutover("--json").splitlines()]
-        assert [(row["source_offset"], row["offset"]) for row in rows] == [(10, 20)] * 3
-        assert mirror.offsets() == [20] * 3
+        assert [(row["source_offset"], row["offset"]) for row in rows] == [(10, at) for at in mirror.offsets()]
+        assert mirror.passed() == [20] * 3
 
 
 @check
@@ -197,12 +204,12 @@ def what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
         sides.old.numbered(mirror.source, range(30, 60))
         mirror.read_at_source(15)
         assert "mirror_behind" in mirror.cutover("--deny-warnings", code=3)
-        assert mirror.offsets() == [10] * 3
+        assert mirror.passed() == [10] * 3
         sides.new.numbered(mirror.copy, range(100, 103))
         instance = mirror.start()
         until(lambda: instance.metric("records_delivered_total") == 30)
         assert "not_translated" in mirror.cutover("--deny-warnings", code=3)
-        assert mirror.offsets() == [10] * 3
+        assert mirror.passed() == [10] * 3
 
 
 @check
@@ -246,7 +253,7 @@ def transaction_markers_and_aborted_records_shift_no_group(sides: Sides) -> None
         for source, copy in ((11, 10), (25, 13), (33, 20)):
             mirror.read_at_source(source)
             mirror.cutover()
-            assert mirror.offsets() == [copy] * 3
+            assert mirror.passed() == [copy] * 3
 
 
 def the_guide_moves_a_group_that_has_read_half_a_topic(sides: Sides) -> None:

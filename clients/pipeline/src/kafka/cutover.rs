@@ -165,7 +165,7 @@ fn foreign(copy: &Partition, offset: u64) -> Failure {
     Failure::rejected(
         "not_translated",
         format!(
-            "the record at {} was not copied by this pipeline with `cutover: true`, so the group reads all from there",
+            "the group reads everything from {} on, because this pipeline did not copy the next record with `cutover: true`",
             copy.record_id(offset)
         ),
     )
