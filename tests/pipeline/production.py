@@ -3,6 +3,7 @@
     production.py BIN [PART_OF_NAME] [--felix | --apache]
 
 Every check runs against Felix's Kafka listener and against Apache Kafka, or against the one that is named.
+The guide for leaving Kafka is followed only from Apache Kafka.
 """
 
 from __future__ import annotations
@@ -238,9 +239,8 @@ def a_retry_holds_the_commit_and_repeats_no_other_destination(brokers: Brokers) 
     assert len(brokers.near.read(first)) == len(brokers.near.read(third)) == 3
 
 
-@check
 def a_group_that_has_read_half_a_topic_moves_to_felix_by_the_guide(brokers: Brokers) -> None:
-    cutover.follow_the_guide(brokers.near, brokers.spare or brokers.far)
+    cutover.follow_the_guide(brokers.near, brokers.spare)
 
 
 @contextlib.contextmanager
@@ -253,6 +253,7 @@ def felix() -> Iterator[Brokers]:
 @contextlib.contextmanager
 def apache_kafka() -> Iterator[Brokers]:
     """A JVM starts slowly, so one plays both sides, and is frozen while Felix holds the source."""
+    check(a_group_that_has_read_half_a_topic_moves_to_felix_by_the_guide)
     with restartable.start() as other, apache.start() as broker:
         kafka = Kafka(broker.kafka_bootstrap)
         yield Brokers(kafka, kafka, frozen_jvm, Kafka(other.node.kafka_bootstrap))
