@@ -103,7 +103,7 @@ mod tests {
     fn a_message_decodes_only_when_whole_and_no_flipped_bit_panics() {
         let history = History(vec![(Generation(1), Offset(0)), (Generation(4), Offset(7))]);
         check::<Request>(&(LogId::from("log"), (Offset(9), history)));
-        let batch = control_batch(2, 0, b"value").unwrap();
+        let batch = control_batch(2, 0, b"value").unwrap().freeze();
         check(&Salvaged::Batches(vec![batch.clone(), batch]));
         for answer in [Salvaged::Gone, Salvaged::Behind, Salvaged::Unreadable] {
             check(&answer);

@@ -8,7 +8,7 @@ use std::{fs, io};
 use felix_model::Offset;
 use serde::{Deserialize, Serialize};
 
-use super::{CopyRefused, open_copy};
+use super::{CHUNK_BYTES, CopyRefused, open_copy};
 use crate::disk::{Disk, DiskError, Doing, RealDisk};
 use crate::durable;
 use crate::log::mark_file;
@@ -104,7 +104,7 @@ impl Walk<'_> {
         if files.iter().any(|(it, _)| *it == mark || is_segment(it)) {
             self.log(folder)?;
             for (segment, _) in files.iter().filter(|(path, _)| is_segment(path)) {
-                let crc = checksum(&self.root.join(segment))?;
+                let crc = checksum(self.disk.as_ref(), &self.root.join(segment))?;
                 self.found.segments.insert(segment.clone(), crc);
             }
             self.count(files.iter().map(|(_, bytes)| bytes).sum());
@@ -152,11 +152,17 @@ impl Walk<'_> {
     }
 }
 
-fn checksum(path: &Path) -> Result<u32, DiskError> {
-    let mut crc = crc32c::Crc32cWriter::new(io::sink());
-    let copied = fs::File::open(path).and_then(|mut file| io::copy(&mut file, &mut crc));
-    copied.doing("read", path)?;
-    Ok(crc.crc32c())
+fn checksum(disk: &dyn Disk, path: &Path) -> Result<u32, DiskError> {
+    let file = disk.open_read_only(path).doing("open", path)?;
+    let (mut buffer, mut position, mut crc) = (vec![0; CHUNK_BYTES], 0, 0);
+    loop {
+        let read = file.read_at(&mut buffer, position).doing("read", path)?;
+        if read == 0 {
+            return Ok(crc);
+        }
+        crc = crc32c::crc32c_append(crc, buffer.get(..read).unwrap_or_default());
+        position += read as u64;
+    }
 }
 
 fn unreadable(path: &Path, why: &str) -> CopyRefused {
