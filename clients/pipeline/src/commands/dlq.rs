@@ -84,6 +84,8 @@ struct DeadLetterReader<'a> {
     /// The identities that have an audit entry.
     resolved: BTreeSet<String>,
     pass: Pass,
+    /// The identities that a replay checked for newer data. A letter that arrived later waits for the next replay.
+    checked: Option<BTreeSet<String>>,
     /// Takes the audit entries.
     sink: Option<Arc<dyn Sink>>,
 }
@@ -99,6 +101,8 @@ struct Pass {
     foreign: u64,
     /// Letters on which the filter fails.
     undecided: u64,
+    /// Letters that arrived after the check for newer data.
+    late: u64,
 }
 
 impl Command {
@@ -130,6 +134,7 @@ impl Command {
             connector: &connector,
             evaluator: &evaluator,
             pass: Pass::default(),
+            checked: None,
             sink: None,
             settings,
             choice,
@@ -147,7 +152,7 @@ impl Command {
             read.map_err(|failure| {
                 failure.during("looking for newer data, which --overwrite skips")
             })?;
-            letters.pass = Pass::default();
+            letters.checked = Some(std::mem::take(&mut letters.pass).seen);
         }
         let (mut count, mut failed) = (0, 0);
         while let Some(letter) = letters.next().await? {
@@ -248,10 +253,15 @@ impl DeadLetterReader<'_> {
                 continue;
             };
             let identity = letter.identity();
+            let is_late = self
+                .checked
+                .as_ref()
+                .is_some_and(|checked| !checked.contains(&identity));
             if self.resolved.contains(&identity) || !self.pass.seen.insert(identity) {
                 continue;
             }
             match self.is_chosen(&letter) {
+                Ok(true) if is_late => self.pass.late += 1,
                 Ok(true) => {
                     let named = self.choice.ids.iter().filter(|id| **id == letter.id);
                     self.pass.found_ids.extend(named.cloned());
@@ -281,6 +291,7 @@ impl DeadLetterReader<'_> {
         let Pass {
             foreign,
             undecided,
+            late,
             found_ids,
             ..
         } = &self.pass;
@@ -291,6 +302,11 @@ impl DeadLetterReader<'_> {
         }
         if *undecided > 0 {
             eprintln!("warning: left out {undecided} dead letters on which --filter fails");
+        }
+        if *late > 0 {
+            eprintln!(
+                "warning: left out {late} dead letters that arrived during the replay; run it again"
+            );
         }
         match self.choice.ids.iter().find(|id| !found_ids.contains(*id)) {
             Some(id) => Err(Exit(
