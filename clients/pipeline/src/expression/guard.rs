@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use cel::common::ast::operators;
+use cel::common::traits::Indexer;
 use cel::common::types::{
     CelBool, CelBytes, CelDouble, CelInt, CelList, CelMap, CelOptional, CelString, Kind,
 };
@@ -26,8 +27,6 @@ pub(super) enum Guard {
     Read,
     /// Charges for a list or a map only if it was just built.
     View,
-    /// Charges for the right side of `in`.
-    Search,
     /// Charges for a computed regular expression.
     Pattern,
     /// Turns a long number into its digits.
@@ -43,6 +42,7 @@ pub(super) enum Guard {
     /// Charges for what a method will do with a list of operands.
     Estimate,
     Matches,
+    In,
     Equal,
     NotEqual,
     Less,
@@ -55,7 +55,6 @@ pub(super) enum Guard {
 const GUARDS: [(Guard, &str); 17] = [
     (Guard::Read, "@read"),
     (Guard::View, "@view"),
-    (Guard::Search, "@search"),
     (Guard::Pattern, "@pattern"),
     (Guard::Digits, "@digits"),
     (Guard::Round, "@round"),
@@ -64,6 +63,7 @@ const GUARDS: [(Guard, &str); 17] = [
     (Guard::Loop, "@loop"),
     (Guard::Estimate, "@estimate"),
     (Guard::Matches, "@matches"),
+    (Guard::In, "@member"),
     (Guard::Equal, "@equal"),
     (Guard::NotEqual, "@not_equal"),
     (Guard::Less, "@less"),
@@ -104,6 +104,7 @@ impl Guard {
     /// The guard that takes the place of a comparison operator.
     pub(super) fn comparison(operator: &str) -> Option<Self> {
         Some(match operator {
+            operators::IN => Self::In,
             operators::EQUALS => Self::Equal,
             operators::NOT_EQUALS => Self::NotEqual,
             operators::LESS => Self::Less,
@@ -126,7 +127,7 @@ impl Guard {
         meter.check()?;
         let is_read = match (self, &first) {
             (Self::View, _) => last.is_owned() || text(last.as_ref()).is_some(),
-            (Self::Search, _) => last.is_owned() || items(last.as_ref()).is_some(),
+            (Self::In, _) => last.is_owned() || items(last.as_ref()).is_some(),
             (Self::Loop | Self::Estimate, _) | (_, None) => true,
             // Values of different kinds are compared without reading them.
             (_, Some(first)) => {
@@ -139,7 +140,7 @@ impl Guard {
         let Some(first) = first else {
             return self.convert(meter, last);
         };
-        if first.is_owned() {
+        if first.is_owned() || matches!(self, Self::In) {
             read(meter, first.as_ref())?;
         }
         let (a, b) = (first.as_ref(), last.as_ref());
@@ -163,6 +164,7 @@ impl Guard {
                 let (text, pattern) = both.ok_or_else(wrong)?;
                 patterns.is_match(text, pattern)?
             }
+            Self::In => contains(meter, b, a)?,
             Self::Equal => equals(a, b),
             Self::NotEqual => !equals(a, b),
             Self::Less => order(a, b)?.is_lt(),
@@ -225,7 +227,7 @@ fn size(value: &dyn Val) -> (usize, usize) {
             .map(|(key, value)| add(size(key.inner()), size(value.as_ref())))
             .fold((1, 0), add)
     } else if let Some(optional) = value.downcast_ref::<CelOptional<'_>>() {
-        optional.option().map_or((1, 0), |inner| size(inner))
+        optional.option().map_or((1, 0), size)
     } else {
         (1, with_long(value, |long| long.text.len()).unwrap_or(0))
     }
@@ -267,9 +269,42 @@ fn sorted_keys<'c, 'v>(range: &(dyn Val + 'v)) -> Option<CowVal<'c, 'v>> {
     Some(CowVal::owned(CelList::from(keys)))
 }
 
+fn contains(meter: &Meter, container: &dyn Val, wanted: &dyn Val) -> Outcome<bool> {
+    if let Some(list) = items(container) {
+        // Each comparison reads a long number again.
+        let digits = with_long(wanted, |long| long.text.len()).unwrap_or(0);
+        meter.charge((digits / 16).saturating_mul(list.len()), 0)?;
+        return Ok(list.iter().any(|item| equals(item.as_ref(), wanted)));
+    }
+    let found = container.as_container().and_then(|map| {
+        let found = map.contains(wanted).ok();
+        found.or_else(|| is_long(wanted).then_some(false))
+    });
+    found.ok_or_else(|| {
+        let (wanted, container) = (wanted.get_type().name(), container.get_type().name());
+        Failure::rejected(
+            "wrong_type",
+            format!("cannot look for {wanted} in {container}"),
+        )
+    })
+}
+
+/// CEL's equality, except that long numbers at any depth are compared as numbers.
 fn equals(a: &dyn Val, b: &dyn Val) -> bool {
     if is_long(a) || is_long(b) {
         order(a, b) == Ok(Ordering::Equal)
+    } else if let (Some(a), Some(b)) = (items(a), items(b)) {
+        a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equals(a.as_ref(), b.as_ref()))
+    } else if let (Some(a), Some(b)) = (
+        a.downcast_ref::<CelMap<'_>>(),
+        b.downcast_ref::<CelMap<'_>>(),
+    ) {
+        a.inner().len() == b.inner().len()
+            && a.inner().iter().all(|(key, a)| {
+                Indexer::get(b, key.inner()).is_ok_and(|b| equals(a.as_ref(), b.as_ref()))
+            })
+    } else if let (Some(a), Some(b)) = (content(a), content(b)) {
+        equals(a, b)
     } else {
         a.equals(b)
     }
@@ -319,6 +354,11 @@ fn double(number: f64) -> Box<dyn Val> {
 
 fn text<'b, 'v>(value: &'b (dyn Val + 'v)) -> Option<&'b str> {
     value.downcast_ref::<CelString<'v>>().map(CelString::inner)
+}
+
+/// The value inside an optional.
+fn content<'b, 'v>(value: &'b (dyn Val + 'v)) -> Option<&'b (dyn Val + 'v)> {
+    value.downcast_ref::<CelOptional<'v>>()?.option()
 }
 
 fn items<'b, 'v>(value: &'b (dyn Val + 'v)) -> Option<&'b [Box<dyn Val + 'v>]> {

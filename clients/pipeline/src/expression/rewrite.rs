@@ -100,7 +100,6 @@ fn visit_operands(call: &mut CallExpr) -> i64 {
         ) => visit(node),
         (operators::INDEX | operators::OPT_INDEX | operators::OPT_SELECT, 0) => container(node),
         ("size" | "first" | "last", _) => operand(node, Guard::View),
-        (operators::IN, 1) => operand(node, Guard::Search),
         ("matches" | "regex_replace", 1) if literal(node).is_none() => {
             operand(node, Guard::Pattern)
         }

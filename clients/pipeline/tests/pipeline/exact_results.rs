@@ -67,7 +67,17 @@ fn a_double_that_is_printed_with_17_digits_is_still_a_double() {
     let expression = "[value.a == 0.1, value.a + 1.0, [1.0, value.a].sort()[1], dyn(value.a)]";
     assert_results(
         r#"{"a":0.10000000000000001}"#,
-        &[(expression, "[true,1.1,1.0,0.10000000000000001]")],
+        &[
+            (expression, "[true,1.1,1.0,0.10000000000000001]"),
+            (
+                "[value.a in [0.1, '0.1'], 0.1 in [value.a], value.a in [0.2], value.a in value, 'a' in value]",
+                "[true,true,false,false,true]",
+            ),
+            (
+                "[[value] == [{'a': 0.1}], value != {'a': 0.1}, value == {'b': 0.1}, value.?a == optional.of(0.1)]",
+                "[true,false,false,true]",
+            ),
+        ],
     );
 }
 
