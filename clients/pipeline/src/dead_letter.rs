@@ -72,7 +72,7 @@ impl Failed<'_> {
         )
     }
 
-    /// Stands in for a letter that the dead letters refuse, usually for its size. It only points to the source record.
+    /// Stands in for a letter that is too large for the dead letters. It only points to the source record.
     pub(crate) fn short_letter(
         &self,
         plan: &Plan,

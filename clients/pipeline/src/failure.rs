@@ -53,6 +53,12 @@ impl Failure {
         Self::new(Class::NotTried, "not_tried", "an earlier record failed")
     }
 
+    /// Whether Kafka or Felix refused the record for its size.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.class == Class::Rejected
+            && matches!(self.code.as_str(), "too_large" | "limit_exceeded")
+    }
+
     /// Puts what was being done in front of the message.
     pub(crate) fn during(mut self, what: impl Display) -> Self {
         self.message = format!("{what}: {}", self.message);

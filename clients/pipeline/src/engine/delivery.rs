@@ -12,6 +12,7 @@ use super::status::{Alarm, DEAD_LETTERS};
 use crate::config::file::{Delivery, OnError};
 use crate::config::{Destination, Input};
 use crate::dead_letter::Failed;
+use crate::event_id::run_of;
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::OUTAGE_DELAY_MAX;
 use crate::record::Record;
@@ -238,7 +239,7 @@ impl Route<'_> {
             .into_iter()
             .partition(|failed| self.on_error(&failed.fault) == OnError::DeadLetter);
         if !letters.is_empty() {
-            self.dead_letter(letters).await;
+            self.dead_letter(letters).await?;
         }
         for Failed {
             source,
@@ -269,8 +270,8 @@ impl Route<'_> {
         Ok(())
     }
 
-    /// Tries until every letter is stored. No failure drops one, but a letter that is refused is shortened.
-    async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) {
+    /// Tries until every letter is stored. No failure drops one, but a letter that is too large is shortened.
+    async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) -> Outcome {
         let (plan, partition) = (&self.engine.plan, &self.origin.partition);
         let (Some(settings), Some(sink)) =
             (&plan.dead_letters, &self.engine.endpoints.dead_letters)
@@ -282,6 +283,8 @@ impl Route<'_> {
             partition: partition.clone(),
             lineage: String::new(),
         };
+        // A replay cannot read standard input again.
+        let may_shorten = run_of(plan).is_none();
         let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
             let allowed = self
@@ -318,9 +321,9 @@ impl Route<'_> {
             let (mut again, mut blocker) = (Vec::new(), None);
             for (failed, outcome) in wave.into_iter().zip(outcomes) {
                 if let Err(failure) = outcome {
-                    if failure.class == Class::Rejected && shortened.insert(failed.number) {
+                    if may_shorten && failure.is_too_large() && shortened.insert(failed.number) {
                         let id = partition.record_id(failed.source.offset);
-                        tracing::warn!(id, %failure, "a dead letter was refused, so it will only point to its source record");
+                        tracing::warn!(id, %failure, "a dead letter is too large, so it will only point to its source record");
                     } else if failure.class != Class::NotTried {
                         blocker.get_or_insert((failed.source.offset, failure));
                     }
@@ -335,6 +338,11 @@ impl Route<'_> {
             if let Some((offset, failure)) = blocker {
                 failed_waves += 1;
                 counter!("felix_pipeline_dlq_failures_total").increment(1);
+                if failure.class == Class::Rejected && self.has_end() {
+                    return Err(failure.during(format_args!(
+                        "halted at line {offset}, whose dead letter was refused"
+                    )));
+                }
                 if self.wait(&alarm, offset, &failure, failed_waves).await {
                     let skipped = again.extract_if(.., |failed| failed.source.offset == offset);
                     self.drop_records(
@@ -346,6 +354,7 @@ impl Route<'_> {
             again.append(&mut failed);
             failed = again;
         }
+        Ok(())
     }
 
     /// Waits until at least one dead letter may be written, and says how many.
