@@ -24,11 +24,13 @@ pub(crate) struct Transform {
     pub(crate) remove: Vec<Vec<String>>,
     pub(crate) key: Option<Expression>,
     pub(crate) headers: Vec<(String, Expression)>,
+    /// A webhook trusts the headers that the file sets, so it must never get the producer's in their place.
+    pub(crate) removes_skipped_headers: bool,
     pub(crate) timestamp: Option<Expression>,
 }
 
 pub(crate) enum NewValue {
-    Whole(Expression),
+    Whole(Box<Expression>),
     Fields(Vec<(String, Expression)>),
 }
 
@@ -166,7 +168,13 @@ impl Transform {
                 .bytes(key, subject)
                 .map_err(|failure| failure.during("key"))?;
         }
-        for (name, header) in self.headers.iter().filter(|(_, header)| applies(&header)) {
+        for (name, header) in &self.headers {
+            if !applies(&header) {
+                if self.removes_skipped_headers {
+                    record.headers.retain(|(own, _)| own != name);
+                }
+                continue;
+            }
             let value = evaluator
                 .bytes(header, subject)
                 .map_err(|failure| failure.during(format_args!("header {name}")))?;

@@ -61,7 +61,7 @@ impl Checker<'_> {
             limits,
             split: self.expression(written.split.as_ref(), Expression::compile),
             filter: self.expression(written.filter.as_ref(), compile),
-            value: whole.map(NewValue::Whole).or(fields),
+            value: whole.map(Box::new).map(NewValue::Whole).or(fields),
             null_value: written.null_value.unwrap_or_default(),
             set: set
                 .map(|(name, expression)| (field_path(&name), expression))
@@ -69,6 +69,7 @@ impl Checker<'_> {
             remove: written.remove.iter().map(|name| field_path(name)).collect(),
             key: self.expression(written.key.as_ref(), compile),
             headers: self.entries(&written.headers, compile),
+            removes_skipped_headers: written.url.is_some(),
             timestamp: self.expression(written.timestamp.as_ref(), compile),
             tombstones: written.tombstones.unwrap_or_default(),
         }
