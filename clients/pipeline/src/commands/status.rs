@@ -204,7 +204,7 @@ pub(super) async fn skip(plan: &Plan, id: &str) -> Result<(), Exit> {
     let request = request.ok_or_else(|| {
         Exit(
             2,
-            "the instance needs an `admin` address; give it in the file or with --admin".to_owned(),
+            "the instance needs an `admin` address with a port other than 0; give it in the file or with --admin".to_owned(),
         )
     })?;
     match request
@@ -229,7 +229,8 @@ pub(super) async fn skip(plan: &Plan, id: &str) -> Result<(), Exit> {
 }
 
 fn request(plan: &Plan, method: Method, path: &str) -> Result<Option<RequestBuilder>, Exit> {
-    let Some(settings) = &plan.admin else {
+    // With port 0 the instance chose a port, which the file does not show.
+    let Some(settings) = plan.admin.as_ref().filter(|admin| admin.listen.port() != 0) else {
         return Ok(None);
     };
     let client = crate::webhook::http_client()
