@@ -114,7 +114,7 @@ def a_costly_record_halts_its_partition_although_on_error_is_skip(machine: Machi
     destination = {"stream": copy, "filter": "value.all(a, value.exists_one(b, a == b))", "on_error": "skip"}
     with between_streams(machine, source, [destination], limits={"cost": 10_000}, drain_timeout="100ms") as pipeline:
         instance = pipeline.start()
-        assert "cost_limit" in json.dumps(until(instance.blocked, "the halt"))
+        until(lambda: "cost_limit" in json.dumps(instance.blocked()), "the halt")
         await_commit(pipeline, 1)
         instance.stop()
         pipeline.edit(limits={"cost": 10_000_000})

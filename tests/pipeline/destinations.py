@@ -175,10 +175,33 @@ def a_webhook_that_is_gone_halts_and_gets_no_more_requests(machine: Machine) -> 
         with Pipeline(machine.node, source={"stream": source}, **file) as pipeline:
             instance = pipeline.start()
             until(lambda: instance.metric("errors_total") > 5)
-            assert [blocked["code"] for blocked in instance.blocked()] == ["http_410"]
+            until(lambda: [blocked["code"] for blocked in instance.blocked()] == ["http_410"], "the halt")
             assert (len(requests), instance.metric("dropped_total")) == (1, 0)
             pipeline.edit(source=STDIN)
             assert "halted at line 1" in feed(pipeline, "1", code=1)
+
+
+@check
+def a_tombstone_does_not_pass_the_producers_header_for_one_that_the_file_sets(_: Machine) -> None:
+    lines = [{"key": "k", "headers": [["x-tenant", "theirs"]], **one} for one in ({"json": {"t": "ours"}}, {"value": None})]
+    with webhook(lambda _: 200) as (url, requests):
+        destination = hook(url, headers={"x-tenant": "value.t"}, tombstones="pass")
+        with Pipeline(source=STDIN | {"format": "records"}, destinations=[destination]) as pipeline:
+            feed(pipeline, "\n".join(map(json.dumps, lines)))
+    assert [headers.get("x-tenant") for headers, _, _ in requests] == ["ours", None]
+
+
+@check
+def a_refused_dead_letter_stops_the_run_instead_of_losing_its_record(machine: Machine) -> None:
+    kafka = Kafka(machine.node.kafka_bootstrap)
+    small, compacted = kafka.topic(1, **{"max.message.bytes": "2000"}), kafka.topic(1, **{"cleanup.policy": "compact"})
+    file = {"kafka": {"main": {"brokers": kafka.bootstrap}}, "destinations": [{"file": "out", "filter": "value.ok"}]}
+    with Pipeline(machine.node, source=STDIN, dead_letters={"stream": small}, **file) as pipeline:
+        assert "dead letter was refused" in feed(pipeline, "x" * 9000, code=1)
+        (pipeline.directory / "in").write_text("keyless\n")
+        pipeline.edit(source={"file": "in"}, dead_letters={"topic": compacted})
+        assert "dead letter was refused" in feed(pipeline, "", code=1)
+    assert kafka.read(small) == kafka.read(compacted) == []
 
 
 @check
@@ -228,7 +251,10 @@ def only_the_skip_token_skips_a_record(machine: Machine) -> None:
         instance.stop()
         pipeline.edit(admin=admin | {"skip_token_file": "skip"})
         address = pipeline.start().admin
-        until(lambda: f"blocked at {record}" in pipeline.command("status", more=("--admin", address)))
+        # `status` fails while the broker is slow enough to count as down.
+        status = [f"{sys.argv[1]}/felix-pipeline", "status", pipeline.file, "--admin", address]
+        options = {"env": pipeline.environment, "capture_output": True, "text": True, "timeout": SECONDS}
+        until(lambda: (done := subprocess.run(status, **options)).returncode == 0 and f"blocked at {record}" in done.stdout)
         assert status_of(address, "/skip", "reader", record) == 403
         assert status_of(address, "/skip", "wrong", record) == 401
         assert status_of(address, "/skip", "operator", "x" * 5000) == 413
