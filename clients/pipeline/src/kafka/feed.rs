@@ -35,6 +35,9 @@ pub(super) struct QueueFeed {
     lost: Option<Lost>,
     /// The offset that the consumer was last moved from. A fetch that was under way may be reset there once more.
     handled: Option<u64>,
+    /// Drained, and not yet compared with the notices.
+    held: Vec<Record>,
+    has_read: bool,
     is_validated: bool,
     jump: Option<Jump>,
 }
@@ -59,7 +62,14 @@ impl Feed for QueueFeed {
                     self.restart(lost).await?;
                     continue;
                 }
-                let mut records = self.drain()?;
+                if self.held.is_empty() {
+                    self.held = self.drain()?;
+                }
+                if self.may_follow_notice() {
+                    self.consumer.context().await_notices().await;
+                    self.has_read = true;
+                }
+                let mut records = std::mem::take(&mut self.held);
                 if lock(&self.consumer.context().notices).has_recreated_topic() {
                     // The consumer is being replaced, and this task ends with it.
                     return std::future::pending().await;
@@ -78,7 +88,11 @@ impl Feed for QueueFeed {
                     && std::mem::take(&mut may_have_passed)
                     && let Some(to) = self.position().await.filter(|to| Some(*to) > self.next)
                 {
-                    self.jump_to(Cause::NoRecords, self.next.unwrap_or(to), to);
+                    self.consumer.context().await_notices().await;
+                    self.keep_until_lost(&mut records);
+                    if self.lost.is_none() {
+                        self.jump_to(Cause::NoRecords, self.next.unwrap_or(to), to);
+                    }
                 } else {
                     // The callback reports only a queue that was empty, and a poll may stop short of that.
                     is_idle = timeout(IDLE_AFTER, self.filled.notified()).await.is_err();
@@ -131,6 +145,8 @@ impl QueueFeed {
             next: committed,
             lost: None,
             handled: None,
+            held: Vec::new(),
+            has_read: false,
             is_validated: committed.is_none(),
             jump: jump.map(|(from, to)| Jump {
                 cause: Cause::Truncated,
@@ -185,6 +201,14 @@ impl QueueFeed {
             }
         }
         Ok(records)
+    }
+
+    /// The first records may be those of a recreated topic, and a gap in the offsets may be a reset.
+    fn may_follow_notice(&self) -> bool {
+        let mut next = self.next.filter(|_| self.has_read);
+        self.held
+            .iter()
+            .any(|record| next.replace(record.offset + 1) != Some(record.offset))
     }
 
     /// Drops the records that were fetched after the position was lost. They are fetched again.

@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
+use rdkafka::client::DefaultClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::base_consumer::PartitionQueue;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
+use rdkafka::{ClientConfig, ClientContext, Statistics, TopicPartitionList};
 use tokio::sync::{mpsc, oneshot};
 
 use super::client_log::ClientLog;
@@ -70,6 +71,11 @@ pub(super) struct Member {
     pub(super) notices: Mutex<Notices>,
     pub(super) cluster_id: OnceLock<Option<String>>,
     log: ClientLog,
+    poller: OnceLock<Thread>,
+    /// Dropped once the poller has found its queue empty.
+    waiting: Mutex<Vec<oneshot::Sender<()>>>,
+    /// A poll returns nothing both for an empty queue and for an event that a callback took. This tells them apart.
+    was_called: AtomicBool,
 }
 
 impl Group {
@@ -175,6 +181,8 @@ impl Group {
 
     fn poll_while_usable(&self, consumer: &BaseConsumer<Member>) -> Outcome {
         let (member, mut subscribed) = (consumer.context(), Vec::new());
+        let _ = member.poller.set(std::thread::current());
+        let mut waiting = Vec::new();
         while !self.is_leaving() && !lock(&member.notices).has_recreated_topic() {
             if *lock(&self.topics) != subscribed {
                 subscribed.clone_from(&lock(&self.topics));
@@ -185,8 +193,14 @@ impl Group {
                     consumer.subscribe(&topics).map_err(unavailable)?;
                 }
             }
-            let failure = match consumer.poll(POLL_INTERVAL) {
-                None => None,
+            waiting.append(&mut lock(&member.waiting));
+            let failure = match consumer.poll(Duration::ZERO) {
+                None if member.was_called.swap(false, Ordering::Relaxed) => None,
+                None => {
+                    waiting.clear();
+                    std::thread::park_timeout(POLL_INTERVAL);
+                    None
+                }
                 Some(Ok(_)) => Some(unavailable(
                     "a record arrived outside its partition's queue",
                 )),
@@ -215,12 +229,33 @@ impl Group {
 }
 
 fn new_consumer(config: &ClientConfig) -> Outcome<Arc<BaseConsumer<Member>>> {
-    let consumer = Arc::new(login::consumer(config, Member::default())?);
+    let mut consumer = login::consumer(config, Member::default())?;
+    let member = consumer.context().clone();
+    consumer.set_nonempty_callback(move || member.wake_poller());
+    let consumer = Arc::new(consumer);
     let _ = consumer.context().consumer.set(Arc::downgrade(&consumer));
     Ok(consumer)
 }
 
 impl Member {
+    /// Waits until `notices` has every line that was logged before this call.
+    pub(super) async fn await_notices(&self) {
+        let (waiter, emptied) = oneshot::channel();
+        lock(&self.waiting).push(waiter);
+        self.wake_poller();
+        let _ = emptied.await;
+    }
+
+    fn wake_poller(&self) {
+        if let Some(poller) = self.poller.get() {
+            poller.unpark();
+        }
+    }
+
+    fn note_call(&self) {
+        self.was_called.store(true, Ordering::Relaxed);
+    }
+
     fn tell(&self, change: Change) {
         if let Some(changes) = self.changes.get() {
             let _ = changes.send(change);
@@ -229,21 +264,29 @@ impl Member {
 }
 
 impl ClientContext for Member {
-    super::oauth::token_callback!();
+    super::oauth::token_callback!(note_call);
 
     fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        self.note_call();
         if !lock(&self.notices).read(facility, line) {
             self.log.log(level, facility, line);
         }
     }
 
+    fn stats(&self, statistics: Statistics) {
+        self.note_call();
+        DefaultClientContext.stats(statistics);
+    }
+
     fn error(&self, error: KafkaError, reason: &str) {
+        self.note_call();
         self.log.error(error, reason);
     }
 }
 
 impl ConsumerContext for Member {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        self.note_call();
         match rebalance {
             // A queue that is split before fetching begins gets all of the partition's records.
             Rebalance::Assign(list) => {
@@ -275,6 +318,10 @@ impl ConsumerContext for Member {
             }
             Rebalance::Error(error) => self.tell(Change::Failed(unavailable(error))),
         }
+    }
+
+    fn commit_callback(&self, _: Result<(), KafkaError>, _: &TopicPartitionList) {
+        self.note_call();
     }
 
     fn post_rebalance(&self, _: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {

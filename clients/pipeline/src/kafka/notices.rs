@@ -1,7 +1,8 @@
 //! Learns the ids of topics, and where fetching was reset, from librdkafka's log.
 //!
-//! Its Rust interface offers neither. It logs both before it fetches the records that they concern. librdkafka is built
-//! into the program, and the tests of recreated and trimmed topics fail if a new version words these lines differently.
+//! Its Rust interface offers neither. It queues both lines before it fetches the records that they concern, but another
+//! thread reads them, so a feed must wait for that thread. librdkafka is built into the program, and the tests of
+//! recreated and trimmed topics fail if a new version words these lines differently.
 
 use std::collections::BTreeMap;
 

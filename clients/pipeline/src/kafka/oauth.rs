@@ -44,14 +44,16 @@ pub(super) struct Endpoint {
 }
 
 /// Lets a `ClientContext` log in with OAUTHBEARER. Tokens are renewed only while its client is polled.
+/// A method that is named here is called first.
 macro_rules! token_callback {
-    () => {
+    ($($first:ident)?) => {
         const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
 
         fn generate_oauth_token(
             &self,
             source: Option<&str>,
         ) -> Result<rdkafka::client::OAuthToken, Box<dyn std::error::Error>> {
+            $(self.$first();)?
             Ok($crate::kafka::oauth::token(source)?)
         }
     };
