@@ -50,9 +50,17 @@ pub(crate) async fn is_same_cluster(a: &Cluster, b: &Cluster, directory: &Path) 
     if a.name == b.name {
         return Ok(true);
     }
+    let names = format!("{} and {}", a.name, b.name);
     let (a, b) = tokio::try_join!(Identity::of(a, directory), Identity::of(b, directory))?;
-    let is_unique = a.id.is_some() && !a.is_felix();
-    Ok(a.id == b.id && (is_unique || !a.brokers.is_disjoint(&b.brokers)))
+    // An id alone proves nothing: every cluster that runs the apache/kafka image has the same one by default.
+    let shares_broker = !a.brokers.is_disjoint(&b.brokers);
+    if a.id == b.id && a.id.is_some() && !a.is_felix() && !shares_broker {
+        tracing::warn!(
+            clusters = names,
+            "these clusters have the same id but different brokers; if they are one cluster, records may loop"
+        );
+    }
+    Ok(a.id == b.id && shares_broker)
 }
 
 /// Whether the group has an offset for the topic's first partition.
