@@ -76,8 +76,7 @@ class Mirror(Pipeline):
 
 
 def commit(kafka: Kafka, group: str, topic: str, offset: int) -> None:
-    with kafka.consumer(group) as consumer:
-        consumer.commit(offsets=[TopicPartition(topic, index, offset) for index in range(3)], asynchronous=False)
+    kafka.commit(group, [TopicPartition(topic, index, offset) for index in range(3)])
 
 
 def delete_records(kafka: Kafka, topic: str, before: int) -> None:

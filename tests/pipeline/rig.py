@@ -22,7 +22,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "kafka"))
 
 import harness  # noqa: F401 (makes `node` importable)
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from node import Node, running, scratch
 
@@ -89,6 +89,16 @@ class Kafka:
                 elif message.error().code() == KafkaError._PARTITION_EOF:
                     unread.discard(message.partition())
         return records
+
+    def commit(self, group: str, offsets: list[TopicPartition]) -> None:
+        """librdkafka does not repeat a commit whose connection or coordinator was not ready."""
+
+        def commits() -> bool:
+            with self.consumer(group) as consumer, contextlib.suppress(KafkaException):
+                return not any(done.error for done in consumer.commit(offsets=offsets, asynchronous=False))
+            return False
+
+        until(commits, f"the commit of {group}")
 
     def committed(self, group: str, topic: str) -> list[int]:
         with self.consumer(group) as consumer:

@@ -17,7 +17,7 @@ import urllib.error
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from confluent_kafka import KafkaException, Producer, TopicPartition
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from rig import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, until
 
@@ -25,6 +25,7 @@ from rig import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, until
 import apache
 import harness
 import jvm
+import mock_kafka
 import restartable
 from harness import check
 from restartable import Machine
@@ -81,12 +82,6 @@ class Broker:
     def offset(self, group: str, topic: str) -> TopicPartition:
         with self.kafka.consumer(group) as consumer:
             return consumer.committed([TopicPartition(topic, 0)], SECONDS)[0]
-
-    def commits(self, group: str, offset: TopicPartition) -> bool:
-        """librdkafka does not repeat a commit whose connection or coordinator was not ready."""
-        with self.kafka.consumer(group) as consumer, contextlib.suppress(KafkaException):
-            return consumer.commit(offsets=[offset], asynchronous=False)[0].error is None
-        return False
 
     def settings(self, topic: str) -> dict[str, str]:
         (described,) = self.admin.describe_configs([ConfigResource("topic", topic)]).values()
@@ -178,7 +173,7 @@ def an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broke
         broker.recreate(source)
         broker.write(source, range(100, 125))
         for group, offset in offsets.items():
-            until(lambda group=group, offset=offset: broker.commits(group, offset), "the late commit")
+            broker.kafka.commit(group, [offset])
         for pipeline in pipelines:
             pipeline.start()
         for pipeline in pipelines:
@@ -297,6 +292,33 @@ def a_stopped_source_shows_in_health_metrics_and_status(broker: Broker) -> None:
         broker.write(source, range(1, 2))
         await_copy(pipelines, 1)
         until(lambda: all(map(is_healthy, instances)), "a passing health check")
+
+
+@only_on("felix")
+@slow_check
+def a_partition_without_a_leader_blocks_only_its_own_lane(_: Broker) -> None:
+    with mock_kafka.start("orders", 2) as (address, lead), Broker(Kafka(address)).pipeline({"topic": "orders"}) as one:
+        instance = one.start()
+        until(lambda: [lane["end"] for lane in instance.lanes()] == [0, 0], "both ends")
+        lead(1, mock_kafka.NO_LEADER)
+        until(lambda: [bool(lane["blocked"]) for lane in instance.lanes()] == [False, True], "one blocked lane")
+        assert is_healthy(instance)
+        printed = one.command("status", "--json", more=("--admin", instance.admin), code=1)
+        report, _ = json.JSONDecoder().raw_decode(printed)
+        assert [row["end"] for row in report["partitions"]] == [0, None]
+        lead(1, 1)
+        until(lambda: not instance.blocked(), "the end of the alarm")
+
+
+@slow_check
+def an_instance_that_waits_for_a_dead_member_is_healthy(broker: Broker) -> None:
+    with broker.pipeline({"topic": broker.kafka.topic(1), "session_timeout": "20s"}) as pipeline:
+        first = pipeline.start()
+        until(first.lanes)
+        first.kill()
+        second = pipeline.start()
+        until(second.lanes)
+        assert "the source is down" not in second.log()
 
 
 @only_on("felix")

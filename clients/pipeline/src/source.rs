@@ -1,9 +1,11 @@
 //! Defines the interface to sources of records.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 use crate::failure::{Failure, Outcome};
 use crate::record::{Partition, Position, Record};
@@ -32,6 +34,18 @@ pub trait Source: Send + Sync {
     /// The offset after the last record of each partition.
     fn ends<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>>;
 
+    /// The end of each partition, or why that one does not answer within `patience`.
+    fn each_end<'a>(
+        &'a self,
+        partitions: &'a [Partition],
+        patience: Duration,
+    ) -> BoxFuture<'a, Vec<Outcome<u64>>> {
+        Box::pin(join_all(partitions.chunks(1).map(move |one| async move {
+            let ends = timeout(patience, self.ends(one)).await;
+            ends.map_err(|_| no_answer())??.pop().ok_or_else(no_answer)
+        })))
+    }
+
     /// Joins the group. Dropping the receiver gives up every partition.
     fn join(&self) -> Outcome<mpsc::UnboundedReceiver<Change>>;
 
@@ -43,6 +57,10 @@ pub trait Source: Send + Sync {
 
     /// Leaves the group, so that others take over at once.
     fn leave(&self) -> BoxFuture<'_, ()>;
+}
+
+pub(crate) fn no_answer() -> Failure {
+    Failure::unavailable("no_answer", "the source does not answer")
 }
 
 /// A change in what this instance owns.

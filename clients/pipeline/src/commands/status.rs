@@ -1,5 +1,7 @@
 //! Shows a pipeline's lag from its group's offsets, and what blocks it from its running instances.
 
+use std::collections::BTreeMap;
+
 use felix_client::ListOptions;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
@@ -10,6 +12,7 @@ use crate::connect::Connector;
 use crate::engine::jumps::{Warning, removed};
 use crate::engine::status::Status;
 use crate::failure::Outcome;
+use crate::limits::REQUEST_TIMEOUT;
 use crate::record::Partition;
 use crate::source::Source;
 
@@ -24,10 +27,13 @@ struct Row {
     topic: String,
     partition: u32,
     committed: Option<u64>,
-    end: u64,
+    end: Option<u64>,
     lag: Option<u64>,
     /// How many records after the committed offset the source no longer has.
     lost: u64,
+    /// Why the partition does not say where it ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    down: Option<String>,
 }
 
 impl Report {
@@ -83,7 +89,7 @@ impl Report {
         })
     }
 
-    /// Fails if the report lacks the partitions because the source is down.
+    /// Fails if the report lacks the partitions because the source is down, or the end of one of them.
     pub(super) fn outcome(&self) -> Result<(), Exit> {
         match self
             .instances
@@ -94,6 +100,9 @@ impl Report {
                 1,
                 format!("the source is down: {} ({})", down.reason, down.code),
             )),
+            Some(_) | None if self.partitions.iter().any(|row| row.down.is_some()) => {
+                Err(Exit(1, "some partitions of the source are down".to_owned()))
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -118,14 +127,19 @@ impl Report {
             end,
             lag,
             lost,
+            down,
         } in &self.partitions
         {
             say(&format!(
-                "{:width$} {:>12} {end:>12} {:>12}",
+                "{:width$} {:>12} {:>12} {:>12}",
                 format!("{topic}/{partition}"),
                 number(*committed),
+                number(*end),
                 number(*lag)
             ));
+            if let Some(down) = down {
+                say(&format!("  down: {down}"));
+            }
             if let Some(committed) = committed.filter(|_| *lost > 0) {
                 say(&format!("  {}", removed(committed, committed + lost)));
             }
@@ -180,20 +194,36 @@ impl Report {
 
 async fn rows(source: &dyn Source) -> Outcome<Vec<Row>> {
     let partitions = source.partitions().await?;
+    let answers = source.each_end(&partitions, REQUEST_TIMEOUT).await;
+    let up = partitions
+        .iter()
+        .zip(&answers)
+        .filter(|(_, end)| end.is_ok());
+    let up: Vec<Partition> = up.map(|(partition, _)| partition.clone()).collect();
+    if let Some(Err(failure)) = answers.first().filter(|_| up.is_empty()) {
+        return Err(failure.clone());
+    }
     // In this order, an instance that moves on meanwhile cannot seem to have lost records.
-    let starts = source.starts(&partitions).await?;
+    let starts = source.starts(&up).await?;
     let committed = source.committed(&partitions).await?;
-    let bounds = starts.into_iter().zip(source.ends(&partitions).await?);
-    let rows = partitions.iter().zip(committed).zip(bounds);
-    let rows = rows.map(|((partition, committed), (start, end))| {
+    let bounds = starts.into_iter().zip(source.ends(&up).await?);
+    let bounds: BTreeMap<_, _> = up.iter().zip(bounds).collect();
+    let rows = partitions.iter().zip(committed).zip(answers);
+    let rows = rows.map(|((partition, committed), answer)| {
         let committed = committed.map(|position| position.offset);
+        let (start, end) = bounds.get(partition).copied().unzip();
         Row {
             topic: partition.topic.to_string(),
             partition: partition.index,
             committed,
             end,
-            lag: committed.map(|committed| end.saturating_sub(committed)),
-            lost: committed.map_or(0, |committed| start.saturating_sub(committed)),
+            lag: end
+                .zip(committed)
+                .map(|(end, committed)| end.saturating_sub(committed)),
+            lost: start
+                .zip(committed)
+                .map_or(0, |(start, committed)| start.saturating_sub(committed)),
+            down: answer.err().map(|failure| failure.to_string()),
         }
     });
     Ok(rows.collect())

@@ -8,9 +8,10 @@ use tokio::time::timeout;
 
 use super::Engine;
 use super::jumps::Warning;
-use crate::failure::Failure;
+use crate::failure::{Failure, Outcome};
 use crate::limits::ALARM_AFTER;
 use crate::record::Partition;
+use crate::source::no_answer;
 use crate::{lock, now_ms};
 
 /// Stand in for a destination's name when something else blocks a task.
@@ -57,6 +58,8 @@ pub(crate) struct Blocked {
 #[derive(Default)]
 pub(super) struct Board {
     ends: BTreeMap<Partition, u64>,
+    /// The partitions that did not say where they end, while others did.
+    silent: BTreeMap<Partition, Blocked>,
     /// By the number of the alarm.
     blocked: BTreeMap<u64, (Partition, Blocked)>,
     alarms: u64,
@@ -98,7 +101,12 @@ impl Engine {
                 in_flight: part.in_flight,
                 blocked: blocked
                     .map(|(_, blocked)| blocked)
-                    .chain(&board.source_down)
+                    .chain(
+                        board
+                            .source_down
+                            .as_ref()
+                            .or(board.silent.get(&part.partition)),
+                    )
                     .cloned()
                     .collect(),
             }
@@ -118,33 +126,64 @@ impl Engine {
     /// blocked one reads nothing, and an outage looks like an idle partition.
     pub(crate) async fn measure_lag(&self) {
         let progress = lock(&self.tracker).progress();
-        let partitions: Vec<Partition> = progress.into_iter().map(|part| part.partition).collect();
+        let mut partitions: Vec<Partition> =
+            progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
-        let mut ends = pin!(async {
-            if partitions.is_empty() {
-                // An instance loses its partitions when it cannot reach its group.
-                source.committed(&source.partitions().await?).await?;
+        if partitions.is_empty() {
+            // An outage takes the partitions away. The group is not asked, because it does not answer during a join.
+            let mut all = source.partitions();
+            let all = if let Ok(all) = timeout(ALARM_AFTER, &mut all).await {
+                all
+            } else {
+                self.note_source_down(&no_answer());
+                all.await
+            };
+            match all {
+                Ok(all) => partitions = all,
+                Err(failure) => return self.note_source_down(&failure),
             }
-            source.ends(&partitions).await
-        });
-        let ends = if let Ok(ends) = timeout(ALARM_AFTER, &mut ends).await {
-            ends
-        } else {
-            self.note_source_down(&Failure::unavailable(
-                "no_answer",
-                "the source does not answer",
-            ));
-            ends.await
+        }
+        let ask_each = async {
+            let ends = source.each_end(&partitions, ALARM_AFTER).await;
+            self.note_ends(&partitions, ends);
         };
-        match ends {
-            Ok(ends) => {
-                let mut board = lock(&self.board);
-                board.ends = partitions.iter().cloned().zip(ends).collect();
-                if board.source_down.take().is_some() {
-                    tracing::info!("the source answers again");
+        let mut ends = source.ends(&partitions);
+        let ends = match timeout(ALARM_AFTER, &mut ends).await {
+            Ok(Err(_)) => return ask_each.await,
+            Ok(ends) => ends,
+            Err(_) => tokio::join!(ends, ask_each).0,
+        };
+        if let Ok(ends) = ends {
+            self.note_ends(&partitions, ends.into_iter().map(Ok).collect());
+        }
+    }
+
+    fn note_ends(&self, partitions: &[Partition], ends: Vec<Outcome<u64>>) {
+        if let Some(Err(failure)) = ends.first()
+            && ends.iter().all(Result::is_err)
+        {
+            return self.note_source_down(failure);
+        }
+        let mut board = lock(&self.board);
+        let was_silent = std::mem::take(&mut board.silent);
+        board.ends.clear();
+        for (partition, end) in partitions.iter().zip(ends) {
+            match end {
+                Ok(end) => {
+                    board.ends.insert(partition.clone(), end);
+                }
+                Err(failure) => {
+                    let before = was_silent.get(partition);
+                    if before.is_none() {
+                        tracing::warn!(%partition, %failure, "a partition of the source is down");
+                    }
+                    let blocked = Blocked::new(None, SOURCE, &failure, before);
+                    board.silent.insert(partition.clone(), blocked);
                 }
             }
-            Err(failure) => self.note_source_down(&failure),
+        }
+        if board.source_down.take().is_some() {
+            tracing::info!("the source answers again");
         }
     }
 

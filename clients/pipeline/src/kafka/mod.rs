@@ -3,6 +3,7 @@
 mod admin;
 mod client_log;
 mod cutover;
+mod ends;
 mod feed;
 mod group;
 mod identity;

@@ -15,6 +15,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use tokio::sync::mpsc;
 
 use super::admin::{Admin, partitions_of_topic, unreachable};
+use super::ends::each_end;
 use super::feed::QueueFeed;
 use super::group::{Group, Member};
 use super::{blocking, client_config, missing_topic, unavailable};
@@ -132,6 +133,14 @@ impl Source for TopicSource {
 
     fn ends<'a>(&'a self, partitions: &'a [Partition]) -> BoxFuture<'a, Outcome<Vec<u64>>> {
         self.bounds(partitions, Offset::End)
+    }
+
+    fn each_end<'a>(
+        &'a self,
+        partitions: &'a [Partition],
+        patience: Duration,
+    ) -> BoxFuture<'a, Vec<Outcome<u64>>> {
+        Box::pin(each_end(self.group.consumer(), partitions, patience))
     }
 
     fn layout<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Outcome<Option<Layout>>> {
