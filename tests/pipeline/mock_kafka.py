@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from confluent_kafka import cimpl
 
 NO_LEADER = -1
+FETCH = 1
 
 
 @contextlib.contextmanager
@@ -20,6 +21,8 @@ def start(topic: str, partitions: int) -> Iterator[tuple[str, Callable[[int, int
     client = ctypes.c_void_p(library.rd_kafka_new(0, None, None, ctypes.c_size_t(0)))
     cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(client, 1))
     try:
+        # The mock crashes when it answers a newer Fetch for a partition without a leader.
+        assert library.rd_kafka_mock_set_apiversion(cluster, FETCH, 0, 11) == 0
         assert library.rd_kafka_mock_topic_create(cluster, name, partitions, 1) == 0
         yield (
             library.rd_kafka_mock_cluster_bootstraps(cluster).decode(),
