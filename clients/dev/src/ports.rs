@@ -139,9 +139,21 @@ impl Ports {
 }
 
 /// Unused ports below the range that systems hand out by themselves, so that they stay free while a broker is down.
+///
+/// They come in blocks. The first port of each stays bound until this process ends, which keeps other clusters out.
 fn free_ports() -> impl Iterator<Item = u16> {
-    let first = 10_000 + (getrandom::u32().unwrap_or_default() % 22_000) as u16;
-    (first..32_768).filter(|port| {
+    const BLOCK: u16 = 16;
+    const BLOCKS: u16 = 600;
+    let first = (getrandom::u32().unwrap_or_default() % u32::from(BLOCKS)) as u16;
+    let blocks = (first..first + BLOCKS).map(|block| 10_000 + block % BLOCKS * BLOCK);
+    let reserve = |base: &u16| {
+        let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, *base));
+        reservation.map(std::mem::forget).is_ok()
+    };
+    let ports = blocks
+        .filter(reserve)
+        .flat_map(|base| base + 1..base + BLOCK);
+    ports.filter(|port| {
         let address = (Ipv4Addr::LOCALHOST, *port);
         TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
     })
@@ -167,6 +179,12 @@ mod tests {
         let free = Ports::choose(Some(0)).expect("ports");
         assert_eq!((free.broker.port(), free.bootstrap.port()), (0, 0));
         assert!(free.broker.ip().is_loopback());
+    }
+
+    #[test]
+    fn two_clusters_get_no_port_twice_although_none_is_in_use() {
+        let ports = (0..100).flat_map(|_| free_ports().take(15));
+        assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 1500);
     }
 
     #[test]
