@@ -105,7 +105,7 @@ impl Engine {
                         board
                             .source_down
                             .as_ref()
-                            .or(board.silent.get(&part.partition)),
+                            .or_else(|| board.silent.get(&part.partition)),
                     )
                     .cloned()
                     .collect(),
