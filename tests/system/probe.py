@@ -37,6 +37,8 @@ class Probe:
         self.wanted = dict.fromkeys([*STREAMS, CACHE, GROUPS], 3)
         self.acknowledged = {name: set() for name in [*STREAMS, CACHE]}
         self.consumed = set()
+        # A broker that is cut off from the cluster still accepts clients, and would hide the state of the shards.
+        self.cut_off = None
         # One Kafka group on each shard of the internal stream, and the last offset that it is known to have committed.
         names = (f"group-{number}" for number in range(400))
         tenant = cluster.ready["tenant"]
@@ -73,8 +75,12 @@ class Probe:
         failed = [f"{name} fails" for name, attempt in tries.items() if not attempt.result()]
         return failed or self.short_of_copies(token)
 
+    def attempt(self, *command):
+        brokers = ",".join(self.cluster.nodes[name]["address"] for name in self.cluster.others(self.cut_off))
+        return self.cluster.attempt(*command, "--brokers", brokers, timeout="4s")
+
     def output(self, *command):
-        result = self.cluster.attempt(*command, timeout="4s")
+        result = self.attempt(*command)
         return result.stdout if result.returncode == 0 else None
 
     def try_stream(self, stream, token):
@@ -87,7 +93,7 @@ class Probe:
 
     def consume(self):
         poll = ["group", "poll", "synced", "workers", "--max", "1000", "--visibility", "5s", "--ack", "--json"]
-        lines = self.cluster.attempt(*poll, timeout="4s").stdout.splitlines()
+        lines = self.attempt(*poll).stdout.splitlines()
         self.consumed.update(json.loads(line)["value"] for line in lines)
 
     def try_cache(self, token):

@@ -70,8 +70,11 @@ class Operator:
             yield
 
     def cut_links(self):
-        with self.cluster.fault(self.choices.choice(["block-peers", "partition"]), self.broker()):
+        kind, name = self.choices.choice(["block-peers", "partition"]), self.broker()
+        self.probe.cut_off = name if kind == "partition" else None
+        with self.cluster.fault(kind, name):
             yield
+        self.probe.cut_off = None
 
     def remove(self):
         name = self.broker()

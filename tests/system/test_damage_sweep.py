@@ -204,8 +204,11 @@ class Sweep:
             cluster.start(VICTIM)
         longest = max(self.each(self.lead_and_read))
 
-        # Damage that no read has needed yet is found at the next start.
+        # Damage that no read has needed yet is found at the next start. A wrong generation shows only when its batch is
+        # read or compared, so the caches have to read their whole logs.
         cluster.kill(VICTIM)
+        for index in cluster.data(VICTIM).glob("caches/*/*/*/0/index"):
+            index.unlink()
         cluster.start(VICTIM)
         self.each(self.lead_and_read)
         for (file, position), byte in intact.items():
