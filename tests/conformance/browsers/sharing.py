@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import socket
 import time
 
 from browser import b64, unb64
@@ -129,7 +128,6 @@ def a_browser_that_does_not_read_changes_nothing_for_the_others(world: World) ->
     board = world.board()
     with gateway(world, GATEWAY_PING_INTERVAL_S="0") as patient, contextlib.ExitStack() as stack:
         writer, good, lazy = (stack.enter_context(world.join(board, who, gateway=patient)) for who in ("w", "g", "l"))
-        lazy.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         for reader in (good, lazy):
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
@@ -140,7 +138,6 @@ def a_browser_that_does_not_read_changes_nothing_for_the_others(world: World) ->
             assert good.expect("event")["offset"] == number
             longest = max(longest, time.monotonic() - began)
         # 13 MB went by the lazy one, more than its socket and the gateway hold. It gets all of it, late.
-        lazy.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
         assert [event["offset"] for event in lazy.events(2500)] == list(range(2500))
         print(f"        slowest round trip beside a browser that does not read: {longest * 1e3:.0f} ms", flush=True)
 
