@@ -31,6 +31,7 @@ impl Cluster {
                 && self.role(&key).is_err()
                 && resigned.insert((key.clone(), generation))
             {
+                tracing::warn!(resource = %key.resource, shard = key.shard.0, "a take-over made no progress, so another broker is asked to lead");
                 self.ask(&key, generation, ShardChange::Resign);
                 sleep(pause(since.elapsed())).await;
             }

@@ -88,11 +88,15 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             let started = moves::start(&api, &settings, &shard, &to).await?;
             if wait {
                 moves::wait_for(app, &api, &started).await?;
-                if text(&assignment(app, &settings, &shard).await?, "leader") != to {
+                let moved = assignment(app, &settings, &shard).await?;
+                let leader = text(&moved, "leader");
+                if leader != to {
                     return Err(Failure::failed(format!(
-                        "the move to {to} was cancelled or rolled back"
+                        "{leader} leads the shard: the move to {to} was cancelled or rolled back, or {to} gave the shard up"
                     ))
-                    .with_hint("`felixctl broker ls` shows whether a broker went down"));
+                    .with_hint(format!(
+                        "`felixctl broker ls` shows whether a broker went down, and the log of {to} why it gave up"
+                    )));
                 }
             }
             info(app, &settings, &shard).await?
