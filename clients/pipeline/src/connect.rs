@@ -44,7 +44,7 @@ impl<'a> Connector<'a> {
         })
     }
 
-    /// Fails if a topic, stream, cache or file is missing.
+    /// Fails if a topic, stream, cache, file or schema is missing.
     pub(crate) async fn endpoints(&self) -> Outcome<Endpoints> {
         let source = self.source()?;
         let partitions = source
@@ -52,6 +52,7 @@ impl<'a> Connector<'a> {
             .await
             .map_err(|failure| failure.during("source"))?;
         self.refuse_loops(&partitions).await?;
+        self.plan.find_fixed_schemas().await?;
         let mut sinks = Vec::new();
         for destination in &self.plan.destinations {
             sinks.push(self.sink(&destination.target, &destination.name).await?);

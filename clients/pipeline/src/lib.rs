@@ -20,6 +20,7 @@ mod expression;
 pub mod failure;
 mod felix;
 mod file;
+mod http;
 mod kafka;
 mod limits;
 mod loops;
@@ -29,6 +30,7 @@ pub mod once;
 pub mod record;
 mod replay;
 mod sample;
+pub mod schema;
 pub mod sink;
 pub mod source;
 pub mod tracker;
@@ -36,6 +38,8 @@ mod transform;
 pub mod webhook;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use self::expression::json::{remove as remove_field, set as set_field};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -26,9 +26,23 @@ pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
 /// A task delivers what it has once evaluation has cost this much. That bounds its memory, and lets it be stopped.
 pub(crate) const SLICE_COST: u64 = 2_000_000;
+/// A schema file, or a registry's answer.
+pub(crate) const SCHEMA_BYTES_MAX: u64 = 4 << 20;
+/// The schemas that one schema refers to, directly or not.
+pub(crate) const SCHEMA_REFERENCES_MAX: usize = 256;
+/// The schemas of one registry that stay in memory.
+pub(crate) const SCHEMAS_KEPT_MAX: usize = 10_000;
+/// The schemas that one task asks a registry for at once.
+pub(crate) const SCHEMA_REQUESTS_MAX: usize = 8;
+/// Avro and Protobuf are converted recursively.
+pub(crate) const DATA_DEPTH_MAX: usize = 100;
+/// A few bytes of Avro can announce any number of items.
+pub(crate) const AVRO_MEMORY_MAX: usize = 256 << 20;
+/// Converting a decimal takes quadratic time.
+pub(crate) const DECIMAL_DIGITS_MAX: u64 = 1000;
 /// A request to a broker or a webhook.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first login to a Kafka cluster, or a request for a token.
+/// The first login to a Kafka cluster, or a request for a token or a schema.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A send without an answer counts as blocked after this long.
 pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);

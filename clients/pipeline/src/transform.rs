@@ -37,7 +37,7 @@ pub(crate) enum NewValue {
 /// Why a record did not reach a destination.
 #[derive(Clone)]
 pub(crate) struct Fault {
-    /// `decode`, `filter`, `transform` or `send`.
+    /// `decode`, `filter`, `transform`, `encode` or `send`.
     pub(crate) stage: &'static str,
     pub(crate) failure: Failure,
 }

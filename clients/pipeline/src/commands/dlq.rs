@@ -17,6 +17,7 @@ use crate::failure::Outcome;
 use crate::record::Record;
 use crate::replay::{Replay, send_one};
 use crate::sample::Sample;
+use crate::schema::framing::Schemas;
 use crate::sink::{Origin, Sink};
 use crate::source::Feed;
 
@@ -260,7 +261,7 @@ impl DeadLetterReader<'_> {
             if self.resolved.contains(&identity) || !self.pass.seen.insert(identity) {
                 continue;
             }
-            match self.is_chosen(&letter) {
+            match self.is_chosen(&letter).await {
                 Ok(true) if is_late => self.pass.late += 1,
                 Ok(true) => {
                     let named = self.choice.ids.iter().filter(|id| **id == letter.id);
@@ -273,17 +274,19 @@ impl DeadLetterReader<'_> {
         }
     }
 
-    fn is_chosen(&self, letter: &DeadLetter) -> Outcome<bool> {
+    async fn is_chosen(&self, letter: &DeadLetter) -> Outcome<bool> {
         let Choice { ids, code, .. } = self.choice;
         let is_named = letter.pipeline == self.plan.name
             && (ids.is_empty() || ids.contains(&letter.id))
             && code.as_ref().is_none_or(|code| *code == letter.code);
-        match self.filter.as_ref().filter(|_| is_named) {
-            Some(filter) => self
-                .evaluator
-                .is_true(filter, &Subject::new(&letter.partition, &letter.record)),
-            None => Ok(is_named),
-        }
+        let Some(filter) = self.filter.as_ref().filter(|_| is_named) else {
+            return Ok(is_named);
+        };
+        let (plan, records) = (self.plan, std::slice::from_ref(&letter.record));
+        let schemas = Schemas::fetch(plan.decoder.as_ref(), records, &plan.retry).await?;
+        let record = schemas.decode(&letter.record)?;
+        self.evaluator
+            .is_true(filter, &Subject::new(&letter.partition, &record))
     }
 
     /// Says what was passed over, and fails if a letter that was asked for is missing.

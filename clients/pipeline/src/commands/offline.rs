@@ -11,11 +11,12 @@ use super::{Exit, invalid, load, parse, read, say, say_json, show_problems};
 use crate::config::file::{OnError, Test};
 use crate::config::{Input, Plan, Target, nearest, parse_yaml};
 use crate::connect::{Connector, secrets};
-use crate::engine::transform_all;
+use crate::engine::Transformer;
 use crate::expression::{Evaluator, Expression, Subject};
 use crate::failure::Outcome;
 use crate::record::{Partition, Record};
 use crate::sample::Sample;
+use crate::schema::framing::Schemas;
 use crate::sink::{Lookup, Table};
 use crate::transform::{Transform, Transformed, items};
 
@@ -23,7 +24,7 @@ use crate::transform::{Transform, Transformed, items};
 pub(super) struct Check {
     /// The pipeline file
     file: PathBuf,
-    /// Also log in, and check that the topics, streams and caches exist
+    /// Also log in, and check that the topics, streams, caches and schemas exist
     #[arg(long)]
     connect: bool,
     /// Exit with 3 if there are warnings
@@ -81,9 +82,22 @@ impl Check {
     }
 }
 
-/// Leaves out the sinks that opening would create.
+/// Leaves out the sinks and schemas that a run would create.
 async fn connect(plan: &Plan) -> Outcome {
     secrets(plan)?;
+    if let Some(decoder) = &plan.decoder {
+        decoder.registry.probe().await?;
+    }
+    for (name, schema) in plan.fixed_schemas() {
+        if schema.registers() {
+            schema.registry.probe().await?;
+        } else {
+            schema
+                .find()
+                .await
+                .map_err(|failure| failure.during(name))?;
+        }
+    }
     let connector = Connector::new(plan).await?;
     let source = connector.source()?;
     let partitions = source.partitions().await?;
@@ -294,14 +308,14 @@ async fn evaluate(
         sample.source(topic),
         sample.record().map_err(|why| Exit(1, why.to_owned()))?,
     );
-    let outputs = transform_all(
-        &plan.destinations,
+    let transformer = Transformer {
+        destinations: &plan.destinations,
         evaluator,
-        Some(given),
-        &partition,
-        std::slice::from_ref(&record),
-    )
-    .await?;
+        lookup: Some(given),
+        schemas: &Schemas::Offline,
+        partition: &partition,
+    };
+    let outputs = transformer.transform(std::slice::from_ref(&record)).await?;
     Ok((partition, record, outputs.into_iter().flatten().collect()))
 }
 

@@ -263,7 +263,7 @@ fn request(plan: &Plan, method: Method, path: &str) -> Result<Option<RequestBuil
     let Some(settings) = plan.admin.as_ref().filter(|admin| admin.listen.port() != 0) else {
         return Ok(None);
     };
-    let client = crate::webhook::http_client()
+    let client = crate::http::client()
         .build()
         .map_err(|error| Exit(1, error.to_string()))?;
     let token = access::token_for(plan, &method)?;

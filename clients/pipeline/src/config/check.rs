@@ -3,12 +3,14 @@
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::file::{self, At, Delivery, Format, LineColumn, PipelineFile};
 use super::{
     Cluster, DeadLetters, Input, Plan, Problem, Retry, SOURCE_TOPIC, Target, nearest, parse_yaml,
 };
+use crate::schema::registry::Registry;
 
 /// Properties of librdkafka that would take the place of a key of the file.
 const OVERRIDES: [(&str, &str); 3] = [
@@ -22,6 +24,8 @@ pub(super) struct Checker<'a> {
     pub(super) file: &'a PipelineFile,
     pub(super) directory: &'a Path,
     pub(super) delivery: Delivery,
+    /// `None` for a registry that has an error.
+    pub(super) registries: Vec<(String, Option<Arc<Registry>>)>,
     pub(super) errors: Vec<Problem>,
     pub(super) warnings: Vec<Problem>,
 }
@@ -40,6 +44,7 @@ impl Plan {
             file: &file,
             directory,
             delivery,
+            registries: Vec::new(),
             errors: Vec::new(),
             warnings: Vec::new(),
         };
@@ -62,7 +67,10 @@ impl Checker<'_> {
         let file = self.file;
         self.general();
         let input = self.input();
-        let destinations = self.destinations(input.as_ref());
+        let limits = self.limits();
+        self.read_registries();
+        let decoder = self.decoder(limits.size);
+        let destinations = self.destinations(input.as_ref(), limits);
         let dead_letters = file
             .dead_letters
             .as_ref()
@@ -89,6 +97,7 @@ impl Checker<'_> {
             session_timeout: self
                 .duration(source.session_timeout.as_ref())
                 .unwrap_or(Duration::from_secs(30)),
+            decoder,
             destinations,
             dead_letters,
             retry: self.retry(),

@@ -7,7 +7,11 @@ use super::{Destination, Input, SOURCE_TOPIC, Target, Topic};
 use crate::expression::Limits;
 
 impl Checker<'_> {
-    pub(super) fn destinations(&mut self, input: Option<&Input>) -> Vec<Destination> {
+    pub(super) fn destinations(
+        &mut self,
+        input: Option<&Input>,
+        limits: Limits,
+    ) -> Vec<Destination> {
         let At {
             value: written,
             place,
@@ -16,7 +20,6 @@ impl Checker<'_> {
             self.refuse(*place, "give at least one destination");
         }
         let mut destinations: Vec<Destination> = Vec::new();
-        let limits = self.limits();
         for at in written {
             let Some(destination) = self.destination(at, input, limits) else {
                 continue;
@@ -97,6 +100,7 @@ impl Checker<'_> {
         let concurrency = concurrency.unwrap_or(if is_ordered { 1 } else { 32 });
         Some(Destination {
             name: written.name.clone().unwrap_or(name),
+            encoders: self.encoders(written, &target),
             target,
             transform,
             on_error,

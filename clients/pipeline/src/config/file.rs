@@ -22,6 +22,9 @@ pub(crate) struct PipelineFile {
     /// Kafka clusters by name.
     #[serde(default)]
     pub(crate) kafka: Entries<At<KafkaCluster>>,
+    /// Schema registries by name.
+    #[serde(default)]
+    pub(crate) registries: Entries<At<Registry>>,
     /// The connection to Felix; that of `felixctl` by default.
     pub(crate) felix: Option<Felix>,
     /// What to read.
@@ -148,6 +151,76 @@ pub(crate) enum Mechanism {
     OAuthBearer,
 }
 
+/// Give one of `url` and `files`.
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Registry {
+    /// A registry with Confluent's API.
+    pub(crate) url: Option<String>,
+    /// For HTTP's basic login.
+    pub(crate) username: Option<String>,
+    /// Holds the password of `username`.
+    pub(crate) password_file: Option<PathBuf>,
+    /// Holds a bearer token.
+    pub(crate) token_file: Option<PathBuf>,
+    /// The certificates for HTTPS; those of the machine by default.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) tls: Option<Tls>,
+    /// What happens to a record whose schema cannot be fetched; `wait` by default.
+    pub(crate) on_outage: Option<OnOutage>,
+    /// Schema files by id. Each ends in `.avsc`, `.proto` or `.json`.
+    #[serde(default)]
+    pub(crate) files: Entries<At<PathBuf>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OnOutage {
+    /// Block its partition until the registry answers.
+    #[default]
+    Wait,
+    /// Apply `on_error` after `retry.attempts`.
+    Fail,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Part {
+    Key,
+    Value,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Encode {
+    /// The schema of the key.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) key: Option<At<SchemaChoice>>,
+    /// The schema of the value.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) value: Option<At<SchemaChoice>>,
+}
+
+/// Give one of `as_source`, `subject` and `id`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SchemaChoice {
+    /// Uses the schema of the source record.
+    pub(crate) as_source: Option<bool>,
+    /// A subject of the registry.
+    pub(crate) subject: Option<String>,
+    /// The subject's version; by default the newest when the pipeline starts.
+    pub(crate) version: Option<u32>,
+    /// A schema that the subject must have.
+    pub(crate) file: Option<At<PathBuf>>,
+    /// Adds `file` to the subject if it is new.
+    pub(crate) register: Option<bool>,
+    /// A schema's id.
+    pub(crate) id: Option<u32>,
+    /// The full name of a Protobuf message; the first in the schema by default.
+    pub(crate) message: Option<String>,
+}
+
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Felix {
@@ -177,6 +250,11 @@ pub(crate) struct Source {
     pub(crate) file: Option<PathBuf>,
     /// The file's format.
     pub(crate) format: Option<Format>,
+    /// The parts of a record that are converted to JSON from Avro, Protobuf or JSON in a schema registry's framing.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) decode: Option<At<Vec<Part>>>,
+    /// The entry under `registries` for `decode`, if there are several.
+    pub(crate) registry: Option<At<String>>,
     /// The consumer group; the pipeline's name by default.
     pub(crate) group: Option<String>,
     /// Where a new group begins; `earliest` by default.
@@ -284,6 +362,11 @@ pub(crate) struct Destination {
     /// Replaces the timestamp, with a time or with Unix milliseconds.
     #[serde(default, deserialize_with = "present")]
     pub(crate) timestamp: Option<At<String>>,
+    /// Writes the key or the value with a schema, in a schema registry's framing.
+    #[serde(default, deserialize_with = "present")]
+    pub(crate) encode: Option<At<Encode>>,
+    /// The entry under `registries` for `encode`, if there are several.
+    pub(crate) registry: Option<At<String>>,
     /// What happens to records without a value; `pass` by default.
     pub(crate) tombstones: Option<Tombstones>,
     /// What happens to a record that fails; `dead_letter` if there are dead letters, or else `halt`.

@@ -6,6 +6,7 @@ mod destination;
 pub(crate) mod file;
 mod loops;
 mod problem;
+mod schemas;
 mod steps;
 mod unused;
 mod values;
@@ -23,7 +24,10 @@ use self::file::{
 pub use self::problem::Problem;
 pub(crate) use self::problem::{nearest, parse_yaml};
 use crate::expression::is_over_limit;
-use crate::failure::Failure;
+use crate::failure::{Failure, Outcome};
+use crate::record::Record;
+use crate::schema::framing::{Decoder, Encoder, FixedSchema, Schemas};
+use crate::schema::registry::lacks_schema;
 use crate::transform::Transform;
 
 /// A pipeline whose file has passed every check that needs no broker.
@@ -33,6 +37,7 @@ pub struct Plan {
     pub(crate) version: String,
     pub(crate) delivery: Delivery,
     pub(crate) input: Input,
+    pub(crate) decoder: Option<Decoder>,
     pub(crate) group: String,
     pub(crate) start: Start,
     pub(crate) session_timeout: Duration,
@@ -99,6 +104,7 @@ pub(crate) struct Destination {
     pub(crate) name: String,
     pub(crate) target: Target,
     pub(crate) transform: Transform,
+    pub(crate) encoders: Vec<Encoder>,
     pub(crate) on_error: OnError,
     /// Whether `pipeline cutover` moves groups to it.
     pub(crate) cutover: bool,
@@ -133,17 +139,43 @@ impl Retry {
 }
 
 impl Plan {
-    /// What happens to a record that failed at a destination. One that is over a limit is never skipped.
+    /// What happens to a record that failed at a destination. One that is over a limit or lacks its schema is never skipped.
     pub(crate) fn on_error(&self, destination: &Destination, failure: &Failure) -> OnError {
         match (
             destination.on_error,
-            is_over_limit(failure),
+            is_over_limit(failure) || lacks_schema(failure),
             &self.dead_letters,
         ) {
             (OnError::Skip, true, Some(_)) => OnError::DeadLetter,
             (OnError::Skip, true, None) => OnError::Halt,
             (chosen, ..) => chosen,
         }
+    }
+
+    /// The schemas that destinations name, with the name of each destination.
+    pub(crate) fn fixed_schemas(&self) -> impl Iterator<Item = (&str, &FixedSchema)> {
+        self.destinations.iter().flat_map(|destination| {
+            let encoders = destination.encoders.iter();
+            encoders.filter_map(|own| Some((destination.name.as_str(), own.fixed.as_ref()?)))
+        })
+    }
+
+    /// Looks up the schemas that destinations name. Only the first call that succeeds asks the registry.
+    pub(crate) async fn find_fixed_schemas(&self) -> Outcome {
+        // An iterator that is held across an await would keep the future from being `Send`.
+        for (name, schema) in Vec::from_iter(self.fixed_schemas()) {
+            schema
+                .find()
+                .await
+                .map_err(|failure| failure.during(name))?;
+        }
+        Ok(())
+    }
+
+    /// Fetches the schemas that these records are read and written with.
+    pub(crate) async fn schemas(&self, batch: &[Record]) -> Outcome<Schemas<'_>> {
+        self.find_fixed_schemas().await?;
+        Schemas::fetch(self.decoder.as_ref(), batch, &self.retry).await
     }
 
     /// Whether the pipeline needs a connection to Felix.

@@ -45,6 +45,7 @@ impl<T: JsonSchema> JsonSchema for At<T> {
 }
 
 /// A map that keeps the order in which it was written.
+#[derive(Clone)]
 pub(crate) struct Entries<T, K = String>(pub(crate) Vec<(K, T)>);
 
 impl<T, K> Default for Entries<T, K> {

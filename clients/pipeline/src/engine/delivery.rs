@@ -102,7 +102,7 @@ impl Route<'_> {
             .chunk_by(|a, b| a.0.number == b.0.number)
         {
             if let [(first, _), _, ..] = same {
-                parts.expect(first.number, same.len());
+                parts.begin(first.number, same.len());
             }
         }
         let mut failed_waves = 0;
@@ -214,6 +214,11 @@ impl Route<'_> {
 
     fn on_error(&self, fault: &Fault) -> OnError {
         self.engine.plan.on_error(self.destination, &fault.failure)
+    }
+
+    /// Whether a record with this failure blocks its partition.
+    pub(super) fn halts_for(&self, failure: &Failure) -> bool {
+        self.engine.plan.on_error(self.destination, failure) == OnError::Halt && !self.has_end()
     }
 
     /// Counts a failed attempt and decides whether another follows.
@@ -398,7 +403,13 @@ impl Route<'_> {
     }
 
     /// Raises the alarm and waits before the next attempt. Returns `true` if an operator skips the record.
-    async fn wait(&self, alarm: &Alarm<'_>, offset: u64, failure: &Failure, failures: u32) -> bool {
+    pub(super) async fn wait(
+        &self,
+        alarm: &Alarm<'_>,
+        offset: u64,
+        failure: &Failure,
+        failures: u32,
+    ) -> bool {
         let mut delay = self.engine.plan.retry.delay(failures, offset);
         if matches!(failure.class, Class::Unavailable | Class::Unknown) {
             delay = delay.min(OUTAGE_DELAY_MAX);
@@ -420,7 +431,7 @@ impl Route<'_> {
         matches!(self.engine.plan.input, Input::File(..))
     }
 
-    fn drop_records(&self, reason: &'static str, numbers: &[u64]) {
+    pub(super) fn drop_records(&self, reason: &'static str, numbers: &[u64]) {
         counter!("felix_pipeline_dropped_total", "reason" => reason)
             .increment(numbers.len() as u64);
         self.settle(numbers);

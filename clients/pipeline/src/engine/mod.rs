@@ -2,6 +2,7 @@
 //!
 //! Commits and changes of ownership happen on that one loop, so a commit never overtakes the loss of its partition.
 
+mod batch;
 mod delivery;
 pub(crate) mod jumps;
 mod partition_task;
@@ -18,8 +19,8 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::batch::Transformer;
 use self::partition_task::PartitionTask;
-pub(crate) use self::partition_task::transform_all;
 use self::status::Board;
 use crate::config::Plan;
 use crate::config::file::Delivery;

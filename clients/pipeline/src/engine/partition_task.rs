@@ -10,17 +10,17 @@ use metrics::{counter, histogram};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::Engine;
 use super::delivery::Route;
 use super::status::{Alarm, SOURCE};
-use crate::config::Destination;
+use super::{Engine, Transformer};
 use crate::config::file::Delivery;
-use crate::expression::{Evaluator, Subject};
+use crate::expression::Evaluator;
 use crate::failure::{Class, Failure, Outcome};
-use crate::limits::{LOOKUP_ROUNDS_MAX, OUTAGE_DELAY_MAX, SLICE_COST};
+use crate::limits::OUTAGE_DELAY_MAX;
 use crate::lock;
-use crate::record::{Partition, Position, Record};
-use crate::sink::{Lookup, Origin};
+use crate::record::{Position, Record};
+use crate::schema::framing::Schemas;
+use crate::sink::Origin;
 use crate::source::{Cause, Feed, Jump};
 use crate::tracker::Ticket;
 use crate::transform::Transformed;
@@ -182,11 +182,60 @@ impl PartitionTask {
         } else if plan.delivery == Delivery::AtMostOnce {
             self.commit().await;
         }
-        let (mut first, mut rest) = (first, batch);
+        self.deliver_as_schemas_come(first, batch).await
+    }
+
+    /// A record that lacks its schema and halts a destination holds up the rest, until the schema comes or it is skipped.
+    async fn deliver_as_schemas_come(&self, mut first: u64, mut batch: &[Record]) -> Outcome {
+        let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
+        let mut failures = 0_u32;
+        while let Some(next) = batch.first() {
+            let schemas = self.schemas(batch).await;
+            let halt = schemas.first_missing(batch).and_then(|(at, failure)| {
+                let route = self.routes().find(|route| route.halts_for(failure))?;
+                Some((at, failure, route))
+            });
+            let done = match halt {
+                Some((0, failure, route)) => {
+                    failures = failures.saturating_add(1);
+                    if !route.wait(&alarm, next.offset, failure, failures).await {
+                        continue;
+                    }
+                    self.routes()
+                        .for_each(|route| route.drop_records("operator", &[first]));
+                    1
+                }
+                halt => {
+                    alarm.clear();
+                    let count = halt.map_or(batch.len(), |(at, ..)| at);
+                    self.deliver(first, batch.split_at(count).0, &schemas)
+                        .await?;
+                    count
+                }
+            };
+            (first, batch, failures) = (first + done as u64, batch.split_at(done).1, 0);
+        }
+        Ok(())
+    }
+
+    async fn schemas(&self, batch: &[Record]) -> Schemas<'_> {
+        let mut waiting = Waiting::new(&self.engine, &self.ticket);
+        loop {
+            match self.engine.plan.schemas(batch).await {
+                Ok(schemas) => return schemas,
+                Err(failure) => waiting.after(&failure).await,
+            }
+        }
+    }
+
+    async fn deliver(&self, mut first: u64, mut rest: &[Record], schemas: &Schemas<'_>) -> Outcome {
         while !rest.is_empty() {
-            let outputs = self.transform(rest).await;
+            let outputs = self.transform(rest, schemas).await;
             let (slice, after) = rest.split_at(outputs.first().map_or(rest.len(), Vec::len));
-            self.deliver(first, slice, outputs).await?;
+            let routes = self.routes().zip(outputs);
+            let deliveries =
+                join_all(routes.map(|(route, outputs)| route.deliver(first, slice, outputs)));
+            deliveries.await.into_iter().collect::<Outcome>()?;
             (first, rest) = (first + slice.len() as u64, after);
             // Costly records and a feed that is always ready would starve the other tasks, and delay a shutdown.
             tokio::task::yield_now().await;
@@ -194,46 +243,32 @@ impl PartitionTask {
         Ok(())
     }
 
-    async fn deliver(
-        &self,
-        first: u64,
-        batch: &[Record],
-        outputs: Vec<Vec<Transformed>>,
-    ) -> Outcome {
+    fn routes(&self) -> impl Iterator<Item = Route<'_>> {
         let engine = &self.engine;
-        let routes = engine
-            .plan
-            .destinations
-            .iter()
+        let destinations = engine.plan.destinations.iter();
+        destinations
             .zip(&engine.endpoints.sinks)
-            .zip(outputs);
-        let deliveries = routes.map(|((destination, sink), outputs)| {
-            let route = Route {
+            .map(|(destination, sink)| Route {
                 engine,
                 ticket: &self.ticket,
                 origin: &self.origin,
                 destination,
                 sink: sink.as_ref(),
-            };
-            route.deliver(first, batch, outputs)
-        });
-        join_all(deliveries).await.into_iter().collect()
+            })
     }
 
-    async fn transform(&self, batch: &[Record]) -> Vec<Vec<Transformed>> {
+    async fn transform(&self, batch: &[Record], schemas: &Schemas<'_>) -> Vec<Vec<Transformed>> {
         let (engine, began) = (&self.engine, Instant::now());
-        let lookup = engine.endpoints.lookup.as_deref();
+        let transformer = Transformer {
+            destinations: &engine.plan.destinations,
+            evaluator: &self.evaluator,
+            lookup: engine.endpoints.lookup.as_deref(),
+            schemas,
+            partition: &self.origin.partition,
+        };
         let mut waiting = Waiting::new(engine, &self.ticket);
         loop {
-            match transform_all(
-                &engine.plan.destinations,
-                &self.evaluator,
-                lookup,
-                &self.origin.partition,
-                batch,
-            )
-            .await
-            {
+            match transformer.transform(batch).await {
                 Ok(outputs) => {
                     histogram!("felix_pipeline_stage_duration_seconds", "stage" => "transform")
                         .record(began.elapsed());
@@ -257,53 +292,6 @@ impl PartitionTask {
         alarm
             .if_slow(None, "the group accepts no commit", committed)
             .await;
-    }
-}
-
-/// What each destination makes of each record. Fails only if a lookup cannot be answered.
-///
-/// It stops after the record at which the work reaches [`SLICE_COST`], and gives no results for the rest.
-pub(crate) async fn transform_all(
-    destinations: &[Destination],
-    evaluator: &Evaluator,
-    lookup: Option<&dyn Lookup>,
-    partition: &Partition,
-    mut batch: &[Record],
-) -> Outcome<Vec<Vec<Transformed>>> {
-    lock(&evaluator.lookups).known.clear();
-    let mut round = 0;
-    loop {
-        let mut outputs: Vec<Vec<Transformed>> = destinations
-            .iter()
-            .map(|_| Vec::with_capacity(batch.len()))
-            .collect();
-        let (mut count, mut spent) = (0, 0_u64);
-        for record in batch {
-            let subject = Subject::new(partition, record);
-            for (destination, outputs) in destinations.iter().zip(&mut outputs) {
-                let (output, cost) = destination.transform.apply(evaluator, &subject);
-                outputs.push(output);
-                spent = spent.saturating_add(cost);
-            }
-            count += 1;
-            if spent >= SLICE_COST {
-                break;
-            }
-        }
-        (batch, _) = batch.split_at(count);
-        let wanted = std::mem::take(&mut lock(&evaluator.lookups).wanted);
-        let Some(lookup) = lookup.filter(|_| !wanted.is_empty() && round < LOOKUP_ROUNDS_MAX)
-        else {
-            return Ok(outputs);
-        };
-        round += 1;
-        for (table, keys) in wanted {
-            let keys: Vec<String> = keys.into_iter().collect();
-            let values = lookup.get(&table, &keys).await?;
-            lock(&evaluator.lookups)
-                .known
-                .extend(keys.into_iter().map(|key| (table.clone(), key)).zip(values));
-        }
     }
 }
 

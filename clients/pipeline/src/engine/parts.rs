@@ -17,7 +17,7 @@ pub(super) enum End<'a> {
 pub(super) struct Parts<'a>(BTreeMap<u64, (usize, End<'a>)>);
 
 impl<'a> Parts<'a> {
-    pub(super) fn expect(&mut self, number: u64, count: usize) {
+    pub(super) fn begin(&mut self, number: u64, count: usize) {
         self.0.insert(number, (count, End::Delivered));
     }
 

@@ -116,7 +116,7 @@ pub(crate) fn field_path(text: &str) -> Vec<String> {
 }
 
 /// Appends `text` with a nested field set to the JSON `new`. Missing objects on the way are created.
-pub(crate) fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) -> Outcome {
+pub fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) -> Outcome {
     let Some((first, rest)) = path.split_first() else {
         out.extend_from_slice(new);
         return Ok(());
@@ -153,7 +153,7 @@ pub(crate) fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) ->
 }
 
 /// Appends `text` without a nested field. In an array, the field is removed from every element.
-pub(crate) fn remove(text: &str, path: &[String], out: &mut Vec<u8>) -> Outcome {
+pub fn remove(text: &str, path: &[String], out: &mut Vec<u8>) -> Outcome {
     remove_within(text, path, 128, out)
 }
 
@@ -195,6 +195,12 @@ pub(crate) fn items(text: &str) -> Outcome<Vec<&str>> {
     }
     let items: Vec<&RawValue> = serde_json::from_str(text).map_err(|error| not_json(&error))?;
     Ok(items.into_iter().map(RawValue::get).collect())
+}
+
+/// The name and the text of each field of an object.
+pub(crate) fn fields(text: &str) -> Outcome<Vec<(Cow<'_, str>, &str)>> {
+    let fields = split(text)?.into_iter().flatten();
+    Ok(fields.map(|(name, value)| (name.0, value.get())).collect())
 }
 
 /// Appends a CEL value as JSON. Bytes become base64, and maps are sorted by key.

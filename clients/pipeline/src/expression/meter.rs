@@ -14,7 +14,7 @@ const SIZE_LIMIT: &str = "size_limit";
 /// The code of a record whose lookup has no answer yet.
 pub(crate) const LOOKUP_LIMIT: &str = "lookup_limit";
 /// Handling this many bytes costs as much as one operation.
-const BYTES_PER_OPERATION: u64 = 16;
+pub(crate) const BYTES_PER_OPERATION: u64 = 16;
 
 /// The `limits` of a pipeline file.
 #[derive(Clone, Copy)]
@@ -47,6 +47,10 @@ impl Default for Limits {
 /// Whether a limit of the pipeline, rather than a fault of the record, caused this failure.
 pub(crate) fn is_over_limit(failure: &Failure) -> bool {
     [COST_LIMIT, SIZE_LIMIT, LOOKUP_LIMIT].contains(&failure.code.as_str())
+}
+
+pub(crate) fn too_large(why: String) -> Failure {
+    Failure::rejected(SIZE_LIMIT, why)
 }
 
 impl Meter {

@@ -26,7 +26,9 @@ use cel::{Context, Env, ExecutionError, IdedExpr, Value};
 
 use self::analysis::{Names, Needs};
 pub(crate) use self::functions::{Lookups, Secrets};
-pub(crate) use self::meter::{LOOKUP_LIMIT, Limits, Meter, is_over_limit};
+pub(crate) use self::meter::{
+    BYTES_PER_OPERATION, LOOKUP_LIMIT, Limits, Meter, is_over_limit, too_large,
+};
 use self::patterns::Patterns;
 pub(crate) use self::subject::Subject;
 use crate::failure::{Failure, Outcome};

@@ -1,6 +1,5 @@
 //! Gets OAUTHBEARER tokens for librdkafka, from a file or by the client credentials grant (RFC 6749, section 4.4).
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use serde_json::Value;
 
 use crate::connect::read_secret;
 use crate::failure::{Failure, Outcome};
+use crate::http;
 use crate::limits::{FILE_BYTES_MAX, LOGIN_TIMEOUT};
 
 /// librdkafka asks for a new token after 80 % of this time, so the file is read again every four seconds.
@@ -84,11 +84,9 @@ pub(super) fn token(source: Option<&str>) -> Outcome<OAuthToken> {
 /// The client's secret must not cross a network unencrypted.
 pub(super) fn check_url(url: &str) -> Result<(), String> {
     let url = Url::parse(url).map_err(|error| format!("`token_url` is not a URL: {error}"))?;
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if !url.username().is_empty() || url.password().is_some() {
         Err("`token_url` may not hold a login; use `client_id` and `client_secret_file`".to_owned())
-    } else if url.scheme() == "https" || (url.scheme() == "http" && is_loopback) {
+    } else if http::is_confidential(&url) {
         Ok(())
     } else {
         Err("`token_url` must begin with https://, unless it is on loopback".to_owned())
@@ -110,7 +108,7 @@ impl Endpoint {
     }
 
     async fn request(&self) -> Outcome<(String, Duration)> {
-        let client = crate::webhook::http_client()
+        let client = http::client()
             .redirect(reqwest::redirect::Policy::none())
             .timeout(LOGIN_TIMEOUT)
             .build();
@@ -127,12 +125,8 @@ impl Endpoint {
             .header("accept", "application/json")
             .body(form);
         let mut answer = request.send().await.map_err(unreachable)?;
-        let mut body = Vec::new();
-        while body.len() as u64 <= FILE_BYTES_MAX
-            && let Some(chunk) = answer.chunk().await.map_err(unreachable)?
-        {
-            body.extend_from_slice(&chunk);
-        }
+        let body = http::body(&mut answer, FILE_BYTES_MAX).await;
+        let body = body.map_err(unreachable)?;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         if !answer.status().is_success() {
             return Err(refusal(answer.status(), &body, &self.secret_file));
@@ -162,10 +156,7 @@ fn refusal(status: reqwest::StatusCode, body: &Value, secret_file: &Path) -> Fai
 
 fn unreachable(error: reqwest::Error) -> Failure {
     let error = error.without_url();
-    let mut cause: &dyn std::error::Error = &error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
+    let cause = http::root_cause(&error);
     no_token(format!(
         "the token endpoint did not answer: {cause}; check `token_url`"
     ))

@@ -15,13 +15,14 @@ use self::history::{History, superseded};
 use crate::config::{Destination, Plan, SOURCE_TOPIC, Target};
 use crate::connect::Connector;
 use crate::dead_letter::DeadLetter;
-use crate::engine::transform_all;
+use crate::engine::Transformer;
 use crate::event_id::run_of;
 use crate::expression::{Evaluator, Subject};
 use crate::failure::{Failure, Outcome};
 use crate::felix::CacheSink;
 use crate::limits::REQUEST_TIMEOUT;
 use crate::record::{Partition, Record};
+use crate::schema::framing::Schemas;
 use crate::sink::{Origin, Sink};
 use crate::source::Seek;
 use crate::transform::Transformed;
@@ -134,9 +135,20 @@ impl<'a> Replay<'a> {
             for seek in history.seeks(partition) {
                 let mut feed = self.connector.scan_source(partition, seek).await?;
                 while let records @ [_, ..] = feed.next().await?.as_slice() {
-                    let outputs = self.transform(destination, partition, records).await?;
+                    let schemas = self.plan.schemas(records).await?;
+                    let outputs = self
+                        .transform(destination, partition, records, &schemas)
+                        .await?;
                     for (record, output) in records.iter().zip(outputs) {
-                        let keys = self.keys_written(destination, partition, record, output);
+                        let keys = keys_of(&output.unwrap_or_default());
+                        let keys = Some(keys).filter(|keys| !keys.is_empty()).or_else(|| {
+                            Some(vec![self.key_of(
+                                destination,
+                                partition,
+                                record,
+                                &schemas,
+                            )?])
+                        });
                         history.add_read(partition, record, keys.as_deref());
                     }
                 }
@@ -146,24 +158,26 @@ impl<'a> Replay<'a> {
     }
 
     /// A record that fails or is filtered out now may have passed before the file changed, so its key counts too.
-    fn keys_written(
+    fn key_of(
         &self,
         destination: &Destination,
         partition: &Partition,
         record: &Record,
-        output: Transformed,
-    ) -> Option<Vec<Bytes>> {
-        let keys = keys_of(&output.into_iter().flatten().collect::<Vec<_>>());
-        if !keys.is_empty() {
-            return Some(keys);
-        }
-        let (steps, subject) = (&destination.transform, Subject::new(partition, record));
+        schemas: &Schemas<'_>,
+    ) -> Option<Bytes> {
+        let decoded = schemas.decode(record).ok()?;
+        let (steps, subject) = (&destination.transform, Subject::new(partition, &decoded));
         let key = steps.key.as_ref()?;
         let (key, _) = self
             .evaluator
             .meter
             .within(steps.limits, || self.evaluator.bytes(key, &subject));
-        Some(vec![key.ok()??])
+        let mut output = Record {
+            key: key.ok()?,
+            ..Record::default()
+        };
+        let encoded = schemas.encode(&destination.encoders, (record, &decoded), &mut output);
+        encoded.ok().and(output.key)
     }
 
     /// Replays a letter, or with `dry_run` only checks it. Returns `false` if the destination now filters it out.
@@ -214,9 +228,9 @@ impl<'a> Replay<'a> {
             None => letter.record.clone(),
         };
         let records = std::slice::from_ref(&record);
-        let mut outputs = Vec::new();
+        let (schemas, mut outputs) = (self.plan.schemas(records).await?, Vec::new());
         for output in self
-            .transform(destination, &letter.partition, records)
+            .transform(destination, &letter.partition, records, &schemas)
             .await?
         {
             outputs.extend(output.map_err(|fault| fault.failure)?);
@@ -257,19 +271,20 @@ impl<'a> Replay<'a> {
         destination: &Destination,
         partition: &Partition,
         records: &[Record],
+        schemas: &Schemas<'_>,
     ) -> Outcome<Vec<Transformed>> {
-        let (destinations, lookup) = (std::slice::from_ref(destination), self.connector.lookup());
+        let lookup = self.connector.lookup();
+        let transformer = Transformer {
+            destinations: std::slice::from_ref(destination),
+            evaluator: self.evaluator,
+            lookup: lookup.as_deref(),
+            schemas,
+            partition,
+        };
         let mut outputs = Vec::with_capacity(records.len());
         // Each call stops early at costly records.
         while let Some(rest @ [_, ..]) = records.get(outputs.len()..) {
-            let some = transform_all(
-                destinations,
-                self.evaluator,
-                lookup.as_deref(),
-                partition,
-                rest,
-            );
-            outputs.extend(some.await?.into_iter().flatten());
+            outputs.extend(transformer.transform(rest).await?.into_iter().flatten());
         }
         Ok(outputs)
     }

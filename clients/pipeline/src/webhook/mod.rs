@@ -20,7 +20,7 @@ pub use self::signing::{signature, signing_key};
 use self::sink::Additions;
 pub(crate) use self::sink::header_name;
 use crate::failure::{Class, Failure, Outcome};
-use crate::limits::REQUEST_TIMEOUT;
+use crate::http;
 
 const ID: &str = "webhook-id";
 const GONE: &str =
@@ -39,7 +39,7 @@ impl Webhook {
     /// Follows no redirect and uses no proxy, because either could lead to a private address. `secret` may hold several
     /// keys, one on each line, and every request is signed with all of them.
     pub fn new(url: &str, secret: Option<&str>, targets: Targets) -> Outcome<Self> {
-        let client = http_client()
+        let client = http::client()
             .redirect(reqwest::redirect::Policy::none())
             .dns_resolver(targets)
             .build();
@@ -113,23 +113,10 @@ impl Webhook {
     }
 }
 
-pub(crate) fn http_client() -> reqwest::ClientBuilder {
-    // It fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    reqwest::Client::builder()
-        .no_proxy()
-        .user_agent("felix-pipeline")
-        .timeout(REQUEST_TIMEOUT)
-        .connect_timeout(REQUEST_TIMEOUT / 3)
-}
-
 /// Leaves out the URL, whose path is often a secret.
 fn failure_of(error: reqwest::Error) -> Failure {
     let error = error.without_url();
-    let mut cause: &dyn std::error::Error = &error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
+    let cause = http::root_cause(&error);
     if cause.is::<RefusedAddress>() {
         Failure::unavailable("private_address", cause)
     } else if error.is_connect() {

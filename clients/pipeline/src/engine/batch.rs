@@ -1,0 +1,98 @@
+//! Takes a batch through the decoding, the steps and the encoding of each destination.
+
+use crate::config::Destination;
+use crate::expression::{BYTES_PER_OPERATION, Evaluator, Subject};
+use crate::failure::Outcome;
+use crate::limits::{LOOKUP_ROUNDS_MAX, SLICE_COST};
+use crate::lock;
+use crate::record::{Partition, Record};
+use crate::schema::framing::Schemas;
+use crate::sink::Lookup;
+use crate::transform::{Fault, Transformed};
+
+/// Everything that the records of one partition are transformed with.
+pub(crate) struct Transformer<'a> {
+    pub(crate) destinations: &'a [Destination],
+    pub(crate) evaluator: &'a Evaluator,
+    pub(crate) lookup: Option<&'a dyn Lookup>,
+    pub(crate) schemas: &'a Schemas<'a>,
+    pub(crate) partition: &'a Partition,
+}
+
+impl Transformer<'_> {
+    /// What each destination makes of each record. Fails only if a lookup cannot be answered.
+    ///
+    /// It stops after the record at which the work reaches [`SLICE_COST`], and gives no results for the rest.
+    pub(crate) async fn transform(&self, mut batch: &[Record]) -> Outcome<Vec<Vec<Transformed>>> {
+        let lookups = &self.evaluator.lookups;
+        lock(lookups).known.clear();
+        let mut round = 0;
+        loop {
+            let mut outputs: Vec<Vec<Transformed>> = self
+                .destinations
+                .iter()
+                .map(|_| Vec::with_capacity(batch.len()))
+                .collect();
+            let (mut count, mut spent) = (0, 0_u64);
+            for record in batch {
+                spent = spent.saturating_add(self.add_outputs(record, &mut outputs));
+                count += 1;
+                if spent >= SLICE_COST {
+                    break;
+                }
+            }
+            (batch, _) = batch.split_at(count);
+            let wanted = std::mem::take(&mut lock(lookups).wanted);
+            let lookup = self.lookup;
+            let Some(lookup) = lookup.filter(|_| !wanted.is_empty() && round < LOOKUP_ROUNDS_MAX)
+            else {
+                return Ok(outputs);
+            };
+            round += 1;
+            for (table, keys) in wanted {
+                let keys: Vec<String> = keys.into_iter().collect();
+                let values = lookup.get(&table, &keys).await?;
+                lock(lookups)
+                    .known
+                    .extend(keys.into_iter().map(|key| (table.clone(), key)).zip(values));
+            }
+        }
+    }
+
+    /// Appends one result for each destination, and returns their cost.
+    fn add_outputs(&self, source: &Record, outputs: &mut [Vec<Transformed>]) -> u64 {
+        let decoded = match self.schemas.decode(source) {
+            Ok(decoded) => decoded,
+            Err(failure) => {
+                let stage = "decode";
+                for outputs in outputs {
+                    outputs.push(Err(Fault {
+                        stage,
+                        failure: failure.clone(),
+                    }));
+                }
+                // A few bytes can take long to refuse.
+                return SLICE_COST / 100;
+            }
+        };
+        let growth = decoded.bytes().saturating_sub(source.bytes());
+        let mut spent = growth as u64 / BYTES_PER_OPERATION;
+        let subject = Subject::new(self.partition, &decoded);
+        for (destination, outputs) in self.destinations.iter().zip(outputs) {
+            let (output, cost) = destination.transform.apply(self.evaluator, &subject);
+            outputs.push(output.and_then(|mut records| {
+                for record in &mut records {
+                    self.schemas
+                        .encode(&destination.encoders, (source, &decoded), record)
+                        .map_err(|failure| Fault {
+                            stage: "encode",
+                            failure,
+                        })?;
+                }
+                Ok(records)
+            }));
+            spent = spent.saturating_add(cost);
+        }
+        spent
+    }
+}

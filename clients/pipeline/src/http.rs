@@ -1,0 +1,44 @@
+//! The parts that webhooks, token endpoints and schema registries share.
+
+use std::error::Error;
+use std::net::IpAddr;
+
+use reqwest::{Response, Url};
+
+use crate::limits::REQUEST_TIMEOUT;
+
+pub(crate) fn client() -> reqwest::ClientBuilder {
+    // It fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    reqwest::Client::builder()
+        .no_proxy()
+        .user_agent("felix-pipeline")
+        .timeout(REQUEST_TIMEOUT)
+        .connect_timeout(REQUEST_TIMEOUT / 3)
+}
+
+/// Whether a request to this URL is encrypted or stays on the machine.
+pub(crate) fn is_confidential(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    url.scheme() == "https" || (url.scheme() == "http" && is_loopback)
+}
+
+/// Stops reading once the body has more than `limit` bytes.
+pub(crate) async fn body(answer: &mut Response, limit: u64) -> reqwest::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    while body.len() as u64 <= limit
+        && let Some(chunk) = answer.chunk().await?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+pub(crate) fn root_cause(error: &reqwest::Error) -> &(dyn Error + 'static) {
+    let mut cause: &dyn Error = error;
+    while let Some(deeper) = cause.source() {
+        cause = deeper;
+    }
+    cause
+}

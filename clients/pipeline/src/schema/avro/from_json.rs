@@ -1,0 +1,251 @@
+//! Builds an Avro value from JSON text, and refuses what the schema cannot hold.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use apache_avro::schema::{RecordField, RecordSchema};
+use apache_avro::types::Value;
+use apache_avro::{Days, Decimal, Duration, Millis, Months, Schema};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+
+use super::time::Unit;
+use super::{Names, decimal, is_tagged, needs_too_much_memory, type_name};
+use crate::expression::json;
+use crate::failure::Outcome;
+use crate::limits::{AVRO_MEMORY_MAX, DATA_DEPTH_MAX};
+use crate::schema::{invalid_schema, mismatch, too_deep};
+
+/// The digits of the largest `long`.
+const LONG_DIGITS: usize = 19;
+
+struct Reader<'n, 'a> {
+    names: &'n Names<'a>,
+    depth: usize,
+    /// Defaults can make a value much larger than its JSON.
+    values_left: usize,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DurationFields {
+    months: u32,
+    days: u32,
+    milliseconds: u32,
+}
+
+/// `json` is valid.
+pub(super) fn read<'a>(json: &str, schema: &'a Schema, names: &Names<'a>) -> Outcome<Value> {
+    let mut reader = Reader {
+        names,
+        depth: 0,
+        values_left: AVRO_MEMORY_MAX / size_of::<(String, Value)>(),
+    };
+    reader.value(json, schema)
+}
+
+impl<'a> Reader<'_, 'a> {
+    fn value(&mut self, json: &str, schema: &'a Schema) -> Outcome<Value> {
+        self.count_value()?;
+        if self.depth == DATA_DEPTH_MAX {
+            return Err(too_deep());
+        }
+        self.depth += 1;
+        let value = match self.names.resolve(schema) {
+            Schema::Union(union) => self.union(json, union.variants()),
+            Schema::Record(record) if json.starts_with('{') => self.record(json, record),
+            Schema::Map(map) if json.starts_with('{') => self.map(json, &map.types),
+            Schema::Array(array) if json.starts_with('[') => self.array(json, &array.items),
+            schema => scalar(json, schema)
+                .ok_or_else(|| mismatch(format_args!("expected {}", describe(schema)))),
+        };
+        self.depth -= 1;
+        value
+    }
+
+    fn count_value(&mut self) -> Outcome {
+        let left = self.values_left.checked_sub(1);
+        self.values_left = left.ok_or_else(needs_too_much_memory)?;
+        Ok(())
+    }
+
+    fn array(&mut self, json: &str, schema: &'a Schema) -> Outcome<Value> {
+        let items = json::items(json)?.into_iter().enumerate();
+        let items = items.map(|(index, item)| {
+            self.value(item, schema)
+                .map_err(|failure| failure.during(format_args!("item {index}")))
+        });
+        items.collect::<Outcome<_>>().map(Value::Array)
+    }
+
+    fn map(&mut self, json: &str, schema: &'a Schema) -> Outcome<Value> {
+        let mut entries = HashMap::new();
+        for (key, value) in json::fields(json)? {
+            entries.insert(key.into_owned(), self.value(value, schema)?);
+        }
+        Ok(Value::Map(entries))
+    }
+
+    fn record(&mut self, json: &str, record: &'a RecordSchema) -> Outcome<Value> {
+        let mut given = vec![None; record.fields.len()];
+        for (name, value) in json::fields(json)? {
+            let slot = record.lookup.get(&*name).and_then(|at| given.get_mut(*at));
+            *slot.ok_or_else(|| mismatch(format_args!("the schema has no field `{name}`")))? =
+                Some(value);
+        }
+        let fields = record.fields.iter().zip(given).map(|(field, json)| {
+            let value = match json {
+                Some(json) => self.value(json, &field.schema),
+                None => self.default(field),
+            };
+            let value = value.map_err(|failure| failure.during(&field.name))?;
+            Ok((field.name.clone(), value))
+        });
+        fields.collect::<Outcome<_>>().map(Value::Record)
+    }
+
+    fn default(&mut self, field: &'a RecordField) -> Outcome<Value> {
+        let Some(default) = &field.default else {
+            let null = self.value("null", &field.schema);
+            return null.map_err(|_| mismatch("the field is missing and has no default"));
+        };
+        self.count_value()?;
+        // A default spells each byte as one character, and the library would take its UTF-8.
+        let value = match (self.names.resolve(&field.schema), default.as_str()) {
+            (Schema::Bytes | Schema::Fixed(_), Some(text)) => {
+                Value::Bytes(text.chars().map(|char| char as u8).collect())
+            }
+            _ => Value::try_from(default.clone()).map_err(invalid_schema)?,
+        };
+        value
+            .resolve_with_names(&field.schema, self.names.0.get_names())
+            .map_err(invalid_schema)
+    }
+
+    fn union(&mut self, json: &str, variants: &'a [Schema]) -> Outcome<Value> {
+        let mut candidates: Vec<(u32, &Schema)> = (0..).zip(variants).collect();
+        if json.starts_with('{')
+            && is_tagged(variants)
+            && let [(tag, inner)] = json::fields(json)?.as_slice()
+            && let Some((index, variant)) = candidates.iter().find(|own| type_name(own.1) == *tag)
+        {
+            return Ok(Value::Union(*index, self.value(inner, variant)?.into()));
+        }
+        let names = || {
+            variants
+                .iter()
+                .map(type_name)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        // Trying each of several records would take exponential time.
+        candidates.retain(|(_, variant)| match self.names.resolve(variant) {
+            Schema::Null => json == "null",
+            Schema::Record(_) | Schema::Map(_) | Schema::Duration(_) => json.starts_with('{'),
+            Schema::Array(_) => json.starts_with('['),
+            _ => !json.starts_with(['{', '[', 'n']),
+        });
+        if let [(index, variant)] = candidates.as_slice() {
+            return Ok(Value::Union(*index, self.value(json, variant)?.into()));
+        }
+        if json.starts_with('{') && !candidates.is_empty() {
+            return Err(mismatch(format_args!(
+                "put the object under the name of its type, one of {}",
+                names()
+            )));
+        }
+        // The types that round, or read text as base64, come last.
+        candidates.sort_by_key(|(_, variant)| match self.names.resolve(variant) {
+            Schema::Float => 2,
+            Schema::Double | Schema::Bytes | Schema::Fixed(_) => 1,
+            _ => 0,
+        });
+        let found = candidates.into_iter().find_map(|(index, variant)| {
+            let value = scalar(json, self.names.resolve(variant))?;
+            Some(Value::Union(index, value.into()))
+        });
+        found.ok_or_else(|| mismatch(format_args!("expected one of {}", names())))
+    }
+}
+
+fn scalar(json: &str, schema: &Schema) -> Option<Value> {
+    let text = || serde_json::from_str::<String>(json).ok();
+    let number = || text().map_or(Cow::Borrowed(json), Cow::Owned);
+    let integer = || {
+        let unit = Unit::of(schema);
+        let time = || unit?.parse(&text()?);
+        let other_spelling = || decimal::unscaled(json, LONG_DIGITS, 0)?.try_into().ok();
+        json.parse::<i64>()
+            .ok()
+            .or_else(time)
+            .or_else(other_spelling)
+    };
+    let float = || match json {
+        r#""NaN""# | r#""Infinity""# | r#""-Infinity""# => (json.trim_matches('"'), false),
+        _ => (json, true),
+    };
+    Some(match schema {
+        Schema::Null if json == "null" => Value::Null,
+        Schema::Boolean => Value::Boolean(json.parse().ok()?),
+        Schema::Int | Schema::Date | Schema::TimeMillis => Value::Int(integer()?.try_into().ok()?),
+        Schema::Long => Value::Long(integer()?),
+        _ if Unit::of(schema).is_some() => Value::Long(integer()?),
+        Schema::Float => {
+            let (text, is_finite) = float();
+            let number = text.parse::<f32>().ok();
+            Value::Float(number.filter(|number| number.is_finite() == is_finite)?)
+        }
+        Schema::Double => {
+            let (text, is_finite) = float();
+            let number = text.parse::<f64>().ok();
+            Value::Double(number.filter(|number| number.is_finite() == is_finite)?)
+        }
+        Schema::String => Value::String(text()?),
+        Schema::Uuid(_) => Value::Uuid(text()?.parse().ok()?),
+        Schema::Bytes => Value::Bytes(STANDARD.decode(text()?).ok()?),
+        Schema::Fixed(fixed) => {
+            let bytes = STANDARD.decode(text()?).ok();
+            Value::Fixed(fixed.size, bytes.filter(|bytes| bytes.len() == fixed.size)?)
+        }
+        Schema::Enum(schema) => {
+            let symbol = text()?;
+            let index = schema.symbols.iter().position(|own| *own == symbol)?;
+            Value::Enum(index.try_into().ok()?, symbol)
+        }
+        Schema::Decimal(schema) => {
+            let digits = decimal::unscaled(&number(), schema.precision.get(), schema.scale)?;
+            Value::Decimal(Decimal::new(digits.to_signed_bytes_be()).ok()?)
+        }
+        Schema::BigDecimal => Value::BigDecimal(decimal::parse(&number())?),
+        Schema::Duration(_) => {
+            let time: DurationFields = serde_json::from_str(json).ok()?;
+            Value::Duration(Duration::new(
+                Months::new(time.months),
+                Days::new(time.days),
+                Millis::new(time.milliseconds),
+            ))
+        }
+        _ => return None,
+    })
+}
+
+fn describe(schema: &Schema) -> String {
+    match schema {
+        Schema::Int => "a whole number of 32 bits".to_owned(),
+        Schema::Long => "a whole number of 64 bits".to_owned(),
+        Schema::Record(_) | Schema::Map(_) => "an object".to_owned(),
+        Schema::Bytes => "base64".to_owned(),
+        Schema::Fixed(fixed) => format!("{} bytes in base64", fixed.size),
+        Schema::Enum(schema) => format!("one of {}", schema.symbols.join(", ")),
+        Schema::Decimal(schema) => format!(
+            "a decimal of at most {} digits, {} of them after the point",
+            schema.precision, schema.scale
+        ),
+        Schema::BigDecimal => "a decimal".to_owned(),
+        Schema::Uuid(_) => "a UUID".to_owned(),
+        Schema::Duration(_) => "an object with months, days and milliseconds".to_owned(),
+        _ => Unit::of(schema)
+            .map_or_else(|| format!("the type {}", type_name(schema)), Unit::describe),
+    }
+}

@@ -1,0 +1,114 @@
+//! Finds schemas by id, in a registry or in files, and remembers them.
+
+mod client;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+
+use futures_util::{StreamExt, stream};
+
+pub(crate) use self::client::{Client, SchemaFile};
+use super::Schema;
+use crate::config::Retry;
+use crate::config::file::OnOutage;
+use crate::failure::{Class, Failure, Outcome};
+use crate::limits::{SCHEMA_REQUESTS_MAX, SCHEMAS_KEPT_MAX};
+use crate::lock;
+
+const UNKNOWN: &str = "unknown_schema";
+const UNAVAILABLE: &str = "registry_unavailable";
+
+/// Each schema, or why the records that name it fail.
+pub(super) type ById = HashMap<u32, Outcome<Arc<Schema>>>;
+
+/// An entry of `registries`.
+pub(crate) struct Registry {
+    name: String,
+    /// `None` if the schemas are in files.
+    pub(crate) client: Option<Client>,
+    on_outage: OnOutage,
+    known: Mutex<HashMap<u32, Arc<Schema>>>,
+}
+
+/// Whether a record failed only because its schema could not be had.
+pub(crate) fn lacks_schema(failure: &Failure) -> bool {
+    [UNKNOWN, UNAVAILABLE].contains(&failure.code.as_str())
+}
+
+impl Registry {
+    pub(crate) fn remote(name: &str, client: Client, on_outage: OnOutage) -> Self {
+        Self {
+            client: Some(client),
+            on_outage,
+            ..Self::of_files(name, HashMap::new())
+        }
+    }
+
+    pub(crate) fn of_files(name: &str, schemas: HashMap<u32, Arc<Schema>>) -> Self {
+        Self {
+            name: name.to_owned(),
+            client: None,
+            on_outage: OnOutage::Wait,
+            known: Mutex::new(schemas),
+        }
+    }
+
+    /// Fails if the address or the login is wrong.
+    pub(crate) async fn probe(&self) -> Outcome {
+        let Some(client) = &self.client else {
+            return Ok(());
+        };
+        let probed = client.probe().await;
+        probed.map_err(|failure| failure.during(format_args!("registry {}", self.name)))
+    }
+
+    pub(crate) fn known(&self, id: u32) -> Option<Arc<Schema>> {
+        lock(&self.known).get(&id).cloned()
+    }
+
+    pub(super) async fn get(&self, id: u32) -> Outcome<Arc<Schema>> {
+        if let Some(schema) = self.known(id) {
+            return Ok(schema);
+        }
+        let fetched = match &self.client {
+            Some(client) => client.schema(id).await,
+            None => Err(Failure::rejected(UNKNOWN, "it is not under `files`")),
+        };
+        let place = format_args!("schema {id} of registry {}", self.name);
+        let schema = Arc::new(fetched.map_err(|failure| failure.during(place))?);
+        let mut known = lock(&self.known);
+        if known.len() >= SCHEMAS_KEPT_MAX {
+            known.clear();
+        }
+        known.insert(id, schema.clone());
+        Ok(schema)
+    }
+
+    /// Asks for each schema as often as `retry` allows. Fails only for an outage that is to be waited out.
+    pub(super) async fn get_all(&self, mut ids: BTreeSet<u32>, retry: &Retry) -> Outcome<ById> {
+        let mut schemas = ById::new();
+        for attempt in 1..=retry.attempts {
+            let mut answers = stream::iter(std::mem::take(&mut ids))
+                .map(|id| async move { (id, self.get(id).await) })
+                .buffer_unordered(SCHEMA_REQUESTS_MAX);
+            while let Some((id, schema)) = answers.next().await {
+                match &schema {
+                    Err(failure)
+                        if failure.class == Class::Unavailable
+                            && self.on_outage == OnOutage::Wait =>
+                    {
+                        return Err(failure.clone());
+                    }
+                    Err(failure) if failure.class != Class::Rejected => drop(ids.insert(id)),
+                    Ok(_) | Err(_) => {}
+                }
+                schemas.insert(id, schema);
+            }
+            if ids.is_empty() || attempt == retry.attempts {
+                break;
+            }
+            tokio::time::sleep(retry.delay(attempt, 0)).await;
+        }
+        Ok(schemas)
+    }
+}
