@@ -29,6 +29,7 @@ HEADERS = {
     "*.timeindex": [8, 4],
     "append.times": [8, 8, 4],
     "start": [8, 4],
+    "trim-headers": [8, 5, 4],
     "index": [8, 4, 8, 4, 1, 4, 4],
     "state": [8, 4, 8, 4, 1, 4, 4],
     "producers.snapshot": [4, 4, 8, 8],
@@ -52,6 +53,21 @@ def batches(segment):
         found.append(position)
         position += 12 + struct.unpack_from(">I", content, position + 8)[0]
     return found
+
+
+def with_checksum(content):
+    """Appends the CRC-32C."""
+    crc = 0xFFFFFFFF
+    for byte in content:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return content + struct.pack(">I", crc ^ 0xFFFFFFFF)
+
+
+def write_with_spare(path, content):
+    path.write_bytes(content)
+    path.with_name(f"{path.name}.spare").write_bytes(with_checksum(content))
 
 
 def flip(path, position, bit=0):

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import confluent_kafka as kafka
 import pytest
 from brokers import PATIENCE_SECONDS, until
-from flips import FIELDS, HEADERS, PROMISES, batches, flip, ranges
+from flips import FIELDS, HEADERS, PROMISES, batches, flip, ranges, with_checksum, write_with_spare
 
 VICTIM, OTHER = "dev", "dev-2"
 SEGMENT = "[0-9]*.log"
@@ -62,6 +62,16 @@ class Purged(Stream):
 
     def contents(self):
         return self.records()
+
+
+class Trimmed(Purged):
+    """Has the file that `trim_before` leaves. No command sends that request, so the test writes the file."""
+
+    def fill(self):
+        super().fill()
+        until(lambda: not self.files("start"), f"{VICTIM} to store the start")
+        (start,) = self.files("start")
+        write_with_spare(start.with_name("trim-headers"), with_checksum(start.read_bytes()[:8] + b"hello"))
 
 
 class Compacted(Purged):
@@ -151,7 +161,7 @@ def all_flips():
     logs = [(Stream, "data"), (Stream, "group"), (Cache, "data"), (Compacted, "data"), (KafkaGroup, "data")]
     kinds = [[(kind, f"{log}/{SEGMENT}", field) for field in FIELDS.values()] for kind, log in logs]
     owners = {"start": (Purged, "start"), "index": (Cache, "index"), "state": (Entities, "state")}
-    owners["producers.snapshot"] = Stream, "producers.snapshot"
+    owners |= {"producers.snapshot": (Stream, "producers.snapshot"), "trim-headers": (Trimmed, "trim-headers")}
     owners |= {name: (Stream, f"data/{name}") for name in ("durable.mark", "append.times")}
     for name, sizes in HEADERS.items():
         kind, pattern = owners.get(name, (Compacted, f"data/{name}"))
@@ -212,7 +222,7 @@ class Sweep:
         cluster.start(VICTIM)
         self.each(self.lead_and_read)
         for (file, position), byte in intact.items():
-            if any(fnmatch.fnmatch(file.name, kept) for kept in (SEGMENT, "*.spare", "identity.*", "*.manifest", "start")):
+            if any(fnmatch.fnmatch(file.name, kept) for kept in (SEGMENT, "*.spare", "identity.*", "*.manifest", "start", "trim-*")):
                 assert file.read_bytes()[position : position + 1] == byte, (file, position)
         assert members == (cluster.run("broker", "ls", "-o", "name"), (cluster.data(VICTIM) / OWN_FILES[2]).read_bytes())
         return longest
@@ -238,6 +248,24 @@ def test_a_flipped_bit_in_any_kind_of_file_changes_no_answer(cluster, capsys):
     dice = random.Random(1)
     with capsys.disabled():
         sweep(cluster, [dice.choice(kind) for kind in all_flips()], [("running", "follower"), ("stopped", "leader")])
+
+
+def test_a_flipped_bit_in_the_pending_cut_of_a_single_copy_moves_no_group(cluster):
+    """Only a single copy has a `group-cut`, and only while its group log cannot be opened."""
+    shard = Stream(cluster, "single")
+    shard.create("--replication", "1")
+    cluster.publish(shard.name, "abcdef")
+    for _ in range(4):
+        cluster.run("group", "poll", shard.name, "workers", "--ack")
+    expected = shard.contents()
+    cluster.stop(VICTIM)
+    cut = shard.files("group")[0].with_name("group-cut")
+    end = len(expected[0]) + int(expected[0][0].split()[0])
+    write_with_spare(cut, end.to_bytes(8, "big"))
+    flip(cut, 7, end.bit_length() - 1)
+    cluster.start(VICTIM)
+    assert shard.contents() == expected
+    assert "a damaged file is read from its spare" in cluster.log(VICTIM)
 
 
 @pytest.mark.long
