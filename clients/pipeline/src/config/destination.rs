@@ -73,6 +73,7 @@ impl Checker<'_> {
         };
         let (name, target) = self.target(written, *place, input)?;
         self.warn_of_unused_steps(written, &target, *place);
+        self.warn_of_changed_format(at);
         if self.delivery == Delivery::EffectivelyOnce {
             if !matches!(target, Target::Stream(..) | Target::Cache(..)) {
                 self.refuse(*place, "effectively_once needs a stream or a cache, because other destinations cannot store \

@@ -8,14 +8,14 @@ use reqwest::Url;
 
 use super::check::Checker;
 use super::file::{self, At, Format, LineColumn, Part};
-use super::{Target, nearest};
+use super::{SOURCE_TOPIC, Target, nearest};
 use crate::limits::SCHEMA_BYTES_MAX;
 use crate::schema::framing::{Choice, Decoder, Encoder, FixedSchema};
 use crate::schema::registry::{Client, Registry, SchemaFile};
 use crate::schema::{Language, Schema};
 
 impl Checker<'_> {
-    /// Comes before the source and the destinations.
+    /// Must run before `decode` and `encode` are checked.
     pub(super) fn read_registries(&mut self) {
         for (name, at) in &self.file.registries.0 {
             let registry = self.registry(name, at);
@@ -197,6 +197,37 @@ impl Checker<'_> {
         encoders
     }
 
+    /// Warns if the readers of a destination are likely to expect another format than they get.
+    pub(super) fn warn_of_changed_format(&mut self, at: &At<file::Destination>) {
+        let (to, source) = (&at.value, &self.file.source.value);
+        let decodes = |part| {
+            source
+                .decode
+                .as_ref()
+                .is_some_and(|parts| parts.value.contains(&part))
+        };
+        let encode = to.encode.as_ref().map(|at| &at.value);
+        let encodes_key = encode.is_some_and(|encode| encode.key.is_some());
+        let encodes_value = encode.is_some_and(|encode| encode.value.is_some());
+        let expects_schemas = to.cutover == Some(true) || (to.topic.is_some() && encode.is_some());
+        for (part, is_encoded) in [
+            (Part::Key, encodes_key || to.key.is_some()),
+            (Part::Value, encodes_value),
+        ] {
+            if expects_schemas && decodes(part) && !is_encoded {
+                self.warn(at.place, format!("the {} is written as JSON; add `{0}: {{as_source: true}}` to `encode` to keep its format", part.word()));
+            }
+        }
+        let sets_type = to
+            .headers
+            .0
+            .iter()
+            .any(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+        if to.url.is_some() && decodes(Part::Value) != encodes_value && !sets_type {
+            self.warn(at.place, "the body changes its format, and its `content-type` does not; set that under `headers`");
+        }
+    }
+
     fn encoder(
         &mut self,
         part: Part,
@@ -224,6 +255,10 @@ impl Checker<'_> {
                 ("message", written.message.is_some(), &["subject", "id"]),
             ],
         );
+        let subject = written.subject.as_deref().unwrap_or_default();
+        if subject.starts_with(":.") || subject.contains(SOURCE_TOPIC) {
+            self.refuse(*place, "a subject is one name, without `{topic}` or a context; use `as_source`, or put the context in `url`");
+        }
         if written.register.is_some() && written.file.is_none() {
             self.refuse(*place, "`register` goes with `file`");
         }
@@ -342,6 +377,8 @@ fn read_schema(path: &Path) -> Result<SchemaFile, String> {
     };
     let text =
         felix_process::text::read(path, SCHEMA_BYTES_MAX).map_err(|error| error.to_string())?;
+    // Otherwise a comment would run past a line that ends in a bare CR.
+    let text = text.replace('\r', "\n");
     let schema = Schema::parse(language, &text, &[])
         .and_then(|schema| schema.check_writable().map(|()| schema));
     Ok(SchemaFile {

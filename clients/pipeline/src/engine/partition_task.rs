@@ -23,7 +23,7 @@ use crate::schema::framing::Schemas;
 use crate::sink::Origin;
 use crate::source::{Cause, Feed, Jump};
 use crate::tracker::Ticket;
-use crate::transform::Transformed;
+use crate::transform::{Fault, Transformed};
 
 /// Marks a lineage, because other consumers may have left other metadata in the group.
 const LINEAGE_PREFIX: &str = "felix-";
@@ -182,11 +182,11 @@ impl PartitionTask {
         } else if plan.delivery == Delivery::AtMostOnce {
             self.commit().await;
         }
-        self.deliver_as_schemas_come(first, batch).await
+        self.deliver_batch(first, batch).await
     }
 
     /// A record that lacks its schema and halts a destination holds up the rest, until the schema comes or it is skipped.
-    async fn deliver_as_schemas_come(&self, mut first: u64, mut batch: &[Record]) -> Outcome {
+    async fn deliver_batch(&self, mut first: u64, mut batch: &[Record]) -> Outcome {
         let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
         let mut failures = 0_u32;
         while let Some(next) = batch.first() {
@@ -201,8 +201,7 @@ impl PartitionTask {
                     if !route.wait(&alarm, next.offset, failure, failures).await {
                         continue;
                     }
-                    self.routes()
-                        .for_each(|route| route.drop_records("operator", &[first]));
+                    self.skip(first, next, failure).await?;
                     1
                 }
                 halt => {
@@ -218,6 +217,24 @@ impl PartitionTask {
         Ok(())
     }
 
+    /// Drops a record at the destinations that it halts. The others apply their `on_error`.
+    async fn skip(&self, number: u64, record: &Record, failure: &Failure) -> Outcome {
+        for route in Vec::from_iter(self.routes()) {
+            if route.halts_for(failure) {
+                route.drop_records("operator", &[number]);
+            } else {
+                let fault = Fault {
+                    stage: "decode",
+                    failure: failure.clone(),
+                };
+                route
+                    .deliver(number, std::slice::from_ref(record), vec![Err(fault)])
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn schemas(&self, batch: &[Record]) -> Schemas<'_> {
         let mut waiting = Waiting::new(&self.engine, &self.ticket);
         loop {
@@ -225,6 +242,7 @@ impl PartitionTask {
                 Ok(schemas) => return schemas,
                 Err(failure) => waiting.after(&failure).await,
             }
+            counter!("felix_pipeline_retries_total", "destination" => SOURCE).increment(1);
         }
     }
 

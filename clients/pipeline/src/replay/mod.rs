@@ -136,6 +136,8 @@ impl<'a> Replay<'a> {
                 let mut feed = self.connector.scan_source(partition, seek).await?;
                 while let records @ [_, ..] = feed.next().await?.as_slice() {
                     let schemas = self.plan.schemas(records).await?;
+                    // A record that cannot be decoded now may have been delivered.
+                    schemas.check_answered()?;
                     let outputs = self
                         .transform(destination, partition, records, &schemas)
                         .await?;
@@ -167,13 +169,20 @@ impl<'a> Replay<'a> {
     ) -> Option<Bytes> {
         let decoded = schemas.decode(record).ok()?;
         let (steps, subject) = (&destination.transform, Subject::new(partition, &decoded));
-        let key = steps.key.as_ref()?;
-        let (key, _) = self
-            .evaluator
-            .meter
-            .within(steps.limits, || self.evaluator.bytes(key, &subject));
+        let key = match &steps.key {
+            Some(key) => {
+                let meter = &self.evaluator.meter;
+                meter
+                    .within(steps.limits, || self.evaluator.bytes(key, &subject))
+                    .0
+                    .ok()?
+            }
+            // Decoding can make one key of different bytes.
+            None if decoded.key != record.key => decoded.key.clone(),
+            None => return None,
+        };
         let mut output = Record {
-            key: key.ok()?,
+            key,
             ..Record::default()
         };
         let encoded = schemas.encode(&destination.encoders, (record, &decoded), &mut output);

@@ -10,7 +10,7 @@ use super::registry::{ById, Registry, SchemaFile, lacks_schema};
 use super::{Schema, mismatch};
 use crate::config::Retry;
 use crate::config::file::Part;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Class, Failure, Outcome};
 use crate::record::Record;
 
 /// The `decode` of a source.
@@ -119,6 +119,16 @@ impl<'a> Schemas<'a> {
         records.find_map(|(at, record)| Some((at, ids_of(record, &decoder.parts).find_map(why)?)))
     }
 
+    /// Fails if the registry did not answer for some schema.
+    pub(crate) fn check_answered(&self) -> Outcome {
+        let Self::Fetched(_, by_id) = self else {
+            return Ok(());
+        };
+        let mut failures = by_id.values().filter_map(|schema| schema.as_ref().err());
+        let outage = failures.find(|failure| failure.class == Class::Unavailable);
+        outage.cloned().map_or(Ok(()), Err)
+    }
+
     /// The record with JSON in place of its encoded parts.
     pub(crate) fn decode<'r>(&self, record: &'r Record) -> Outcome<Cow<'r, Record>> {
         let (Self::Fetched(Some(decoder), _), None) = (self, record.flaw) else {
@@ -133,6 +143,10 @@ impl<'a> Schemas<'a> {
                 .schema_of(framed)
                 .and_then(|(_, schema, data)| schema.decode(data, decoder.size_max))
                 .map_err(|failure| failure.during(part.word()))?;
+            if *part == Part::Key && json == b"null" {
+                let why = "key: it holds null, which cannot be told from the text `null`";
+                return Err(Failure::rejected("invalid_data", why));
+            }
             let text = (*part == Part::Key).then(|| serde_json::from_slice::<String>(&json).ok());
             part.set(&mut decoded, text.flatten().map_or(json, Vec::from).into());
         }
@@ -241,7 +255,7 @@ impl FixedSchema {
         matches!(self.choice, Choice::File { register: true, .. })
     }
 
-    /// The writer of a schema that is in a file. Its id may be wrong.
+    /// The writer of a schema that is in a file. Its id is 0, because no registry was asked.
     pub(crate) fn local(&self) -> Option<Outcome<Writer>> {
         let schema = match &self.choice {
             Choice::Id(id) => self.registry.known(*id)?,
@@ -287,7 +301,7 @@ impl Writer {
         // A key holds a string without its quotes, and anything else as JSON.
         let as_string = || frame(&serde_json::Value::from(text).to_string());
         let json = serde_json::from_str::<serde::de::IgnoredAny>(text);
-        if json.is_err() || text.trim_ascii_start().starts_with('"') {
+        if json.is_err() || text.trim_ascii_start().starts_with(['"', 'n']) {
             return as_string();
         }
         frame(text).or_else(|failure| as_string().map_err(|_| failure))

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use boon::{Compiler, Draft, ErrorKind, SchemaIndex, Schemas, UrlLoader};
+use boon::{CompileError, Compiler, Draft, ErrorKind, SchemaIndex, Schemas, UrlLoader};
 use serde_json::Value;
 
 use super::{Output, Reference, invalid_data, invalid_schema, mismatch};
@@ -24,10 +24,9 @@ impl JsonSchema {
         // Confluent's registry assumes this draft too.
         compiler.set_default_draft(Draft::V7);
         compiler.use_loader(Box::new(References(references.to_vec())));
-        let index = compiler
-            .add_resource(BASE, document)
-            .and_then(|()| compiler.compile(BASE, &mut schemas))
-            .map_err(|error| invalid_schema(format_args!("{error:#}")));
+        let explain = |error: CompileError| invalid_schema(format!("{error:#}").replace('\n', " "));
+        compiler.add_resource(BASE, document).map_err(explain)?;
+        let index = compiler.compile(BASE, &mut schemas).map_err(explain);
         Ok(Self(index.map(|index| (schemas, index))))
     }
 

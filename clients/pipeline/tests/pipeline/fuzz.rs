@@ -21,7 +21,8 @@ static AVRO_SCHEMA: LazyLock<Schema> = LazyLock::new(|| avro(AVRO));
 static PROTO_SCHEMA: LazyLock<Schema> = LazyLock::new(|| proto(PROTO));
 
 fn cases(share: u32) -> Config {
-    let cases = std::env::var("FELIX_FUZZ_CASES").map_or(2000, |cases| cases.parse().unwrap());
+    let cases = std::env::var_os("FELIX_FUZZ_CASES");
+    let cases = cases.map_or(2000, |cases| cases.to_str().unwrap().parse().unwrap());
     crate::parsers::seeded(cases / share)
 }
 

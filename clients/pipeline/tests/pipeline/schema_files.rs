@@ -33,7 +33,8 @@ fn line(value: &[u8]) -> String {
 /// The key and the value that the steps make of [`PADDED_PAIR`].
 fn output(steps: &str) -> [Vec<u8>; 2] {
     let run = folder(&format!("{DECODES}  {steps}")).run(&["run"], line(PADDED_PAIR).as_bytes());
-    let record: Value = serde_json::from_str(&run.out).expect(&run.err);
+    assert_eq!(run.code, 0, "{run:?}");
+    let record: Value = serde_json::from_str(&run.out).unwrap();
     ["key", "value"].map(|part| match record[part].as_str() {
         Some(text) => text.into(),
         None => STANDARD
@@ -163,6 +164,10 @@ fn a_key_that_cannot_take_effect_is_refused() {
         ),
         ("stream: out\n  encode: {}", "`encode` is empty"),
         ("stream: out\n  registry: local", "`registry` goes with"),
+        (
+            "stream: out\n  encode: {value: {subject: '{topic}-value'}}",
+            "without `{topic}`",
+        ),
         ("file: out\n  encode: {value: {id: 1}}", "format: records"),
         ("cache: out\n  encode: {key: {id: 2}}", "as text"),
     ];
@@ -172,6 +177,26 @@ fn a_key_that_cannot_take_effect_is_refused() {
             run.code == 1 && run.err.contains(wanted),
             "{destination}: {run:?}"
         );
+    }
+}
+
+#[test]
+fn a_format_that_readers_would_not_expect_gets_a_warning() {
+    let source = "kafka: {k: {brokers: 'b:1'}}\nsource: {topic: in, decode: [key, value]}\ndestinations:\n- ";
+    let cases = [
+        (
+            "{topic: out, partition: preserve, cutover: true}",
+            "the value is written as JSON",
+        ),
+        (
+            "{topic: out, encode: {value: {as_source: true}}}",
+            "the key is written as JSON",
+        ),
+        ("{url: 'https://hooks.example'}", "`content-type`"),
+    ];
+    for (destination, wanted) in cases {
+        let run = folder(&format!("{source}{destination}")).run(&["check"], b"");
+        assert!(run.code == 0 && run.err.contains(wanted), "{run:?}");
     }
 }
 

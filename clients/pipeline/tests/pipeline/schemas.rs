@@ -31,11 +31,12 @@ pub(crate) const PROTO: &str = r#"syntax = "proto3"; package shop;
     import "google/protobuf/any.proto"; import "google/protobuf/timestamp.proto"; import "google/protobuf/struct.proto";
     import "confluent/meta.proto"; import "confluent/type/decimal.proto"; import "google/type/date.proto";
     message Order {
+        message Line { sint32 n = 1; }
         int64 order_id = 1; uint64 count = 2; double ratio = 3; google.protobuf.Timestamp at = 4;
         confluent.type.Decimal price = 5 [(confluent.field_meta) = {params: [{key: "scale", value: "2"}]}];
         map<string, Line> lines = 6; oneof paid { string card = 7; bool cash = 8; }
         google.protobuf.Any extra = 9; google.protobuf.Value free = 10; repeated google.type.Date days = 11;
-        message Line { sint32 n = 1; }
+        message Note {}
     }
     message Refund { string why = 1; }"#;
 pub(crate) const PROTO_JSON: &str = concat!(
@@ -161,6 +162,7 @@ fn avro_refuses_a_value_that_would_change() {
             r#""2026-01-31T09:30:00Z""#,
         ),
         (logical("int", "date"), r#""2026-01-31T09:30:00""#),
+        (logical("int", "time-millis"), r#""23:59:60""#),
         (logical("int", "time-millis"), r#""2026-01-31T09:30:00""#),
         (r#""int""#.to_owned(), "2147483648"),
         (r#""long""#.to_owned(), "9223372036854775808"),
@@ -186,7 +188,7 @@ fn avro_refuses_a_value_that_would_change() {
 fn a_missing_avro_field_gets_its_default_or_null() {
     let schema = avro(
         r#"{"type":"record","name":"A","fields":[{"name":"a","type":["null","int"]},
-        {"name":"b","type":"bytes","default":"\u00ff"},{"name":"c","type":["long","null"],"default":7},
+        {"name":"b","type":["bytes","null"],"default":"\u00ff"},{"name":"c","type":["long","null"],"default":7},
         {"name":"d","type":{"type":"int","logicalType":"date"},"default":1},
         {"name":"e","type":{"type":"array","items":"int"},"default":[]}]}"#,
     );
@@ -298,7 +300,7 @@ fn a_protobuf_message_is_named_by_its_indexes() {
     for (name, wanted) in [
         (None, &[0][..]),
         (Some("shop.Refund"), &[2, 2]),
-        (Some("shop.Order.Line"), &[4, 0, 2]),
+        (Some("shop.Order.Line"), &[4, 0, 0]),
     ] {
         let (indexes, mut data) = (schema.message_named(name).unwrap(), Vec::new());
         schema.encode("{}", &indexes, &mut data).unwrap();
@@ -307,6 +309,53 @@ fn a_protobuf_message_is_named_by_its_indexes() {
             (wanted, indexes)
         );
     }
+}
+
+#[test]
+fn a_protobuf_index_that_serializers_count_differently_is_refused() {
+    let schema = proto(PROTO);
+    assert!(schema.message_named(Some("shop.Order.Note")).is_err());
+    assert_eq!(
+        decode(&schema, &[4, 0, 2]).unwrap_err().code,
+        "invalid_schema"
+    );
+}
+
+#[test]
+fn a_protobuf_duration_with_two_signs_is_refused() {
+    let schema = proto(
+        r#"syntax = "proto3"; import "google/protobuf/duration.proto"; message A { google.protobuf.Duration d = 1; }"#,
+    );
+    let one_second_minus_a_nanosecond = [&[0, 0x0a, 13, 8, 1, 0x10][..], &[0xff; 9], &[1]].concat();
+    let failure = decode(&schema, &one_second_minus_a_nanosecond).unwrap_err();
+    assert!(failure.message.contains("different signs"), "{failure}");
+}
+
+#[test]
+fn schemas_as_kafka_connect_registers_them_keep_their_values() {
+    let schema = avro(
+        r#"{"type":"record","name":"Value","namespace":"my-shop.public","fields":[
+        {"name":"id","type":{"type":"string","logicalType":"uuid"},"default":null},
+        {"name":"name","type":["null","string"]},{"name":"full_name","type":"string","aliases":["name"]}]}"#,
+    );
+    let json = r#"{"id":"ABCDEF00000000000000000000000000","name":"a","full_name":"b"}"#;
+    assert_eq!(round_trip(&schema, json), json);
+    assert_eq!(
+        round_trip(&schema, r#"{"full_name":"b"}"#),
+        "schema_mismatch"
+    );
+
+    let schema = proto(
+        r#"syntax = "proto3"; message A { int32 a = 1 [(confluent.field_meta) = {params: [{key: "k", value: "v"}]}]; }"#,
+    );
+    assert_eq!(round_trip(&schema, r#"{"a":1}"#), r#"{"a":1}"#);
+}
+
+#[test]
+fn a_whole_value_of_avro_bytes_has_no_length() {
+    let schema = avro(r#""bytes""#);
+    assert_eq!(encode(&schema, r#""AkE=""#).unwrap(), [2, b'A']);
+    assert_eq!(decode(&schema, &[2, b'A']).unwrap(), r#""AkE=""#);
 }
 
 /// Confluent's registry prints a map this way if it was given a compiled schema.

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
 use super::time::Unit;
-use super::{Names, decimal, is_tagged, needs_too_much_memory, type_name};
+use super::{Names, decimal, is_tagged, lenient, needs_too_much_memory, type_name};
 use crate::expression::json;
 use crate::failure::Outcome;
 use crate::limits::{AVRO_MEMORY_MAX, DATA_DEPTH_MAX};
@@ -47,7 +47,7 @@ pub(super) fn read<'a>(json: &str, schema: &'a Schema, names: &Names<'a>) -> Out
 
 impl<'a> Reader<'_, 'a> {
     fn value(&mut self, json: &str, schema: &'a Schema) -> Outcome<Value> {
-        self.count_value()?;
+        self.count_values(1)?;
         if self.depth == DATA_DEPTH_MAX {
             return Err(too_deep());
         }
@@ -64,8 +64,8 @@ impl<'a> Reader<'_, 'a> {
         value
     }
 
-    fn count_value(&mut self) -> Outcome {
-        let left = self.values_left.checked_sub(1);
+    fn count_values(&mut self, count: usize) -> Outcome {
+        let left = self.values_left.checked_sub(count);
         self.values_left = left.ok_or_else(needs_too_much_memory)?;
         Ok(())
     }
@@ -106,13 +106,18 @@ impl<'a> Reader<'_, 'a> {
     }
 
     fn default(&mut self, field: &'a RecordField) -> Outcome<Value> {
-        let Some(default) = &field.default else {
+        let Some(default) = field.custom_attributes.get(lenient::DEFAULT) else {
             let null = self.value("null", &field.schema);
             return null.map_err(|_| mismatch("the field is missing and has no default"));
         };
-        self.count_value()?;
+        // Each value in a default takes at least two characters.
+        self.count_values(default.to_string().len().div_ceil(2))?;
+        let first = match &field.schema {
+            Schema::Union(union) => union.variants().first().unwrap_or(&field.schema),
+            schema => schema,
+        };
         // A default spells each byte as one character, and the library would take its UTF-8.
-        let value = match (self.names.resolve(&field.schema), default.as_str()) {
+        let value = match (self.names.resolve(first), default.as_str()) {
             (Schema::Bytes | Schema::Fixed(_), Some(text)) => {
                 Value::Bytes(text.chars().map(|char| char as u8).collect())
             }
@@ -120,7 +125,7 @@ impl<'a> Reader<'_, 'a> {
         };
         value
             .resolve_with_names(&field.schema, self.names.0.get_names())
-            .map_err(invalid_schema)
+            .map_err(|_| mismatch("the field is missing, and its default does not fit its type"))
     }
 
     fn union(&mut self, json: &str, variants: &'a [Schema]) -> Outcome<Value> {

@@ -7,6 +7,7 @@
 
 mod decimal;
 mod from_json;
+mod lenient;
 mod time;
 mod to_json;
 
@@ -17,6 +18,7 @@ use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::schema::{ResolvedSchema, UuidSchema};
 use apache_avro::writer::datum::GenericDatumWriter;
 use apache_avro::{AvroResult, Schema, util};
+use prost_reflect::prost::encoding::{decode_varint, encode_varint};
 
 use super::{Output, Reference, invalid_data, invalid_schema, mismatch, too_deep};
 use crate::expression::too_large;
@@ -47,12 +49,28 @@ impl Avro {
     pub(super) fn parse(text: &str, references: &[Reference]) -> Outcome<Self> {
         util::max_allocation_bytes(AVRO_MEMORY_MAX);
         util::max_decode_recursion_depth(DATA_DEPTH_MAX);
-        Schema::parse_str_with_list(text, references.iter().map(|(_, text)| text))
-            .and_then(|schemas| Self::try_new(schemas, prepare))
-            .map_err(invalid_schema)
+        let references = references.iter().map(|(_, text)| lenient::adapt(text));
+        Schema::parse_str_with_list(
+            &lenient::adapt(text)?,
+            references.collect::<Outcome<Vec<_>>>()?,
+        )
+        .and_then(|schemas| Self::try_new(schemas, prepare))
+        .map_err(invalid_schema)
     }
 
-    pub(super) fn decode(&self, mut data: &[u8], out: &mut Output) -> Outcome {
+    /// Confluent's serializers leave out the length if the whole value is `bytes`.
+    fn omits_length(&self) -> bool {
+        let root = &self.borrow_owner().0;
+        !root.is_named() && type_name(root) == "bytes"
+    }
+
+    pub(super) fn decode(&self, data: &[u8], out: &mut Output) -> Outcome {
+        let (mut with_length, mut data) = (Vec::new(), data);
+        if self.omits_length() {
+            encode_varint((data.len() as u64) << 1, &mut with_length);
+            with_length.extend_from_slice(data);
+            data = &with_length;
+        }
         let Prepared { names, reader, .. } = self.borrow_dependent();
         // The library's messages quote values.
         let value = reader
@@ -71,10 +89,16 @@ impl Avro {
     pub(super) fn encode(&self, json: &str, out: &mut Vec<u8>) -> Outcome {
         let Prepared { names, writer, .. } = self.borrow_dependent();
         let value = from_json::read(json, &self.borrow_owner().0, names)?;
-        let written = writer.write_value_ref(out, &value);
-        written
-            .map(drop)
-            .map_err(|_| mismatch("a value is too large for its type"))
+        let mut written = Vec::with_capacity(json.len());
+        writer
+            .write_value_ref(&mut written, &value)
+            .map_err(|_| mismatch("a value is too large for its type"))?;
+        let mut data = written.as_slice();
+        if self.omits_length() {
+            decode_varint(&mut data).map_err(mismatch)?;
+        }
+        out.extend_from_slice(data);
+        Ok(())
     }
 }
 

@@ -63,7 +63,8 @@ impl Unit {
             Kind::Time => &format!("1970-01-01T{text}"),
             _ => text,
         };
-        let pieces = Pieces::parse(text).ok()?;
+        // The library would read a leap second as the one before it.
+        let pieces = Pieces::parse(text).ok().filter(|_| !text.contains(":60"))?;
         let offset = pieces.to_numeric_offset();
         let fits = pieces.time().is_none() == (self.kind == Kind::Date)
             && offset.is_some() == (self.kind == Kind::Timestamp)

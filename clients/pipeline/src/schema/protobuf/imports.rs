@@ -9,10 +9,11 @@ use protox::file::{File, FileResolver, GoogleFileResolver};
 
 use crate::schema::Reference;
 
+const META: &str = "confluent/meta.proto";
 /// Confluent's serializers do not register these files, because its registry has them built in.
 const BUILT_IN: [(&str, &str); 7] = [
     (
-        "confluent/meta.proto",
+        META,
         r#"package confluent;
         import "google/protobuf/descriptor.proto";
         message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; }
@@ -59,7 +60,7 @@ impl FileResolver for Imports {
                     name: Some(name.to_owned()),
                     ..file
                 })),
-                None => File::from_source(name, text),
+                None => File::from_source(name, &with_meta_import(name, text)),
             };
         }
         match BUILT_IN.iter().find(|(own, _)| *own == name) {
@@ -67,6 +68,13 @@ impl FileResolver for Imports {
             None => GoogleFileResolver::new().open_file(name),
         }
     }
+}
+
+/// Kafka Connect's converter uses the options of this file without importing it.
+fn with_meta_import(name: &str, text: &str) -> String {
+    let is_missing = name != META && text.contains("(confluent.") && !text.contains(META);
+    let import = is_missing.then(|| format!("\nimport \"{META}\";"));
+    text.to_owned() + &import.unwrap_or_default()
 }
 
 /// Most serializers register a compiled file in base64, and some registries give it back that way.

@@ -12,7 +12,7 @@ use prost_reflect::prost::Message;
 use prost_reflect::prost::encoding::{decode_varint, encode_varint};
 use prost_reflect::{
     Cardinality, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage,
-    SerializeOptions, Value,
+    SerializeOptions, Value, prost_types,
 };
 use protox::Compiler;
 
@@ -27,7 +27,12 @@ const FILE: &str = "(schema).proto";
 /// A double holds every whole number below this.
 const DOUBLE_EXACT_MAX: u64 = 1 << 53;
 
-pub(super) struct Protobuf(FileDescriptor);
+pub(super) struct Protobuf {
+    file: FileDescriptor,
+    /// The text spells maps as `map<K, V>`. Java's serializer then leaves their entry types out of the indexes, and
+    /// Python's counts them.
+    has_implicit_entries: bool,
+}
 
 impl Protobuf {
     pub(super) fn parse(text: &str, references: &[Reference]) -> Outcome<Self> {
@@ -38,25 +43,16 @@ impl Protobuf {
         let explain = |error| invalid_schema(format!("{error:?}").replace(FILE, "line"));
         compiler.open_file(FILE).map_err(explain)?;
         let file = compiler.descriptor_pool().get_file_by_name(FILE);
-        file.map(Self).ok_or_else(|| invalid_schema("it is empty"))
+        Ok(Self {
+            file: file.ok_or_else(|| invalid_schema("it is empty"))?,
+            has_implicit_entries: text.contains('<') && !text.contains("map_entry"),
+        })
     }
 
     pub(super) fn decode(&self, mut data: &[u8], out: &mut Output) -> Outcome {
         let indexes = read_indexes(&mut data)?;
         let message = decode(self.message(&indexes)?, data)?;
-        // JSON would leave these fields out.
-        visit(
-            &message,
-            0,
-            &mut |message| match message.unknown_fields().next() {
-                Some(field) => Err(invalid_data(format_args!(
-                    "{} has no field {}",
-                    message.descriptor().full_name(),
-                    field.number()
-                ))),
-                None => Ok(()),
-            },
-        )?;
+        visit(&message, 0, &mut check_convertible)?;
         let options = SerializeOptions::new()
             .stringify_64_bit_integers(false)
             .use_proto_field_name(true)
@@ -87,12 +83,12 @@ impl Protobuf {
     }
 
     pub(super) fn indexes_of(&self, name: Option<&str>) -> Outcome<Vec<usize>> {
-        let top = self.0.messages().enumerate();
+        let top = self.file.messages().enumerate();
         let mut found: Vec<_> = top.map(|(index, message)| (vec![index], message)).collect();
         let mut next = 0;
         while let Some((indexes, message)) = found.get(next).cloned() {
             if name.is_none_or(|name| name == message.full_name()) {
-                return Ok(indexes);
+                return self.message(&indexes).map(|_| indexes);
             }
             let children = message.child_messages().enumerate();
             found.extend(children.map(|(index, child)| ([&indexes[..], &[index]].concat(), child)));
@@ -108,11 +104,19 @@ impl Protobuf {
 
     fn message(&self, indexes: &[usize]) -> Outcome<MessageDescriptor> {
         let (first, rest) = indexes.split_first().unwrap_or((&0, &[]));
-        let top = self.0.messages().nth(*first);
-        rest.iter()
-            .fold(top, |parent, index| parent?.child_messages().nth(*index))
-            .filter(|message| !message.is_map_entry())
-            .ok_or_else(|| invalid_data("it names a message that the schema lacks"))
+        let missing = || invalid_data("it names a message that the schema lacks");
+        let top = self.file.messages().nth(*first).ok_or_else(missing)?;
+        rest.iter().try_fold(top, |parent, index| {
+            let mut earlier = parent.child_messages().take(index.saturating_add(1));
+            if self.has_implicit_entries && earlier.any(|child| child.is_map_entry()) {
+                return Err(invalid_schema(format_args!(
+                    "serializers disagree on the messages that follow a map in {}; declare them before it",
+                    parent.full_name()
+                )));
+            }
+            let child = parent.child_messages().nth(*index);
+            child.filter(|child| !child.is_map_entry()).ok_or_else(missing)
+        })
     }
 }
 
@@ -159,7 +163,7 @@ fn unpack(message: &DynamicMessage) -> Outcome<Option<DynamicMessage>> {
     if descriptor.full_name() != "google.protobuf.Any" {
         return Ok(None);
     }
-    let any: prost_reflect::prost_types::Any = message.transcode_to().map_err(invalid_data)?;
+    let any: prost_types::Any = message.transcode_to().map_err(invalid_data)?;
     let name = any.type_url.rsplit('/').next().unwrap_or_default();
     let inner = descriptor.parent_pool().get_message_by_name(name);
     let inner = inner.ok_or_else(|| invalid_data("an `Any` holds a type that the schema lacks"))?;
@@ -175,6 +179,25 @@ fn values(message: &DynamicMessage) -> impl Iterator<Item = &Value> {
         let entries = value.as_map().into_iter().flat_map(|map| map.values());
         [value].into_iter().chain(items).chain(entries)
     })
+}
+
+/// Refuses what the JSON form would leave out or change.
+fn check_convertible(message: &DynamicMessage) -> Outcome {
+    let descriptor = message.descriptor();
+    let name = descriptor.full_name();
+    if let Some(field) = message.unknown_fields().next() {
+        return Err(invalid_data(format_args!(
+            "{name} has no field {}",
+            field.number()
+        )));
+    }
+    if name == "google.protobuf.Duration" {
+        let time: prost_types::Duration = message.transcode_to().map_err(invalid_data)?;
+        if time.seconds.signum() * i64::from(time.nanos.signum()) < 0 {
+            return Err(invalid_data("the parts of a duration have different signs"));
+        }
+    }
+    Ok(())
 }
 
 fn check_required(message: &DynamicMessage) -> Outcome {

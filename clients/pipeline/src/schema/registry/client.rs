@@ -82,9 +82,11 @@ impl Client {
     }
 
     pub(super) async fn probe(&self) -> Outcome {
-        self.get::<IgnoredAny>(&["schemas", "types"])
-            .await
-            .map(drop)
+        let path = ["schemas", "ids", &i32::MAX.to_string()];
+        match self.get::<IgnoredAny>(&path).await {
+            Err(failure) if failure.code != UNKNOWN => Err(failure),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     pub(super) async fn schema(&self, id: u32) -> Outcome<Schema> {
@@ -143,7 +145,12 @@ impl Client {
             let request = self
                 .http()?
                 .get(format!("{}?deleted=true", self.url(&path)));
-            let stored: Stored = self.send(request).await?;
+            let stored: Stored = self.send(request).await.map_err(|failure| {
+                failure.during(format_args!(
+                    "its reference to subject {} version {}",
+                    link.subject, link.version
+                ))
+            })?;
             Box::pin(self.follow(stored.references, linked)).await?;
             linked.references.push((link.name, stored.schema));
         }
@@ -212,7 +219,7 @@ impl Client {
         Ok(self.http.get_or_init(|| client))
     }
 
-    /// A missing file is no fault of the record that waits for it.
+    /// An unreadable file counts as an outage, so that it fails no record.
     fn read(&self, file: &Path) -> Outcome<String> {
         read_secret(&self.directory.join(file)).map_err(|failure| unavailable(failure.message))
     }

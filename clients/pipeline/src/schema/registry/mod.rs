@@ -30,7 +30,7 @@ pub(crate) struct Registry {
     known: Mutex<HashMap<u32, Arc<Schema>>>,
 }
 
-/// Whether a record failed only because its schema could not be had.
+/// Whether a record failed only because the registry did not give its schema.
 pub(crate) fn lacks_schema(failure: &Failure) -> bool {
     [UNKNOWN, UNAVAILABLE].contains(&failure.code.as_str())
 }
