@@ -52,6 +52,7 @@ step pipeline-native    full  clients  15 'programs kafka' "$kafka_python" tests
 step pipeline-hooks     full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/destinations.py "$bin"
 step pipeline-replay    full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/replay.py "$bin"
 step pipeline-changes   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/changes.py "$bin"
+step pipeline-schemas   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/schemas.py "$bin"
 step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
 step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
 step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
@@ -100,7 +101,9 @@ step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests
 step long-pipeline-src  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin" --long
 step long-pipeline-cut  long  first    20 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin" --apache
 step long-pipeline-auth long  first    20 'programs kafka' "$kafka_python" tests/pipeline/logins.py "$bin"
+step long-pipeline-registry long first 20 'programs kafka apicurio' "$kafka_python" tests/pipeline/schemas.py "$bin" --real
 step long-pipeline-sim  long  first    40 programs env FELIX_PIPELINE_SEEDS=200 cargo test --workspace --test pipeline simulator
+step long-pipeline-fuzz long  first    60 programs env FELIX_FUZZ_CASES=500000 cargo test --workspace --test pipeline fuzz
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
 

@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 : "${cache:?}"
 
-export FELIX_KAFKA_CLIENTS=$cache/kafka-clients FELIX_ZITADEL=$cache/identity/zitadel
+export FELIX_KAFKA_CLIENTS=$cache/kafka-clients FELIX_ZITADEL=$cache/identity/zitadel FELIX_APICURIO=$cache/apicurio-2.3.1
 
 # Builds the tests too: without them cargo picks other features and compiles many dependencies twice.
 tool_programs() {
@@ -66,6 +66,15 @@ tool_kafka() {
   debian kcat kcat && debian javac default-jdk-headless && debian mvn maven && tool_node && tool_go &&
     virtualenv kafka-venv tests/kafka/requirements.txt && tests/kafka/install "$FELIX_KAFKA_CLIENTS" &&
     ls -d "$FELIX_KAFKA_CLIENTS"/{kafkajs,go,java} >/dev/null
+}
+
+# A schema registry for the pipelines' tests.
+tool_apicurio() {
+  [ ! -d "$FELIX_APICURIO" ] || return 0
+  local work=$FELIX_APICURIO.unfinished
+  debian mvn maven && mvn -q -B dependency:copy "-DoutputDirectory=$work" \
+    -Dartifact=io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all &&
+    tar -xzf "$work"/*.tar.gz -C "$work" && rm "$work"/*.tar.gz && mv "$work" "$FELIX_APICURIO"
 }
 
 tool_cluster() {
