@@ -83,9 +83,14 @@ def effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(machi
     }
     kafka.numbered(source, ALL)
     with Pipeline(machine.node, delivery="effectively_once", commit_interval="1h", **file) as pipeline:
+
+        def wanted() -> int:
+            """A partition that starts late commits its lineage, and with it what the others have finished."""
+            return min(600, len(ALL) - sum(kafka.committed(pipeline.name, source)))
+
         for _ in range(2):
             instance = pipeline.start()
-            until(lambda instance=instance: instance.metric("records_delivered_total") >= 600)
+            until(lambda instance=instance: instance.metric("records_delivered_total") >= wanted())
             instance.kill()
         pipeline.edit(commit_interval="200ms")
         instance = pipeline.start()
