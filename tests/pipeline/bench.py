@@ -60,7 +60,8 @@ class Result:
     megabytes: float
 
     def __str__(self) -> str:
-        return f"{self.rate:10,.0f} records/s {self.megabytes:6.0f} MB"
+        # A program that has exited, as kcat does at the end of its input, has no figure for its memory.
+        return f"{self.rate:10,.0f} records/s" + (f" {self.megabytes:6.0f} MB" if self.megabytes else "")
 
 
 def order(user: int, padding: int) -> dict:

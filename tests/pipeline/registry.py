@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import pathlib
+import ssl
 import subprocess
 import threading
 import urllib.parse
@@ -45,12 +46,33 @@ class Mock(ThreadingHTTPServer):
         self.schemas: list[dict] = []
         self.subjects: dict[str, list[dict]] = {}
         self.is_down, self.authorization = False, ""
+        self.failing_ids: set[int] = set()
+        self.tls: ssl.SSLContext | None = None
 
     def require_password(self, username: str, password: str) -> None:
         self.authorization = "Basic " + base64.b64encode(f"{username}:{password}".encode()).decode()
 
+    def require_tls(self, directory: pathlib.Path) -> None:
+        """Writes cert.pem and key.pem, which both sides use, and refuses a client without that certificate."""
+        cert, key = directory / "cert.pem", directory / "key.pem"
+        request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=registry"
+        extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
+        command = ["openssl", *request.split(), *extensions.split(), "-out", cert, "-keyout", key]
+        subprocess.run(command, check=True, capture_output=True)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(cert, key)
+        context.load_verify_locations(cert)
+        context.verify_mode = ssl.CERT_REQUIRED
+        self.tls, self.url = context, self.url.replace("http:", "https:")
+
+    def get_request(self) -> tuple:
+        connection, address = super().get_request()
+        return self.tls.wrap_socket(connection, server_side=True) if self.tls else connection, address
+
     def answer(self, method: str, path: list[str], body: dict) -> tuple[int, dict]:
         match method, path:
+            case "GET", ["schemas", "ids", number] if int(number) in self.failing_ids:
+                return error(50001, "the store failed")
             case "GET", ["schemas", "ids", number] if 0 < int(number) <= len(self.schemas):
                 return 200, self.schemas[int(number) - 1]
             case "GET", ["schemas", "ids", _]:

@@ -516,6 +516,55 @@ def a_partition_halted_by_an_unknown_id_goes_on_once_the_schema_exists(servers: 
 
 
 @check
+def skipping_an_unknown_id_leaves_other_destinations_their_dead_letters(servers: Servers) -> None:
+    known = orders(servers.url)[0].write(ORDER)
+    with Flow(servers, {"on_error": "halt", **encode(**AS_SOURCE)}, encode(**AS_SOURCE)) as flow:
+        flow.produce(ahead_of_the_registry(servers.url)[1], known)
+        instance = flow.start()
+        await_block(instance, "unknown_schema")
+        flow.command("skip", more=(f"{flow.source}/0/0", "--admin", instance.admin))
+        assert [values(copy) for copy in flow.finish("unknown_schema")] == [[known], [known]]
+
+
+@check
+def a_replay_writes_nothing_while_the_registry_cannot_show_newer_records(servers: Servers) -> None:
+    with registry.mock() as mock, Flow(servers, {}) as flow:
+        old, new = Avro(mock.url, record("Old", id="long")), Avro(mock.url, record("New", id="long", note="string"))
+        first, second = old.write({"id": 1}), new.write({"id": 1, "note": "newer"})
+        steps = {"topic": servers.kafka.topic(1, **{"cleanup.policy": "compact"}), "key": "value.id"}
+        flow.edit(registries={"main": {"url": mock.url, "on_outage": "fail"}}, destinations=[steps | {"value": "value.note"}])
+        flow.run(first, second, failures=["no_such_key"])
+        flow.edit(destinations=[steps])
+        mock.failing_ids.add(schema_id(second))
+        assert "registry_unavailable" in flow.command("dlq", "replay", "--all", code=1)
+        assert values(servers.kafka.read(steps["topic"])) == [b'"newer"']
+
+
+@check
+def a_registry_with_tls_needs_the_right_certificates(servers: Servers) -> None:
+    with registry.mock() as mock, Flow(servers, encode(**AS_SOURCE)) as flow:
+        data = orders(mock.url)[0].write(ORDER)
+        mock.require_tls(flow.directory)
+        tls = {"ca_file": "cert.pem", "cert_file": "cert.pem", "key_file": "key.pem"}
+        for keys in (["ca_file"], ["cert_file", "key_file"]):
+            flow.edit(registries={"main": {"url": mock.url, "tls": {key: tls[key] for key in keys}}})
+            assert "registry_unavailable" in flow.command("check", "--connect", code=1)
+        flow.edit(registries={"main": {"url": mock.url, "tls": tls}})
+        flow.command("check", "--connect")
+        assert flow.run(data) == [[data]]
+
+
+@check
+def the_guides_forms_for_protobuf_deletes_and_events_without_a_key_work(servers: Servers) -> None:
+    codec = Protobuf(servers.url, "message Event { Row after = 1; string op = 2; } message Row { int64 id = 1; }", message="Event")
+    steps = {"filter": "key != null", "value": "value.?after.orValue(null)", "null_value": "tombstone"}
+    created, deleted = codec.write({"op": "c", "after": {"id": ORDER["id"]}}), codec.write({"op": "d"})
+    with Flow(servers, steps) as flow:
+        found = flow.run({"key": "k", "value": created}, {"key": "k", "value": deleted}, codec.write({"op": "t"}))
+    assert found == [[b'{"id":%d}' % ORDER["id"], None]]
+
+
+@check
 def a_registry_outage_is_waited_out(servers: Servers) -> None:
     with registry.mock(PROTO_TEXTS) as mock, Flow(servers, encode(**AS_SOURCE)) as flow:
         flow.edit(registries={"main": {"url": mock.url}})

@@ -166,7 +166,7 @@ pub(crate) struct Registry {
     /// The certificates for HTTPS; those of the machine by default.
     #[serde(default, deserialize_with = "present")]
     pub(crate) tls: Option<Tls>,
-    /// What happens to a record whose schema cannot be fetched; `wait` by default.
+    /// Whether records wait or fail while the registry is down; `wait` by default.
     pub(crate) on_outage: Option<OnOutage>,
     /// Schema files by id. Each ends in `.avsc`, `.proto` or `.json`.
     #[serde(default)]
@@ -185,7 +185,7 @@ pub(crate) enum OnOutage {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Part {
+pub(crate) enum KeyOrValue {
     Key,
     Value,
 }
@@ -250,9 +250,9 @@ pub(crate) struct Source {
     pub(crate) file: Option<PathBuf>,
     /// The file's format.
     pub(crate) format: Option<Format>,
-    /// The parts of a record that are converted to JSON from Avro, Protobuf or JSON in a schema registry's framing.
+    /// Converts the key, the value or both to JSON from Avro, Protobuf or JSON in a schema registry's framing.
     #[serde(default, deserialize_with = "present")]
-    pub(crate) decode: Option<At<Vec<Part>>>,
+    pub(crate) decode: Option<At<Vec<KeyOrValue>>>,
     /// The entry under `registries` for `decode`, if there are several.
     pub(crate) registry: Option<At<String>>,
     /// The consumer group; the pipeline's name by default.

@@ -139,7 +139,7 @@ impl Retry {
 }
 
 impl Plan {
-    /// What happens to a record that failed at a destination. One that is over a limit or lacks its schema is never skipped.
+    /// Picks the action for a failed record. A record that exceeds a limit or lacks its schema is never skipped.
     pub(crate) fn on_error(&self, destination: &Destination, failure: &Failure) -> OnError {
         match (
             destination.on_error,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use reqwest::Url;
 
 use super::check::Checker;
-use super::file::{self, At, Format, LineColumn, Part};
+use super::file::{self, At, Format, KeyOrValue, LineColumn};
 use super::{SOURCE_TOPIC, Target, nearest};
 use crate::limits::SCHEMA_BYTES_MAX;
 use crate::schema::framing::{Choice, Decoder, Encoder, FixedSchema};
@@ -55,11 +55,13 @@ impl Checker<'_> {
             let mut schemas = HashMap::new();
             for (id, path) in &settings.files.0 {
                 match (id.parse::<i32>().map(u32::try_from), self.schema_file(path)) {
-                    (Ok(Ok(id)), file) => schemas.insert(id, file?.schema),
+                    (Ok(Ok(id)), file) if !schemas.contains_key(&id) => {
+                        schemas.insert(id, file?.schema)
+                    }
                     _ => {
                         self.refuse(
                             path.place,
-                            format!("`{id}` is not a schema's id; write `ID: FILE`"),
+                            format!("`{id}` is not a schema's id, or is given twice; write `ID: FILE` once for each"),
                         );
                         return None;
                     }
@@ -141,7 +143,7 @@ impl Checker<'_> {
         }
         Some(Decoder {
             registry: self.named_registry(source.registry.as_ref(), *place)?,
-            parts: [Part::Key, Part::Value]
+            parts: [KeyOrValue::Key, KeyOrValue::Value]
                 .into_iter()
                 .filter(|part| parts.contains(part))
                 .collect(),
@@ -150,10 +152,12 @@ impl Checker<'_> {
     }
 
     pub(super) fn encoders(&mut self, to: &file::Destination, target: &Target) -> Vec<Encoder> {
-        let written = to
-            .encode
-            .iter()
-            .flat_map(|at| [(Part::Key, &at.value.key), (Part::Value, &at.value.value)]);
+        let written = to.encode.iter().flat_map(|at| {
+            [
+                (KeyOrValue::Key, &at.value.key),
+                (KeyOrValue::Value, &at.value.value),
+            ]
+        });
         let written: Vec<_> = written
             .filter_map(|(part, at)| Some((part, at.as_ref()?)))
             .collect();
@@ -182,7 +186,8 @@ impl Checker<'_> {
                         "lines cannot hold encoded data; add `format: records`",
                     );
                 }
-                (Target::Counter(_), _) | (Target::Cache(..) | Target::Webhook(_), Part::Key) => {
+                (Target::Counter(_), _)
+                | (Target::Cache(..) | Target::Webhook(_), KeyOrValue::Key) => {
                     self.refuse(
                         at.place,
                         format!(
@@ -211,8 +216,8 @@ impl Checker<'_> {
         let encodes_value = encode.is_some_and(|encode| encode.value.is_some());
         let expects_schemas = to.cutover == Some(true) || (to.topic.is_some() && encode.is_some());
         for (part, is_encoded) in [
-            (Part::Key, encodes_key || to.key.is_some()),
-            (Part::Value, encodes_value),
+            (KeyOrValue::Key, encodes_key || to.key.is_some()),
+            (KeyOrValue::Value, encodes_value),
         ] {
             if expects_schemas && decodes(part) && !is_encoded {
                 self.warn(at.place, format!("the {} is written as JSON; add `{0}: {{as_source: true}}` to `encode` to keep its format", part.word()));
@@ -223,14 +228,14 @@ impl Checker<'_> {
             .0
             .iter()
             .any(|(name, _)| name.eq_ignore_ascii_case("content-type"));
-        if to.url.is_some() && decodes(Part::Value) != encodes_value && !sets_type {
+        if to.url.is_some() && decodes(KeyOrValue::Value) != encodes_value && !sets_type {
             self.warn(at.place, "the body changes its format, and its `content-type` does not; set that under `headers`");
         }
     }
 
     fn encoder(
         &mut self,
-        part: Part,
+        part: KeyOrValue,
         at: &At<file::SchemaChoice>,
         registry: Option<&At<String>>,
     ) -> Option<Encoder> {
@@ -257,7 +262,7 @@ impl Checker<'_> {
         );
         let subject = written.subject.as_deref().unwrap_or_default();
         if subject.starts_with(":.") || subject.contains(SOURCE_TOPIC) {
-            self.refuse(*place, "a subject is one name, without `{topic}` or a context; use `as_source`, or put the context in `url`");
+            self.refuse(*place, "a subject cannot have `{topic}` or a schema context; give a plain name, or use `as_source`");
         }
         if written.register.is_some() && written.file.is_none() {
             self.refuse(*place, "`register` goes with `file`");

@@ -1,4 +1,4 @@
-//! Takes a batch through the decoding, the steps and the encoding of each destination.
+//! Decodes a batch of records, applies the steps of each destination, and encodes the results.
 
 use crate::config::Destination;
 use crate::expression::{BYTES_PER_OPERATION, Evaluator, Subject};
@@ -10,7 +10,10 @@ use crate::schema::framing::Schemas;
 use crate::sink::Lookup;
 use crate::transform::{Fault, Transformed};
 
-/// Everything that the records of one partition are transformed with.
+/// A small record can take a long time to refuse, so a slice holds at most 100 that cannot be decoded.
+const FAILED_DECODE_COST: u64 = SLICE_COST / 100;
+
+/// Transforms the records of one partition.
 pub(crate) struct Transformer<'a> {
     pub(crate) destinations: &'a [Destination],
     pub(crate) evaluator: &'a Evaluator,
@@ -20,7 +23,7 @@ pub(crate) struct Transformer<'a> {
 }
 
 impl Transformer<'_> {
-    /// What each destination makes of each record. Fails only if a lookup cannot be answered.
+    /// Returns the output of each destination for each record. Fails only if a lookup cannot be answered.
     ///
     /// It stops after the record at which the work reaches [`SLICE_COST`], and gives no results for the rest.
     pub(crate) async fn transform(&self, mut batch: &[Record]) -> Outcome<Vec<Vec<Transformed>>> {
@@ -71,8 +74,7 @@ impl Transformer<'_> {
                         failure: failure.clone(),
                     }));
                 }
-                // A few bytes can take long to refuse.
-                return SLICE_COST / 100;
+                return FAILED_DECODE_COST;
             }
         };
         let growth = decoded.bytes().saturating_sub(source.bytes());

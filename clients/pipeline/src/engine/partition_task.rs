@@ -185,7 +185,7 @@ impl PartitionTask {
         self.deliver_batch(first, batch).await
     }
 
-    /// A record that lacks its schema and halts a destination holds up the rest, until the schema comes or it is skipped.
+    /// Delivers a batch. If a missing schema halts a destination, waits until the registry has it or the record is skipped.
     async fn deliver_batch(&self, mut first: u64, mut batch: &[Record]) -> Outcome {
         let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
         let mut failures = 0_u32;

@@ -9,20 +9,20 @@ use tokio::sync::OnceCell;
 use super::registry::{ById, Registry, SchemaFile, lacks_schema};
 use super::{Schema, mismatch};
 use crate::config::Retry;
-use crate::config::file::Part;
+use crate::config::file::KeyOrValue;
 use crate::failure::{Class, Failure, Outcome};
 use crate::record::Record;
 
 /// The `decode` of a source.
 pub(crate) struct Decoder {
     pub(crate) registry: Arc<Registry>,
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<KeyOrValue>,
     pub(crate) size_max: u64,
 }
 
 /// The `encode.key` or `encode.value` of a destination.
 pub(crate) struct Encoder {
-    pub(crate) part: Part,
+    pub(crate) part: KeyOrValue,
     /// `None` for the schema of the source record.
     pub(crate) fixed: Option<FixedSchema>,
 }
@@ -62,7 +62,7 @@ pub(crate) enum Schemas<'a> {
     Fetched(Option<&'a Decoder>, ById),
 }
 
-impl Part {
+impl KeyOrValue {
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Key => "key",
@@ -143,11 +143,12 @@ impl<'a> Schemas<'a> {
                 .schema_of(framed)
                 .and_then(|(_, schema, data)| schema.decode(data, decoder.size_max))
                 .map_err(|failure| failure.during(part.word()))?;
-            if *part == Part::Key && json == b"null" {
+            if *part == KeyOrValue::Key && json == b"null" {
                 let why = "key: it holds null, which cannot be told from the text `null`";
                 return Err(Failure::rejected("invalid_data", why));
             }
-            let text = (*part == Part::Key).then(|| serde_json::from_slice::<String>(&json).ok());
+            let text =
+                (*part == KeyOrValue::Key).then(|| serde_json::from_slice::<String>(&json).ok());
             part.set(&mut decoded, text.flatten().map_or(json, Vec::from).into());
         }
         Ok(Cow::Owned(decoded))
@@ -206,7 +207,7 @@ impl<'a> Schemas<'a> {
     }
 }
 
-fn ids_of<'a>(record: &'a Record, parts: &'a [Part]) -> impl Iterator<Item = u32> + 'a {
+fn ids_of<'a>(record: &'a Record, parts: &'a [KeyOrValue]) -> impl Iterator<Item = u32> + 'a {
     parts
         .iter()
         .filter_map(|part| Some(split(part.of(record)?)?.0))
@@ -265,7 +266,7 @@ impl FixedSchema {
         Some(self.writer_for(0, schema))
     }
 
-    fn check(&self, part: Part, json: &[u8]) -> Outcome {
+    fn check(&self, part: KeyOrValue, json: &[u8]) -> Outcome {
         self.local()
             .map_or(Ok(()), |writer| writer?.write(part, json).map(drop))
     }
@@ -286,7 +287,7 @@ impl FixedSchema {
 }
 
 impl Writer {
-    fn write(&self, part: Part, bytes: &[u8]) -> Outcome<Bytes> {
+    fn write(&self, part: KeyOrValue, bytes: &[u8]) -> Outcome<Bytes> {
         let text = std::str::from_utf8(bytes).map_err(|_| mismatch("the output is not JSON"))?;
         let frame = |json: &str| -> Outcome<Bytes> {
             let mut out = Vec::with_capacity(json.len() + 8);
@@ -295,7 +296,7 @@ impl Writer {
             self.schema.encode(json, &self.message, &mut out)?;
             Ok(out.into())
         };
-        if part == Part::Value {
+        if part == KeyOrValue::Value {
             return frame(text);
         }
         // A key holds a string without its quotes, and anything else as JSON.

@@ -60,7 +60,7 @@ fn damaged_text(whole: &str) -> impl Strategy<Value = String> {
     damaged(whole.to_owned()).prop_map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Whatever is decoded is JSON. If the schema takes that JSON, it decodes to the same again.
+/// Checks that decoded data is valid JSON and survives a round trip. Returns `false` if the data is refused.
 fn check_data(schema: &Schema, data: &[u8]) -> bool {
     let Ok(json) = decode(schema, data) else {
         return false;

@@ -166,7 +166,7 @@ fn a_key_that_cannot_take_effect_is_refused() {
         ("stream: out\n  registry: local", "`registry` goes with"),
         (
             "stream: out\n  encode: {value: {subject: '{topic}-value'}}",
-            "without `{topic}`",
+            "cannot have `{topic}`",
         ),
         ("file: out\n  encode: {value: {id: 1}}", "format: records"),
         ("cache: out\n  encode: {key: {id: 2}}", "as text"),
@@ -213,6 +213,7 @@ fn a_registry_that_would_leak_its_login_or_lacks_a_file_is_refused() {
         ),
         ("url: 'registry.example:8081'", "begins with https://"),
         ("files: {1: missing.avsc}", "missing.avsc"),
+        ("files: {1: text.avsc, '01': text.avsc}", "given twice"),
         ("files: {1: p.yaml}", "ends in .avsc"),
         ("files: {1: broken.proto}", "line:2:"),
     ];
@@ -220,6 +221,7 @@ fn a_registry_that_would_leak_its_login_or_lacks_a_file_is_refused() {
         let folder = Folder::with(&format!(
             "name: p\nregistries: {{r: {{{registry}}}}}\n{DECODES}"
         ));
+        folder.write("text.avsc", r#""string""#);
         folder.write("broken.proto", "syntax = \"proto3\";\nmessage {");
         let run = folder.run(&["check"], b"");
         assert!(

@@ -63,7 +63,7 @@ pub(crate) fn decode(schema: &Schema, data: &[u8]) -> Outcome<String> {
     Ok(String::from_utf8(schema.decode(data, 1 << 20)?).unwrap())
 }
 
-/// What the JSON is after it was written and read, or the error's code.
+/// Encodes and decodes the JSON. Returns the result, or the error's code.
 fn round_trip(schema: &Schema, json: &str) -> String {
     let back = encode(schema, json).and_then(|data| decode(schema, &data));
     back.unwrap_or_else(|failure| failure.code)

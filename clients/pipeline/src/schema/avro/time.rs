@@ -9,7 +9,7 @@ const EPOCH: DateTime = civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
 
-/// What a stored number counts.
+/// The kind and the precision of a date or time type.
 #[derive(Clone, Copy)]
 pub(super) struct Unit {
     kind: Kind,
