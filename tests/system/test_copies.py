@@ -1,5 +1,8 @@
 """No copy is deleted before its replacement holds the log."""
 
+import contextlib
+import fcntl
+import signal
 import subprocess
 
 import pytest
@@ -57,3 +60,38 @@ def test_changing_the_settings_deletes_no_copy_that_is_still_needed(cluster):
     cluster.kill(leader)
     cluster.start(leader)
     assert cluster.read("ledger")[: len(RECORDS)] == RECORDS
+
+
+@contextlib.contextmanager
+def opening_blocked(path):
+    """Another process that opens the file waits until the block ends."""
+
+    def is_open_elsewhere():
+        try:
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        except BlockingIOError:
+            return True
+        return False
+
+    with open(path, "r+b") as file:
+        # The default signal for a lease would end this process.
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        until(is_open_elsewhere, "a lease")
+        yield
+
+
+def test_a_shard_that_opens_slowly_does_not_wait_for_copies_that_left_meanwhile(cluster):
+    cluster.run("stream", "create", "ledger", "--replication", "2")
+    cluster.publish("ledger", RECORDS)
+    cluster.run("group", "consume", "ledger", "workers", "--count", "1")
+    cluster.run("stream", "set", "ledger", "--replication", "3")
+    until(lambda: len(cluster.json("shard", "info", "ledger")["replicas"]) < 3, "three copies")
+    cluster.publish("ledger", ["undated"])
+    leader = cluster.leader("ledger")
+    # An opening reads this file, and then writes to the group log.
+    with opening_blocked(cluster.segments(leader, "ledger")[0].with_name("append.times")):
+        cluster.run("stream", "set", "ledger", "--replication", "1")
+        until(lambda: [name for name in cluster.others(leader) if cluster.segments(name, "ledger")], "one copy")
+    cluster.publish("ledger", ["alone"])
+    assert cluster.read("ledger") == [*RECORDS, "undated", "alone"]
+    assert "stepped down" not in cluster.log(leader)

@@ -217,6 +217,15 @@ impl Replicas {
         );
     }
 
+    /// Gives a running replica the assignment that follows [`Event::Seated`]. Unlike [`Replicas::assign`], it starts none.
+    pub fn seat(&self, log: &LogId, assignment: Assignment) {
+        if let Some(running) = self.logs.read().get(log) {
+            lock(&running.repairs.assignment).clone_from(&assignment);
+            let input = Input::Assign(assignment);
+            running.mailbox.post(Command::Input(input));
+        }
+    }
+
     fn update(&self, log: &LogId, me: MemberId, assign: Assign) {
         let mut logs = self.logs.write();
         if let Some(running) = logs.get(log) {

@@ -42,6 +42,10 @@ impl<S: Spec> Registry<S> {
         };
         let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
         self.runtime.spawn(async move {
+            // Not under the shard's lock: an opening or closing holds it while its own writes wait for a majority.
+            if !handle.is_gone() {
+                seat(&cluster, &handle.spec().key(shard)).await;
+            }
             let opening = handle.opening(shard).await;
             if handle.is_gone() || registry.is_stopping() {
                 return;
@@ -94,15 +98,6 @@ impl<S: Spec> Registry<S> {
         if is_member && newer.is_none() {
             remember(cluster, &key, &assignment).await;
         }
-        let replicate = || {
-            let logs = S::logs(self, &spec, shard).unwrap_or_default();
-            let logs = logs.iter().map(LogSpec::storage).collect();
-            cluster.replicate(&key, logs, &assignment);
-        };
-        // After a seating the former members leave, so the writes in flight must stop waiting for them.
-        if is_member && newer.is_none() && cluster.generation(&key) == Some(assignment.generation) {
-            replicate();
-        }
         // The shard finishes its writes before the replicas hear of the next generation, which would fail them.
         if let Some(actor) = handle.open_actor(shard) {
             let opened_as = actor.log().map_or(Role::Alone, |log| log.role());
@@ -114,7 +109,9 @@ impl<S: Spec> Registry<S> {
             return cluster.recall(&key, &sets);
         }
         if is_member && is_replicated(&assignment) {
-            replicate();
+            let logs = S::logs(self, &spec, shard).unwrap_or_default();
+            let logs = logs.iter().map(LogSpec::storage).collect();
+            cluster.replicate(&key, logs, &assignment);
             return cluster.hand_to_successor(key);
         }
         if cluster.generation(&key).is_some() {
@@ -198,6 +195,20 @@ impl<S: Spec> Registry<S> {
                 self.reopen_if(&handle, shard, |_| true);
             }
         }
+    }
+}
+
+/// Tells a shard's replicas that their set has changed. The former members leave, so writes must stop waiting for them.
+async fn seat(cluster: &Cluster, key: &ShardKey) {
+    let catalogue = cluster.catalogue.current();
+    if let Some(assignment) = key.assignment(&catalogue)
+        && assignment.joining.is_empty()
+        && assignment.replicas.contains(&cluster.me)
+        && cluster.generation(key) == Some(assignment.generation)
+        && cluster.newer_sets(key, assignment).is_none()
+    {
+        remember(cluster, key, assignment).await;
+        cluster.seat(key, assignment);
     }
 }
 

@@ -359,29 +359,14 @@ impl Cluster {
         assignment: &Assignment,
     ) {
         let (leader, catalogue) = (assignment.leader, self.catalogue.current());
-        let Sets {
-            generation,
-            replicas,
-            joining,
-            ..
-        } = sets_of(assignment);
-        let count = assignment.losses;
-        let assignment = felix_replication::Assignment {
-            generation,
-            leader: MemberId(leader.0),
-            replicas,
-            joining,
-            loss: assignment
-                .loss_generation
-                .map(|generation| Loss { generation, count }),
-        };
+        let assignment = for_replicas(assignment);
         let State { shards, by_log, .. } = &mut *lock(&self.state);
         let shard = shards.entry(key.clone()).or_default();
         let previous = shard.leader.replace(leader);
         if previous == Some(self.me) && leader != self.me && shard.leads(shard.generation) {
             self.handovers.fetch_add(1, Ordering::Relaxed);
         }
-        shard.generation = generation;
+        shard.generation = assignment.generation;
         let is_alive = |id: BrokerId| catalogue.cluster().is_live(id) && self.reaches(id);
         let assign = if previous.is_some_and(is_alive) {
             Replicas::hand_over
@@ -398,6 +383,17 @@ impl Cluster {
             );
             by_log.insert(Arc::clone(&log), key.clone());
             shard.logs.entry(log).or_default();
+        }
+    }
+
+    /// Gives a changed set to the replicas that run under its generation. It starts none.
+    pub(super) fn seat(&self, key: &ShardKey, assignment: &Assignment) {
+        if let Some(shard) = lock(&self.state).shards.get(key)
+            && shard.generation == assignment.generation
+        {
+            for log in shard.logs.keys() {
+                self.replicas.seat(log, for_replicas(assignment));
+            }
         }
     }
 
@@ -482,6 +478,19 @@ pub(super) fn is_replicated(assignment: &Assignment) -> bool {
     assignment.replicas.len() > 1
         || !assignment.joining.is_empty()
         || assignment.loss_generation.is_some()
+}
+
+fn for_replicas(assignment: &Assignment) -> felix_replication::Assignment {
+    let (sets, count) = (sets_of(assignment), assignment.losses);
+    felix_replication::Assignment {
+        generation: sets.generation,
+        leader: sets.leader,
+        replicas: sets.replicas,
+        joining: sets.joining,
+        loss: assignment
+            .loss_generation
+            .map(|generation| Loss { generation, count }),
+    }
 }
 
 pub(crate) fn sets_of(assignment: &Assignment) -> Sets {
