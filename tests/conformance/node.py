@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import pathlib
+import random
 import socket
 import subprocess
 import sys
@@ -23,6 +24,9 @@ from typing import Callable, Iterator
 NAMES = itertools.count()
 READY_SECONDS = 60.0
 KINDS = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+# Below the ports of outgoing connections, which could take one while its server starts or is down.
+PORT_BLOCKS = range(10_000, 20_000, 10)
+RESERVATIONS: list[socket.socket] = []
 
 
 @dataclass
@@ -259,13 +263,15 @@ def make_certificate(certificate: pathlib.Path, key: pathlib.Path) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody has, for TCP and UDP alike."""
-    with contextlib.ExitStack() as stack:
-        ports = []
-        while len(ports) < count:
-            tcp, udp = (stack.enter_context(socket.socket(socket.AF_INET, kind)) for kind in KINDS)
-            udp.bind(("127.0.0.1", 0))
-            with contextlib.suppress(OSError):
-                tcp.bind(udp.getsockname())
-                ports.append(udp.getsockname()[1])
-        return ports
+    """Consecutive TCP and UDP ports, reserved until this process ends. The port below them is bound as the reservation."""
+    assert count < PORT_BLOCKS.step
+    for base in random.sample(PORT_BLOCKS, len(PORT_BLOCKS)):
+        ports = list(range(base + 1, base + 1 + count))
+        with contextlib.suppress(OSError), contextlib.ExitStack() as probes:
+            reservation = probes.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+            reservation.bind(("127.0.0.1", base))
+            for port, kind in itertools.product(ports, KINDS):
+                probes.enter_context(socket.socket(socket.AF_INET, kind)).bind(("127.0.0.1", port))
+            RESERVATIONS.append(reservation.dup())
+            return ports
+    raise OSError("no free ports")

@@ -5,16 +5,14 @@ from __future__ import annotations
 import contextlib
 import json
 import pathlib
-import random
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 
 import harness  # noqa: F401 (makes `node` importable)
 import robot
-from node import KINDS, Node, running, scratch, wait_for
+from node import Node, free_ports, running, scratch, wait_for
 
 PORTS = 9
 
@@ -24,7 +22,7 @@ class Machine(contextlib.ExitStack):
 
     def __init__(self, directory: pathlib.Path) -> None:
         super().__init__()
-        self.directory, self.data, self.port_base = directory, directory / "node", free_port_range()
+        self.directory, self.data, self.port_base = directory, directory / "node", free_ports(PORTS)[0]
         self.node = self.start()
 
     def start(self) -> Node:
@@ -83,14 +81,3 @@ class Machine(contextlib.ExitStack):
 def start() -> Iterator[Machine]:
     with scratch() as directory, Machine(directory) as machine:
         yield machine
-
-
-def free_port_range() -> int:
-    """Picks ports below the ephemeral range, where no outgoing connection takes one while the node is down."""
-    while True:
-        base = random.randrange(10_000, 32_000)
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for port in range(base, base + PORTS):
-                for kind in KINDS:
-                    stack.enter_context(socket.socket(socket.AF_INET, kind)).bind(("127.0.0.1", port))
-            return base
