@@ -5,6 +5,8 @@
 //! Whatever a call needs to know of order: calls are sent in the order in which [`RawStream::send_append`] returned, and are
 //! answered in any order.
 
+mod leaders;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,6 +14,7 @@ use std::time::Duration;
 pub use felix_wire::extension::raw::*;
 pub use felix_wire::extension::requests::{Asks, List, Text};
 use felix_wire::publish::Names;
+use tokio::sync::watch;
 
 use crate::address::Address;
 use crate::client::Client;
@@ -52,6 +55,8 @@ struct OfShard {
     unanswered: u32,
     /// How many were begun since the first of them.
     begun: u64,
+    /// Closed once the append that was sent on to another broker is answered.
+    redirected: Option<watch::Receiver<()>>,
 }
 
 /// One append's place among those of its shard.
@@ -183,14 +188,15 @@ impl RawStream {
         self.send_append(append).await?.answer().await
     }
 
-    /// Puts a batch on its way behind those before it, as soon as there is room for it.
+    /// Puts a batch on its way behind those before it, as soon as there is room for it. While an earlier batch of its shard
+    /// goes on to another broker, it waits for that one's answer.
     ///
     /// # Errors
     /// [`CallFailed`]; nothing was sent.
     pub async fn send_append(&self, append: RawAppend) -> Result<Appending, CallFailed> {
         let how = self.raw.how(Repeat::Never, Duration::ZERO);
         let inner = &self.raw.client.inner;
-        let flight = self.underway.begin(append.shard);
+        let flight = self.underway.begin(append.shard).await;
         let sent = inner
             .dispatch(self.raw.broker.clone(), &self.names, append.clone(), how)
             .await?;
@@ -245,28 +251,42 @@ impl Appending {
             Ok(appended) => return Ok(appended),
             Err(failed) => failed,
         };
-        let Some(leader) = leader.filter(|_| self.flight.is_alone()) else {
+        let Some((leader, gate)) = leader.and_then(|to| Some((to, self.flight.redirect()?))) else {
             return Err(failed);
         };
-        // Nothing was written, and nothing can be overtaken.
-        let Raw { client, .. } = &self.stream.raw;
-        let how = self.stream.raw.how(Repeat::Never, Duration::ZERO);
-        let names = &self.stream.names;
-        client.inner.ask_at(leader, names, self.append, how).await
+        // Nothing was written. Later appends wait for this task, even if its caller stops waiting.
+        let (stream, append, flight) = (self.stream, self.append, self.flight);
+        let redirected = tokio::spawn(async move {
+            let _until_answered = (gate, flight);
+            let RawStream { raw, names, .. } = &stream;
+            let how = raw.how(Repeat::Never, Duration::ZERO);
+            raw.client.inner.ask_at(leader, names, append, how).await
+        });
+        redirected.await.unwrap_or_else(|error| {
+            let why = error.to_string();
+            Err(CallFailed::Unanswered { why, changes: true })
+        })
     }
 }
 
 impl Underway {
-    fn begin(&self, shard: u32) -> Flight {
-        let mut shards = self.shards();
-        let of_shard = shards.entry(shard).or_default();
-        of_shard.unanswered += 1;
-        of_shard.begun += 1;
-        Flight {
-            underway: self.clone(),
-            shard,
-            is_first: of_shard.unanswered == 1,
+    async fn begin(&self, shard: u32) -> Flight {
+        let (flight, redirected) = {
+            let mut shards = self.shards();
+            let of_shard = shards.entry(shard).or_default();
+            of_shard.unanswered += 1;
+            of_shard.begun += 1;
+            let flight = Flight {
+                underway: self.clone(),
+                shard,
+                is_first: of_shard.unanswered == 1,
+            };
+            (flight, of_shard.redirected.clone())
+        };
+        if let Some(mut redirected) = redirected {
+            let _ = redirected.changed().await;
         }
+        flight
     }
 
     fn shards(&self) -> MutexGuard<'_, HashMap<u32, OfShard>> {
@@ -275,11 +295,15 @@ impl Underway {
 }
 
 impl Flight {
-    /// Whether nothing else is, or was while it was, on its way.
-    fn is_alone(&self) -> bool {
-        let shards = self.underway.shards();
-        let begun = shards.get(&self.shard).map(|of_shard| of_shard.begun);
-        self.is_first && begun == Some(1)
+    /// Holds back later appends until the result is dropped. `None` if another append was on its way at the same time.
+    fn redirect(&self) -> Option<watch::Sender<()>> {
+        let mut shards = self.underway.shards();
+        let of_shard = shards.get_mut(&self.shard)?;
+        (self.is_first && of_shard.begun == 1).then(|| {
+            let (gate, redirected) = watch::channel(());
+            of_shard.redirected = Some(redirected);
+            gate
+        })
     }
 }
 

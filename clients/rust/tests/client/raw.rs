@@ -1,5 +1,8 @@
 //! Appends of batches as they are: where they go when a broker names another.
 
+use std::future::poll_fn;
+use std::task::Poll;
+
 use bytes::Bytes;
 use felix_client::raw::{Appending, RawAppend, RawAppended, RawStream};
 use felix_client::{CallFailed, Client};
@@ -98,4 +101,30 @@ async fn appends_that_could_overtake_each_other_are_not_sent_elsewhere() {
     };
     assert_eq!(refused(second).await, "not_leader");
     assert_eq!(refused(first).await, "not_leader");
+}
+
+#[tokio::test]
+async fn an_append_does_not_overtake_one_that_is_sent_elsewhere() {
+    let authority = Authority::new();
+    let (one, two) = (authority.broker(), authority.broker());
+    let (client, conn, _pipe) = one.calling(one.builder()).await;
+    let stream = stream(&client);
+    let answer = async {
+        let mut line = conn.line().await;
+        let (id, _) = taken(&mut line).await;
+        line.refuse(id, led_by(&two.address())).await;
+        let there = two.accept().await;
+        let pipe = there.welcome_with(&serving_calls()).await;
+        let mut redirected = there.line().await;
+        let (id, _) = taken(&mut redirected).await;
+        let mut second = Box::pin(stream.send_append(batch(b"b")));
+        let is_sent = poll_fn(|context| Poll::Ready(second.as_mut().poll(context).is_ready()));
+        assert!(!is_sent.await);
+        redirected.reply(id, appended(7)).await;
+        let _second = second.await.unwrap();
+        assert_eq!(taken(&mut line).await.1, b"b".as_slice());
+        (there, pipe, redirected, line)
+    };
+    let (first, _open) = tokio::join!(stream.append(batch(b"a")), answer);
+    assert_eq!(first.unwrap().base_offset, Some(7));
 }

@@ -14,9 +14,10 @@ use felix_wire::extension::raw::{RawAppend, RawAppended, RawError};
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
-use super::{Shard, failure, same_generation};
+use super::{failure, no_such_shard, same_generation};
 use crate::clock::now;
 use crate::errors::append_failure;
+use crate::logs::handle::Admission;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::publish;
@@ -80,11 +81,10 @@ async fn try_append(
     let namespace = spec.id.namespace.as_str();
     let throttle_ms = state.writes_ahead(namespace, bytes, records.into())?;
     let index = ShardIndex(ask.shard);
-    let shard = Shard {
-        handle: Arc::clone(&handle),
-        index,
-    };
-    let actor = shard.actor(&shared).await?;
+    if index.0 >= spec.shards {
+        return Err(no_such_shard(index.0));
+    }
+    let Admission { actor, token } = shared.shards.admit(&handle, index).await?;
     same_generation(ask.generation, &actor).map_err(|error| {
         let message = format!("the shard's generation is {}", actor.generation().0);
         failure(Code::NotLeader, error, message)
@@ -123,6 +123,7 @@ async fn try_append(
         true
     })
     .await?;
+    drop(token);
     Ok(actor.marks().start)
 }
 
