@@ -6,6 +6,7 @@ mod overflow;
 mod readers;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use felix_model::{Generation, Offset, TimeMs};
@@ -41,6 +42,8 @@ pub struct Shard {
     committed: Offset,
     /// Where the last committed batch that is for readers ends. Control batches may follow.
     visible_end: Offset,
+    /// The start records with which the recovered log ended.
+    start_records: Range<Offset>,
     /// Admitted and not committed: exactly `committed..end`, in order.
     in_flight: VecDeque<Arc<Batch>>,
     in_flight_bytes: u64,
@@ -79,6 +82,7 @@ impl Shard {
             end,
             committed: end,
             visible_end: end,
+            start_records: end..end,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             answers: Answers::default(),
@@ -95,6 +99,14 @@ impl Shard {
     #[must_use]
     pub fn with_visible_end(mut self, visible_end: Offset) -> Self {
         self.visible_end = visible_end.min(self.end);
+        self
+    }
+
+    /// For a recovered log that holds only start records from `first` on. A change of leader must not fail a conditional
+    /// append, so the next append may expect any of their offsets.
+    #[must_use]
+    pub fn with_start_records(mut self, first: Offset) -> Self {
+        self.start_records = first..self.end;
         self
     }
 

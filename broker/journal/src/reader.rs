@@ -1,5 +1,7 @@
 //! Reading a log while it is being written.
 
+use std::cmp::Reverse;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -266,7 +268,8 @@ impl LogReader {
     }
 
     /// The first record below `until` (exclusive) whose time is at or after `time_ms`, however times go back and
-    /// forth; none when there is no such record.
+    /// forth; none when there is no such record. Control batches are skipped. The index counts their times, so a search
+    /// for an earlier time reads on from such a batch.
     ///
     /// # Errors
     /// See [`ReadRefused`].
@@ -345,7 +348,7 @@ impl LogReader {
             if next > until {
                 return Ok(None);
             }
-            if header.max_timestamp >= time_ms {
+            if header.max_timestamp >= time_ms && !header.is_control() {
                 return Ok(Some(first_in(&batch, &header, time_ms)));
             }
         }
@@ -422,6 +425,35 @@ impl LogReader {
             .map(|segment| segment.max_timestamp())
             .max()
             .unwrap_or(-1)
+    }
+
+    /// The largest time of a record in `offsets`, without control batches, or -1. It reads every segment that may hold it.
+    ///
+    /// # Errors
+    /// See [`ReadRefused`].
+    pub fn max_record_time(&self, offsets: Range<Offset>) -> Result<i64, ReadRefused> {
+        const PAGE_BYTES: usize = 1024 * 1024;
+        let mut segments = Vec::from_iter(self.shared.segments().iter().cloned());
+        segments.sort_by_cached_key(|segment| Reverse(segment.max_timestamp()));
+        let mut max = -1;
+        for segment in segments {
+            let mut from = offsets.start.max(Offset(segment.base));
+            while from < offsets.end.min(Offset(segment.next())) && segment.max_timestamp() > max {
+                let page = self.read(from, PAGE_BYTES, offsets.end)?;
+                for batch in page.batches.iter().flat_map(Records::new) {
+                    let header = *batch.header();
+                    if header.max_timestamp > max && !header.is_control() {
+                        let kept = batch.flatten().filter(|record| record.offset >= from);
+                        max = kept.fold(max, |max, record| max.max(record.timestamp_ms));
+                    }
+                }
+                if page.next <= from {
+                    break;
+                }
+                from = page.next;
+            }
+        }
+        Ok(max)
     }
 
     /// Damage that was found since the log was opened, until it is mended or leaves the log.

@@ -151,7 +151,10 @@ impl Shard {
         if let Some(verdict @ (Verdict::Duplicate { .. } | Verdict::Refuse(_))) = sent_before {
             return verdict;
         }
-        if append.expected.is_some_and(|expected| expected != self.end) {
+        if let Some(expected) = append.expected
+            && expected != self.end
+            && !(self.start_records.end == self.end && self.start_records.contains(&expected))
+        {
             return Verdict::Refuse(AppendRefused::OffsetMismatch { tail: self.end });
         }
         let limit = self.options.limits.in_flight_bytes_max;

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use bytes::Bytes;
-use felix_engine::{Batch, CommitWhen, Input, Page, ShardOptions};
+use felix_engine::replica::StartRecord;
+use felix_engine::{Batch, CommitWhen, Input, Page, Shard, ShardOptions};
 use felix_journal::{
     CompactFailed, CompactOptions, Compacted, Completions, Disk, DiskError, Journal, Keep,
     LogHandle, LogOptions, LogReader, OpenRefused, ReadRefused, RetentionPolicy, RollFailed,
@@ -84,11 +85,23 @@ impl Opened {
     /// Where the control batches at the end of the log begin. A reader that waits for the end itself would wait
     /// forever, because it is never sent them. Blocking.
     pub(crate) fn visible_end(&self) -> Offset {
+        self.end_without(|header, _| header.is_control())
+    }
+
+    /// Where the start records at the end of the log begin. Those that skip offsets after a loss do not count. Blocking.
+    pub(crate) fn end_before_takeovers(&self) -> Offset {
+        self.end_without(|header, batch| {
+            header.offsets() == 1 && StartRecord::parse(batch).is_some()
+        })
+    }
+
+    fn end_without(&self, is_skipped: fn(&BatchHeader, &Bytes) -> bool) -> Offset {
         let (reader, mut end) = (self.log.reader(), self.end);
         while end > self.start
             && let Ok(page) = reader.read(Offset(end.0 - 1), 1, end)
-            && let Some(Ok(last)) = page.batches.first().map(|batch| BatchHeader::parse(batch))
-            && last.is_control()
+            && let Some(batch) = page.batches.first()
+            && let Ok(last) = BatchHeader::parse(batch)
+            && is_skipped(&last, batch)
             && last.base() < end
         {
             end = last.base();
@@ -421,15 +434,28 @@ impl Completions for Progress {
     }
 }
 
-/// The three offsets that describe a shard.
+/// The offsets that describe a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// First offset still there.
     pub(crate) start: Offset,
+    /// The end that clients are told. Only control batches lie between it and `committed`.
+    pub(crate) visible: Offset,
     /// Readers see what is below it. Exclusive.
     pub(crate) committed: Offset,
     /// Next offset to be given out.
     pub(crate) end: Offset,
+}
+
+impl Marks {
+    pub(crate) fn of(shard: &Shard) -> Self {
+        Self {
+            start: shard.start(),
+            visible: shard.visible_end().max(shard.start()),
+            committed: shard.committed(),
+            end: shard.end(),
+        }
+    }
 }
 
 /// What a reader is told of a page of the journal.

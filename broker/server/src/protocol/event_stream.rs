@@ -4,12 +4,43 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use felix_auth::Principal;
+use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
+use felix_wire::message::ShardMoved;
+use felix_wire::negotiate::Ending;
 use quinn::{SendStream, VarInt};
 
 use super::login::{Login, LoginState, Over};
 use super::stream::StreamState;
 use crate::limits::{ENDING_WAIT, SMALL_FRAME_BYTES};
+use crate::logs::cluster::{Cluster, ShardKey};
+use crate::operations::shared::Shared;
+
+/// Sends a reader to the shard's leader. If that is this broker, the client keeps the address at which it reached it.
+pub(crate) fn moved(
+    shared: &Shared,
+    key: &ShardKey,
+    subscription_id: u64,
+    resume_from: Option<Offset>,
+) -> Ending {
+    let (node_id, addr, generation) = match shared.shards.cluster() {
+        None => (Some(shared.config.node_id.clone()), None, 0),
+        Some(cluster) => match Cluster::leader(&cluster.catalogue.current(), key) {
+            Ok((id, owner)) => {
+                let addr = owner.addr.filter(|_| id != cluster.me);
+                (Some(owner.node_id), addr, owner.generation)
+            }
+            Err(_) => (None, None, 0),
+        },
+    };
+    Ending::Moved(ShardMoved {
+        subscription_id,
+        resume_from: resume_from.map(|offset| offset.0),
+        node_id,
+        addr,
+        generation,
+    })
+}
 
 /// What a reader needs to be allowed, asked again whenever a token takes the place of another.
 type Needs = Box<dyn Fn(&Principal) -> Result<(), Failure> + Send + Sync>;

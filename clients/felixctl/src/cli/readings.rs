@@ -157,7 +157,7 @@ pub struct Commit {
     /// Only if a key has this version (`KEY=` if it must not exist) (repeatable)
     #[arg(long = "if", value_name = "KEY=VERSION")]
     pub conditions: Vec<String>,
-    /// Only if the record gets this offset
+    /// Only if the shard ends at this offset
     #[arg(long, value_name = "OFFSET")]
     pub expected_offset: Option<u64>,
     /// Idempotency key (1 to 128 bytes): a retry with the same key is written only once

@@ -292,13 +292,7 @@ impl OpenShard for CacheActor {
     }
 
     fn marks(&self) -> Marks {
-        let inner = self.lock();
-        let shard = inner.core.shard();
-        Marks {
-            start: shard.start(),
-            committed: shard.committed(),
-            end: shard.end(),
-        }
+        Marks::of(self.lock().core.shard())
     }
 
     fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()> {

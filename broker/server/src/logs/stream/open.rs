@@ -56,12 +56,10 @@ impl Streams {
                 handle.unmark(store, shard, Marker::Commits);
             }
         }
-        let actor = StreamActor::new(
-            Shard::new(options, producers).with_visible_end(opened.visible_end()),
-            state,
-            Some(log.clone()),
-            self.runtime.clone(),
-        );
+        let core = Shard::new(options, producers)
+            .with_visible_end(opened.visible_end())
+            .with_start_records(opened.end_before_takeovers());
+        let actor = StreamActor::new(core, state, Some(log.clone()), self.runtime.clone());
         log.report_to(&actor);
         self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {

@@ -314,7 +314,7 @@ impl StreamActor {
     /// into the log.
     pub(crate) fn recent(&self, from: Offset, max_bytes: u64) -> (Marks, Option<Vec<Arc<Batch>>>) {
         let inner = self.lock();
-        (inner.marks(), inner.core.recent(from, max_bytes))
+        (Marks::of(&inner.core), inner.core.recent(from, max_bytes))
     }
 
     /// Wakes `waker` with every commit until what is answered is dropped.
@@ -417,7 +417,7 @@ impl OpenShard for StreamActor {
     }
 
     fn marks(&self) -> Marks {
-        self.lock().marks()
+        Marks::of(&self.lock().core)
     }
 
     fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()> {
@@ -445,14 +445,6 @@ impl Core for StreamActor {
 }
 
 impl Inner {
-    fn marks(&self) -> Marks {
-        Marks {
-            start: self.core.start(),
-            committed: self.core.committed(),
-            end: self.core.end(),
-        }
-    }
-
     /// Tells the core whether the disks take the append that it gets next.
     fn check_space(&mut self, bytes: u64) {
         if let Some(log) = &self.log {

@@ -5,28 +5,30 @@ use std::time::Duration;
 
 use felix_auth::Action;
 use felix_engine::{CloseReason, ReaderEnd, ReaderId, Start, SubscribeRefused};
-use felix_model::{Offset, StreamId};
+use felix_model::{Offset, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
 use felix_wire::message;
 use felix_wire::message::{
-    CursorReason, EventStreamHello, LogReset, Message, ResetCause, ShardMoved, StreamDeleted,
-    Subscribe, SubscribeCursorError, Subscribed, SubscriptionLagged,
+    CursorReason, EventStreamHello, LogReset, Message, ResetCause, StreamDeleted, Subscribe,
+    SubscribeCursorError, Subscribed, SubscriptionLagged,
 };
 use felix_wire::negotiate::{Ending, Peer};
 use quinn::SendStream;
 
 use crate::errors::{closed, unreadable_at};
 use crate::limits::PULL_BYTES;
+use crate::logs::cluster::ShardKey;
 use crate::logs::mailbox::{Mailbox, ReaderEvent};
 use crate::logs::position;
+use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::check_stream;
 use crate::operations::subscriptions::Listing;
 use crate::protocol::connection::{Conn, OpenSubscription};
-use crate::protocol::event_stream::{Barred, ReadAccess, last_words};
+use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved};
 use crate::protocol::events::{Form, frames};
 use crate::protocol::stream::StreamState;
 
@@ -107,6 +109,12 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
             None => start,
         };
     }
+    // A live subscription begins at the end that clients are told.
+    if let (Start::Latest, marks) = (start, actor.marks())
+        && marks.visible < marks.committed
+    {
+        start = Start::Offset(marks.visible);
+    }
     let (reader, mailbox) = actor.subscribe(start);
     let reader = Reader {
         actor,
@@ -165,6 +173,7 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
             send,
             form,
             subscription_id,
+            key: spec.key(ShardIndex(shard)),
             durable,
             position: start,
             access: ReadAccess::on(state, move |principal| {
@@ -224,6 +233,7 @@ struct Egress {
     send: SendStream,
     form: Form,
     subscription_id: u64,
+    key: ShardKey,
     durable: bool,
     /// Everything below it was written. Exclusive.
     position: Offset,
@@ -302,15 +312,15 @@ impl Egress {
         self.end(ending).await;
     }
 
-    /// The client is to subscribe again here, from this offset.
+    /// The client is to subscribe again, from this offset.
     fn goes_on_at(&self, offset: Offset) -> Ending {
-        Ending::Moved(ShardMoved {
-            subscription_id: self.subscription_id,
-            resume_from: self.durable.then_some(offset.0),
-            node_id: Some(self.conn.shared.config.node_id.clone()),
-            addr: None,
-            generation: 0,
-        })
+        let resume_from = self.durable.then_some(offset);
+        moved(
+            &self.conn.shared,
+            &self.key,
+            self.subscription_id,
+            resume_from,
+        )
     }
 
     async fn ended(self, why: ReaderEnd) {

@@ -19,7 +19,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Extension;
 use felix_wire::message::{
     CacheWatch, CacheWatchLagged, CacheWatchStarted, CursorReason, EventStreamHello, Message,
-    ShardMoved, SubscribeCursorError,
+    SubscribeCursorError,
 };
 use felix_wire::negotiate::{Ending, Peer};
 use quinn::SendStream;
@@ -31,13 +31,14 @@ use crate::limits::PULL_BYTES;
 use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::values::{read_current, unreadable, value_of};
 use crate::logs::cache::{CacheSpec, Kind};
+use crate::logs::cluster::ShardKey;
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position;
-use crate::logs::spec::OpenShard;
+use crate::logs::spec::{OpenShard, Spec};
 use crate::operations::cache::shard_of_key;
 use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
 use crate::protocol::connection::{Conn, OpenSubscription};
-use crate::protocol::event_stream::{Barred, ReadAccess, last_words};
+use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved};
 use crate::protocol::stream::StreamState;
 
 /// How long a client may take to grant the event stream. Published clients grant a thousand ahead.
@@ -195,6 +196,7 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         filter,
         retained: retained.into(),
         subscription_id,
+        key: handle.spec().key(shard),
         access: ReadAccess::on(state, move |principal| check(principal, &id, &watched)),
         _open: open,
     };
@@ -367,6 +369,7 @@ struct Egress {
     /// Current values still to be sent.
     retained: VecDeque<(Key, Entry)>,
     subscription_id: u64,
+    key: ShardKey,
     access: ReadAccess,
     _open: OpenSubscription,
 }
@@ -489,15 +492,15 @@ impl Egress {
         self.end(Some(ending)).await;
     }
 
-    /// The client is to watch again here, from this offset.
+    /// The client is to watch again, from this offset.
     fn goes_on_at(&self, offset: Offset) -> Ending {
-        Ending::Moved(ShardMoved {
-            subscription_id: self.subscription_id,
-            resume_from: self.durable.then_some(offset.0),
-            node_id: Some(self.conn.shared.config.node_id.clone()),
-            addr: None,
-            generation: 0,
-        })
+        let resume_from = self.durable.then_some(offset);
+        moved(
+            &self.conn.shared,
+            &self.key,
+            self.subscription_id,
+            resume_from,
+        )
     }
 
     async fn ended(self, why: ReaderEnd) {

@@ -13,6 +13,8 @@ use felix_wire::publish::Names;
 
 use super::lookup::{actor, list};
 use super::{Shard, answer, own_tenant};
+use crate::logs::cluster::NotServed;
+use crate::logs::open_failed::OpenFailed;
 use crate::logs::spec::{OpenShard, Spec};
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::may;
@@ -220,14 +222,21 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             shards.push(EMPTY);
             continue;
         }
-        shards.push(match actor(shared, &shard).await {
+        // Opening would wait for another broker's failover, and delay the shards that are served here.
+        let found = match shared.shards.role(&handle.spec(), shard.index) {
+            Err(why @ (NotServed::Elsewhere(..) | NotServed::LeaderDown(_))) => {
+                Err(RawError::of(&OpenFailed::from(why).failure().into()))
+            }
+            Ok(_) | Err(_) => actor(shared, &shard).await,
+        };
+        shards.push(match found {
             Ok(actor) => {
                 let marks = actor.marks();
                 DescribedShard {
                     error: 0,
                     generation: actor.generation().0.into(),
                     start: marks.start.0,
-                    high_watermark: marks.committed.0,
+                    high_watermark: marks.visible.0,
                     bytes: actor.log().map_or(0, |log| log.reader().bytes()),
                 }
             }

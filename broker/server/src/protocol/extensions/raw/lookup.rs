@@ -180,7 +180,7 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
     };
     let reader = actor.log().map(|log| log.reader());
     match (ask.at, reader) {
-        (place::LATEST, _) => Ok(at(marks.committed)),
+        (place::LATEST, _) => Ok(at(marks.visible)),
         (place::EARLIEST | place::EARLIEST_LOCAL, None) => Ok(at(marks.start)),
         (place::EARLIEST | place::EARLIEST_LOCAL, Some(reader)) => {
             let (start, end) = (marks.start, marks.committed);
@@ -191,19 +191,33 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
             })
         }
         (place::MAX_TIMESTAMP, Some(reader)) => {
-            let time = reader.max_timestamp();
-            if time < 0 {
-                return Ok(none);
-            }
-            Ok(by_time(reader, time, marks.start, marks.committed)
-                .await?
-                .unwrap_or(none))
+            let found = newest(reader, marks.start, marks.committed).await?;
+            Ok(found.unwrap_or(none))
         }
         (time @ 0.., Some(reader)) => Ok(by_time(reader, time, marks.start, marks.committed)
             .await?
             .unwrap_or(none)),
         // In memory there are no times, and nothing was moved elsewhere.
         _ => Ok(none),
+    }
+}
+
+/// The first record with the largest time.
+async fn newest(
+    reader: LogReader,
+    start: Offset,
+    end: Offset,
+) -> Result<Option<OffsetFound>, RawError> {
+    if let time @ 0.. = reader.max_timestamp()
+        && let Some(found) = by_time(reader.clone(), time, start, end).await?
+    {
+        return Ok(Some(found));
+    }
+    // The largest time is that of a control batch, or of a record that was deleted or is not committed.
+    let scanned = reader.clone();
+    match blocking(move || scanned.max_record_time(start..end)).await? {
+        time @ 0.. => by_time(reader, time, start, end).await,
+        _ => Ok(None),
     }
 }
 
@@ -247,8 +261,10 @@ fn first_from(
     while from < end {
         let page = reader.read(from, 1024 * 1024, end)?;
         for batch in &page.batches {
-            let records = felix_model::Records::new(batch).into_iter().flatten();
+            let records = felix_model::Records::new(batch).into_iter();
             let mut late = records
+                .filter(|records| !records.header().is_control())
+                .flatten()
                 .flatten()
                 .filter(|record| record.offset >= start && record.timestamp_ms >= time);
             if let Some(record) = late.next() {
