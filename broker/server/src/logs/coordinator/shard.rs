@@ -15,6 +15,7 @@ use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clock::now;
+use crate::logs::leadership::Leadership;
 use crate::logs::lock;
 use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
@@ -90,6 +91,10 @@ impl CoordinatorShard {
             done(Err(MembershipRefused::NotCoordinator));
         }
         self.wake.notify_one();
+    }
+
+    pub(crate) fn leadership(&self) -> Leadership {
+        self.actor.leadership()
     }
 
     /// Reads the groups.

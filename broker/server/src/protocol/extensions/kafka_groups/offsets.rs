@@ -143,10 +143,16 @@ pub(super) async fn fetch(
             everything(state, &group_id, &held.unwrap_or_default())
         }
     };
-    caller.answer(Ok(WireReply::KafkaOffsets(KafkaCommitted {
-        error: 0,
-        streams: list(streams),
-    })));
+    // A deposed coordinator would give out old offsets. A task waits for its replicas, so that other calls go on.
+    let leadership = group_shard.leadership();
+    state.conn.tasks.spawn(async move {
+        let (error, streams) = match leadership.confirm().await {
+            Ok(()) => (0, list(streams)),
+            Err(_) => (RawError::CoordinatorNotAvailable.number(), List::default()),
+        };
+        let committed = KafkaCommitted { error, streams };
+        caller.answer(Ok(WireReply::KafkaOffsets(committed)));
+    });
     Ok(())
 }
 
