@@ -60,11 +60,24 @@ impl Routes<'_> {
         Some(self.assignment(topic, shard)?.leader)
     }
 
+    /// The leader comes first, because Kafka's tools take the first replica for the preferred one.
     pub(crate) fn replicas(&self, topic: &Topic, shard: u32) -> Vec<Target> {
-        match self.assignment(topic, shard) {
-            Some(assignment) => assignment.replicas.iter().copied().map(Some).collect(),
-            None => vec![None],
-        }
+        let Some(assignment) = self.assignment(topic, shard) else {
+            return vec![None];
+        };
+        let mut replicas = assignment.replicas.clone();
+        replicas.sort_by_key(|id| *id != assignment.leader);
+        replicas.into_iter().map(Some).collect()
+    }
+
+    /// The ids of the listeners that stand for these brokers, each once and in their order.
+    pub(crate) fn node_ids<T: From<i32>>(
+        &self,
+        brokers: impl IntoIterator<Item = Target>,
+    ) -> Vec<T> {
+        let mut seen = BTreeSet::new();
+        let ids = brokers.into_iter().map(|broker| self.listener(broker).id);
+        ids.filter(|id| seen.insert(*id)).map(T::from).collect()
     }
 
     pub(crate) fn coordinator(&self, tenant: &TenantId, group: &str) -> Target {
@@ -111,7 +124,7 @@ impl Routes<'_> {
         Some(self.catalogue.cluster().assignment(&groups, shard)?.leader)
     }
 
-    fn assignment(&self, topic: &Topic, shard: u32) -> Option<&Assignment> {
+    pub(crate) fn assignment(&self, topic: &Topic, shard: u32) -> Option<&Assignment> {
         self.catalogue
             .cluster()
             .assignment(&topic.resource, ShardIndex(shard))

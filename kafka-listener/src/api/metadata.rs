@@ -1,6 +1,5 @@
 //! Metadata: lists the live listeners, and the leader and leader epoch of each partition.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
@@ -249,32 +248,24 @@ fn partitions(
     topic: &Topic,
     shards: Vec<Described>,
 ) -> Vec<MetadataResponsePartition> {
-    let node = |broker: &Target| BrokerId(routes.listener(*broker).id);
     let partitions = (0..).zip(shards).map(|(index, shard)| {
         let replicas = routes.replicas(topic, index);
-        let all: BTreeSet<_> = replicas.iter().map(node).collect();
-        let live: BTreeSet<_> = replicas
-            .iter()
-            .filter(|broker| routes.is_live(**broker))
-            .map(node)
-            .collect();
+        let replicas = || replicas.iter().copied();
+        let live = || replicas().filter(|broker| routes.is_live(*broker));
+        let (all, online) = (routes.node_ids(replicas()), routes.node_ids(live()));
+        let offline = all.iter().copied().filter(|id| !online.contains(id));
         let leader = routes.leader(topic, index);
         // The report may be older than the leader.
         let lags = |broker: Target| {
             let copy = |id| (topic.resource.clone(), ShardIndex(index), id);
             broker != leader && broker.is_some_and(|id| lagging.contains(&copy(id)))
         };
-        let in_sync: BTreeSet<_> = replicas
-            .iter()
-            .filter(|broker| routes.is_live(**broker) && !lags(**broker))
-            .map(node)
-            .collect();
         let partition = MetadataResponsePartition::default()
             .with_partition_index(u32::cast_signed(index))
-            .with_leader_id(node(&leader))
-            .with_offline_replicas(all.difference(&live).copied().collect())
-            .with_replica_nodes(all.into_iter().collect())
-            .with_isr_nodes(in_sync.into_iter().collect());
+            .with_leader_id(BrokerId(routes.listener(leader).id))
+            .with_offline_replicas(offline.collect())
+            .with_replica_nodes(all)
+            .with_isr_nodes(routes.node_ids(live().filter(|broker| !lags(*broker))));
         match shard {
             Ok(shard) => {
                 partition.with_leader_epoch(shard.generation.try_into().unwrap_or(i32::MAX))
