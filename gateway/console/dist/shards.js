@@ -36,3 +36,6 @@ export async function eachShard(shards, failed, read) {
 export function missingShards(failed) {
     return [...failed].map(([shard, why]) => h("p", { class: "notice", role: "alert" }, `Shard ${shard} could not be read, so its records are missing here: ${why}`));
 }
+export function ifServed(shards, figure) {
+    return shards.some((shard) => shard.error !== null) ? "–" : figure;
+}

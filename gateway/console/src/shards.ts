@@ -2,6 +2,7 @@
 
 import { Refused } from "./api.js";
 import { h } from "./dom.js";
+import type { Shard } from "./types.js";
 
 /** The gateway allows a user 16 requests at a time, over all tabs. */
 export const SHARDS_AT_ONCE = 4;
@@ -44,4 +45,9 @@ export async function eachShard<T>(shards: readonly number[], failed: Map<number
 
 export function missingShards(failed: ReadonlyMap<number, string>): HTMLElement[] {
   return [...failed].map(([shard, why]) => h("p", { class: "notice", role: "alert" }, `Shard ${shard} could not be read, so its records are missing here: ${why}`));
+}
+
+/** A figure of these shards, or a dash while one of them is not served. */
+export function ifServed(shards: readonly Shard[], figure: string): string {
+  return shards.some((shard) => shard.error !== null) ? "–" : figure;
 }

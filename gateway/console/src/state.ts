@@ -70,6 +70,8 @@ class Rates {
     let sum = 0;
     let known = false;
     for (const stream of streams) {
+      // A shard that is not served reports an end of 0, so its return would look like a burst.
+      if (stream.shards.some((shard) => shard.error !== null)) continue;
       const name = `${namespace}/${stream.stream}`;
       const end = stream.shards.reduce((all, shard) => all + shard.end, 0);
       const bytes = stream.shards.reduce((all, shard) => all + shard.bytes, 0);

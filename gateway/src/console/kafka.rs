@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use felix_client::Client;
 use felix_client::raw::{
-    KafkaDescribe, KafkaList, KafkaListing, KafkaMember, KafkaOffsets, List, Text,
+    KafkaDescribe, KafkaList, KafkaListing, KafkaMember, KafkaOffsets, List, Raw, Text,
 };
 use serde::Serialize;
 
@@ -58,24 +58,39 @@ pub(super) async fn list(caller: Caller) -> Result<Json<Listing<Group>>, Refusal
         states: none()?,
         types: none()?,
     };
-    let listed = client.raw().group(ask, Duration::ZERO).await?;
-    if let Some(why) = error(listed.error) {
-        return Err(Refusal::unavailable("shard_unavailable", why.word()));
+    let mut listed = BTreeMap::new();
+    for coordinator in client.raw().at_each_broker().await? {
+        let reply = coordinator.group(ask.clone(), Duration::ZERO).await?;
+        served(reply.error)?;
+        for listing in reply.groups.iter() {
+            let name = listing.group.as_str().to_owned();
+            listed.insert(name, (listing, coordinator.clone()));
+        }
     }
     let mut ends = Ends::new();
     let mut items = Vec::new();
-    for listing in listed.groups.iter().take(GROUPS) {
-        items.push(group(&client, &listing, &mut ends).await?);
+    for (listing, coordinator) in listed.values().take(GROUPS) {
+        items.push(group(&client, coordinator, listing, &mut ends).await?);
     }
-    let next = (listed.groups.len() > GROUPS).then(|| GROUPS.to_string());
+    let next = (listed.len() > GROUPS).then(|| GROUPS.to_string());
     Ok(Json(Listing { items, next }))
 }
 
-async fn group(client: &Client, listing: &KafkaListing, ends: &mut Ends) -> Result<Group, Refusal> {
+fn served(code: i16) -> Result<(), Refusal> {
+    error(code).map_or(Ok(()), |why| {
+        Err(Refusal::unavailable("shard_unavailable", why.word()))
+    })
+}
+
+async fn group(
+    client: &Client,
+    coordinator: &Raw,
+    listing: &KafkaListing,
+    ends: &mut Ends,
+) -> Result<Group, Refusal> {
     let name = &listing.group;
     let of = List::build([name.clone()]).map_err(Refusal::invalid)?;
-    let described = client
-        .raw()
+    let described = coordinator
         .group(KafkaDescribe { groups: of }, Duration::ZERO)
         .await?;
     let described = described.groups.iter().find(|group| group.error == 0);
@@ -88,12 +103,13 @@ async fn group(client: &Client, listing: &KafkaListing, ends: &mut Ends) -> Resu
         state: listing.state.as_str().to_owned(),
         protocol: described.map_or_else(String::new, |group| group.protocol.as_str().to_owned()),
         members: members.unwrap_or_default(),
-        offsets: positions(client, name, ends).await?,
+        offsets: positions(client, coordinator, name, ends).await?,
     })
 }
 
 async fn positions(
     client: &Client,
+    coordinator: &Raw,
     group: &Text,
     ends: &mut Ends,
 ) -> Result<Vec<Position>, Refusal> {
@@ -104,7 +120,8 @@ async fn positions(
         epoch: -1,
         stable: false,
     };
-    let committed = client.raw().group(ask, Duration::ZERO).await?;
+    let committed = coordinator.group(ask, Duration::ZERO).await?;
+    served(committed.error)?;
     let mut positions = Vec::new();
     for stream in committed.streams.iter() {
         let (space, name) = (stream.namespace.as_str(), stream.stream.as_str());
@@ -113,7 +130,8 @@ async fn positions(
             // Positions may outlive a stream; then there is no end to compare with.
             let found = streams::look(client, space, name).await;
             let found = found.map_or_else(|_| Vec::new(), |stream| stream.shards);
-            let found = found.iter().map(|shard| (shard.shard, shard.end)).collect();
+            let known = found.iter().filter(|shard| shard.error.is_none());
+            let found = known.map(|shard| (shard.shard, shard.end)).collect();
             ends.insert(key.clone(), found);
         }
         for shard in stream.shards.iter().filter(|shard| shard.offset >= 0) {

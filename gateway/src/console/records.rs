@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use bytes::Bytes;
 use felix_client::Client;
-use felix_client::raw::{FetchShard, FetchStream, List, RawError, RawFetch};
+use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, RawError, RawFetch};
 use felix_model::{Record, Records, internal_headers};
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +95,14 @@ impl Log<'_> {
             committed: false,
             streams: List::build([stream]).map_err(Refusal::invalid)?,
         };
-        let fetched = self.client.raw().fetch(fetch).await?;
+        let raw = self.client.raw();
+        let mut fetched = raw.fetch(fetch.clone()).await?;
+        let is_elsewhere =
+            |(found, _): (FetchedShard, _)| error(found.error) == Some(RawError::NotLeader);
+        if fetched.iter().any(is_elsewhere) {
+            let leader = raw.at_leader(self.stream, self.shard).await?;
+            fetched = leader.fetch(fetch).await?;
+        }
         let Some((found, batches)) = fetched.iter().next() else {
             return Err(Refusal::unavailable(
                 "protocol",

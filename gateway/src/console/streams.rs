@@ -24,7 +24,8 @@ pub(super) struct Shard {
     /// The next offset (exclusive end).
     pub(super) end: u64,
     bytes: u64,
-    error: Option<String>,
+    /// Why its figures are unknown.
+    pub(super) error: Option<String>,
 }
 
 /// One stream.
@@ -134,12 +135,9 @@ async fn describe(
         streams: Some(List::build(names).map_err(Refusal::invalid)?),
         want_shards: true,
     };
-    let described = client.raw().describe(ask).await?;
-    let streams = described.streams.iter();
-    Ok(streams
-        .filter(|stream| stream.error == 0)
-        .map(|stream| Stream::of(&stream))
-        .collect())
+    let described = client.raw().describe_at_leaders(ask).await?;
+    let found = described.iter().filter(|stream| stream.error == 0);
+    Ok(found.map(Stream::of).collect())
 }
 
 /// One stream with its shards.
@@ -156,8 +154,7 @@ pub(super) async fn look(
         streams: Some(List::build([name]).map_err(Refusal::invalid)?),
         want_shards: true,
     };
-    let described = client.raw().describe(ask).await?;
-    let found = described.streams.iter().next();
+    let found = client.raw().describe_at_leaders(ask).await?.pop();
     let missing = || Refusal::not_found(format!("there is no stream {stream} in {namespace}"));
     let found = found.ok_or_else(missing)?;
     match error(found.error) {

@@ -1,7 +1,5 @@
 //! Asks the brokers about a stream's contents and limits.
 
-use std::collections::BTreeSet;
-
 use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
 use felix_client::{Client, PageLimits};
 use serde_json::{Map, Value};
@@ -66,38 +64,10 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
 /// Stops at the first thing that the caller may not see, or that a shard cannot tell.
 async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Value>) -> Option<()> {
     let name = stream.get("stream")?.as_str()?.to_owned();
-    let described = client
-        .raw()
-        .describe(describe(namespace, &name)?)
-        .await
-        .ok()?;
-    let described = described.streams.iter().find(|it| it.error == 0)?;
-    let mut exempt = is_exempt(&described);
-    let mut shards: Vec<_> = described.shards.iter().collect();
-    if shards.iter().any(|it| it.error != 0) {
-        // In a cluster, each broker describes only the shards that it leads.
-        let owners = client.shard_owners(&name).await.ok()?;
-        for leader in owners
-            .into_iter()
-            .filter_map(|it| it.addr)
-            .collect::<BTreeSet<_>>()
-        {
-            let raw = client.raw().at(&leader).ok()?;
-            let theirs = raw
-                .describe(describe(namespace, &name)?)
-                .await
-                .ok()?
-                .streams
-                .iter()
-                .next()?;
-            exempt |= is_exempt(&theirs);
-            for (shard, led) in shards.iter_mut().zip(theirs.shards.iter()) {
-                if led.error == 0 {
-                    *shard = led;
-                }
-            }
-        }
-    }
+    let ask = describe(namespace, &name)?;
+    let described = client.raw().describe_at_leaders(ask).await.ok()?;
+    let described = described.iter().find(|it| it.error == 0)?;
+    let shards: Vec<_> = described.shards.iter().collect();
     if shards.iter().any(|it| it.error != 0) {
         return None;
     }
@@ -106,7 +76,7 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         .map(|it| it.high_watermark.saturating_sub(it.start))
         .sum();
     stream.insert("records".into(), records.into());
-    stream.insert("retention_exempt".into(), exempt.into());
+    stream.insert("retention_exempt".into(), is_exempt(described).into());
     if !described.is(DescribedStream::DURABLE) {
         return None;
     }

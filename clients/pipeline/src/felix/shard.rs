@@ -58,19 +58,9 @@ impl Shard {
         let leader = if let Some(leader) = known {
             leader
         } else {
-            let client = &self.connection.client;
-            let owners = client
-                .shard_owners(&self.partition.topic)
-                .await
-                .map_err(unavailable)?;
-            match owners
-                .into_iter()
-                .find(|owner| owner.shard == self.partition.index)
-                .and_then(|owner| owner.addr)
-            {
-                Some(address) => client.raw().at(&address).map_err(unavailable)?,
-                None => client.raw(),
-            }
+            let raw = self.connection.client.raw();
+            let found = raw.at_leader(&self.partition.topic, self.partition.index);
+            found.await.map_err(unavailable)?
         };
         let answer = call(leader.clone()).await?;
         *lock(&self.leader) = Some(leader);

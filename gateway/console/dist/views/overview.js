@@ -5,6 +5,7 @@ import { fill, h } from "../dom.js";
 import { bytes, count, plural, rate, short } from "../format.js";
 import { badge, card, poll, skeleton, stat } from "../parts.js";
 import { link, path } from "../router.js";
+import { ifServed } from "../shards.js";
 import { lagSeries, rates } from "../state.js";
 const EVERY_MS = 2000;
 const SHOWN = 8;
@@ -58,7 +59,7 @@ function drawNumbers(where, space, streams, caches, groups) {
     const behind = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.lag, 0);
     const letters = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.dead_letters, 0);
     const total = rates.total(space);
-    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", rate(total.last), "records published"), stat("Stored", short(records), `records, ${bytes(size)}`), stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`), stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
+    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", rate(total.last), "records published"), stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`), stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`), stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
 }
 function drawBusiest(where, space, streams) {
     const ranked = streams

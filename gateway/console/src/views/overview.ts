@@ -7,6 +7,7 @@ import { fill, h } from "../dom.js";
 import { bytes, count, plural, rate, short } from "../format.js";
 import { badge, card, poll, skeleton, stat } from "../parts.js";
 import { link, path, type Context, type View } from "../router.js";
+import { ifServed } from "../shards.js";
 import { lagSeries, rates } from "../state.js";
 import type { Broker, Cache, Group, Page, Stream } from "../types.js";
 
@@ -76,7 +77,7 @@ function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, c
     where,
     stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")),
     stat("Throughput", rate(total.last), "records published"),
-    stat("Stored", short(records), `records, ${bytes(size)}`),
+    stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`),
     stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))),
     stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`),
     stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))),

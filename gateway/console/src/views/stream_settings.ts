@@ -7,6 +7,7 @@ import { fill, h } from "../dom.js";
 import { bytes, count, rate } from "../format.js";
 import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
+import { ifServed } from "../shards.js";
 import { rates } from "../state.js";
 import type { Shard, StreamFull } from "../types.js";
 import { manage } from "./manage.js";
@@ -29,7 +30,7 @@ export async function settings({ root, space, stream, signal }: Part): Promise<v
     const now = await get<StreamFull>(["ns", space, "streams", stream.stream], {}, signal);
     rates.take(space, [now], Date.now());
     fill(picture, chart(rates.of(space, stream.stream), `records a second of ${stream.stream}`, "records/s"));
-    fill(sizes, bars(now.shards.map((shard) => ({ name: `shard ${shard.shard}`, value: shard.bytes, text: bytes(shard.bytes) })), "bytes by shard"));
+    fill(sizes, bars(now.shards.map((shard) => ({ name: `shard ${shard.shard}`, value: shard.bytes, text: ifServed([shard], bytes(shard.bytes)) })), "bytes by shard"));
     fill(shards, shardTable(space, stream.stream, now.shards));
   });
 }
@@ -38,10 +39,10 @@ function shardTable(space: string, stream: string, rows: Shard[]): HTMLElement {
   return table<Shard>(
     [
       { name: "Shard", cell: (shard) => [h("a", { href: link([space, "streams", stream], { shard: shard.shard }) }, String(shard.shard)), shard.error === null ? null : [" ", badge(shard.error, "bad")]] },
-      { name: "Oldest", kind: "num", cell: (shard) => count(shard.start) },
-      { name: "Next", kind: "num", cell: (shard) => count(shard.end) },
-      { name: "Records", kind: "num", cell: (shard) => count(shard.end - shard.start) },
-      { name: "Size", kind: "num", cell: (shard) => bytes(shard.bytes) },
+      { name: "Oldest", kind: "num", cell: (shard) => ifServed([shard], count(shard.start)) },
+      { name: "Next", kind: "num", cell: (shard) => ifServed([shard], count(shard.end)) },
+      { name: "Records", kind: "num", cell: (shard) => ifServed([shard], count(shard.end - shard.start)) },
+      { name: "Size", kind: "num", cell: (shard) => ifServed([shard], bytes(shard.bytes)) },
       { name: "Last two minutes", kind: "pic", cell: (shard) => spark(rates.ofShard(space, stream, shard.shard), `rate of shard ${shard.shard}`) },
       { name: "Rate", kind: "num", cell: (shard) => rate(rates.ofShard(space, stream, shard.shard).last) },
     ],
