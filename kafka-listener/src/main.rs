@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
+use felix_controlplane_client::wait_for_control_plane;
 use felix_kafka::{Config, Embedding, start};
 use felix_process::{log_to_stderr, stop_signal};
 
@@ -48,7 +49,7 @@ async fn run(config: Config) -> ExitCode {
     let mut stop = std::pin::pin!(stop_signal());
     let started = tokio::select! {
         biased;
-        started = start(config, Embedding::default()) => started,
+        started = wait_for_control_plane(|| start(config.clone(), Embedding::default())) => started,
         () = &mut stop => return ExitCode::SUCCESS,
     };
     let running = match started {

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Parser, Subcommand};
 use felix_broker::{Config, Embedding, start};
-use felix_controlplane_client::Held;
+use felix_controlplane_client::{Held, wait_for_control_plane};
 use felix_journal::RealDisk;
 use felix_model::{Record, Records};
 use felix_process::{log_to_stderr, stop_signal};
@@ -85,14 +85,14 @@ fn main() -> ExitCode {
 
 /// The life of the process: start, serve until told to stop, drain.
 async fn run(config: Config) -> ExitCode {
-    let embedding = Embedding {
+    let embedding = || Embedding {
         token: Config::node_token().map(|token| Held::new(&token)),
         ..Embedding::default()
     };
     let mut stop = std::pin::pin!(stop_signal());
     let started = tokio::select! {
         biased;
-        started = start(config, embedding) => started,
+        started = wait_for_control_plane(|| start(config.clone(), embedding())) => started,
         () = &mut stop => return ExitCode::SUCCESS,
     };
     let running = match started {

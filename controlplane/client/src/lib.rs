@@ -27,6 +27,7 @@ pub mod routes;
 mod templates;
 mod token;
 mod trust;
+mod wait;
 
 pub use api::{Api, Made};
 pub use bootstrap::Bootstrap;
@@ -39,3 +40,4 @@ pub use membership::{DiskState, Membership};
 pub use renew::{Renewal, Renewed};
 pub use token::TokenSource;
 pub use trust::Trust;
+pub use wait::wait_for_control_plane;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_controlplane::{ControlPlane, RaftState, StorageBackend};
-use felix_controlplane_client::{Exchanger, Held};
+use felix_controlplane_client::{Exchanger, Held, wait_for_control_plane};
 use felix_host::Broker;
 use felix_meta::http::{ExchangeSpec, Page, TokenAnswer};
 use felix_process::{log_to_stderr, stop_signal};
@@ -52,7 +52,7 @@ impl ConfigFiles {
 
 /// Runs a broker and its Kafka listener as they are configured. The listener uses the broker's credential.
 pub(crate) async fn broker_only(files: &ConfigFiles) -> Result<(), Failure> {
-    let stop = stop_signal();
+    let mut stop = std::pin::pin!(stop_signal());
     log_to_stderr();
     let (broker, mut kafka) = files.load()?;
     kafka.controlplane_url.clone_from(&broker.controlplane_url);
@@ -62,7 +62,10 @@ pub(crate) async fn broker_only(files: &ConfigFiles) -> Result<(), Failure> {
         (Some(file), Some(_)) => Some(std::fs::read_to_string(file)?),
         _ => felix_broker::Config::node_token(),
     };
-    let running = start_broker(broker, kafka, token.map(|token| Held::new(token.trim()))).await?;
+    let running = tokio::select! {
+        started = start_broker(broker, kafka, token.map(|token| Held::new(token.trim()))) => started?,
+        () = &mut stop => return Ok(()),
+    };
     stop.await;
     running.stop().await.map_err(Failure::failed)
 }
@@ -192,15 +195,16 @@ async fn start_broker(
     kafka: felix_kafka::Config,
     token: Option<Held>,
 ) -> Result<Broker, Failure> {
-    let of_broker = felix_broker::Embedding {
+    let of_broker = || felix_broker::Embedding {
         token: token.clone(),
         ..Default::default()
     };
-    let of_kafka = felix_kafka::Embedding {
-        token,
+    let of_kafka = || felix_kafka::Embedding {
+        token: token.clone(),
         ..Default::default()
     };
-    Box::pin(Broker::start((broker, of_broker), (kafka, of_kafka)))
+    let start = || Broker::start((broker.clone(), of_broker()), (kafka.clone(), of_kafka()));
+    Box::pin(wait_for_control_plane(start))
         .await
         .map_err(Failure::failed)
 }
