@@ -81,8 +81,7 @@ pub(crate) fn own_tenant(state: &StreamState, tenant: &str) -> Result<(), Failur
     ))
 }
 
-/// A producer id that nobody else has, or the next epoch of the caller's. Whoever guessed another's id could fence it;
-/// ids are 63 random bits.
+/// A new producer id of 63 random bits, or the next epoch of the given one. Ids are not secret; see docs/SECURITY.md.
 fn producer_id(ask: &RawProducerId) -> Result<RawProducerGiven, Failure> {
     const EPOCH_MAX: u16 = i16::MAX.cast_unsigned() - 1;
     match ask.id {
