@@ -1,0 +1,234 @@
+"""Clients get the same answers from three brokers as from one, through a broker that does not lead."""
+
+import contextlib
+import itertools
+import json
+import struct
+import threading
+import urllib.request
+from types import SimpleNamespace
+
+import confluent_kafka as kafka
+import felix
+import protocol
+import pytest
+import robot
+from brokers import PATIENCE_SECONDS, until
+from protocol import Member, Partition, Reader
+
+LATEST, MAX_TIMESTAMP = -1, -3
+LIST_PARTITION_REASSIGNMENTS = 46
+IN_2020 = 1_600_000_000_000
+
+
+def wire(cluster, broker):
+    address = cluster.nodes[broker]["kafka_address"]
+    return cluster.cleanup.enter_context(robot.Wire(SimpleNamespace(kafka_bootstrap=address)))
+
+
+def served(partition):
+    """Waits until the listener knows the partition's leader."""
+    until(lambda: partition.list_offsets(LATEST)["error"], "the partition")
+    return partition
+
+
+def topic(cluster, name, *options):
+    """Creates a stream, and returns its first partition at the listener of a broker that does not lead it."""
+    cluster.run("stream", "create", name, *options)
+    return served(Partition(wire(cluster, cluster.others(cluster.leader(name))[0]), name))
+
+
+def change_leader(cluster, partition):
+    cluster.make_leader(cluster.others(cluster.leader(partition.topic))[-1], partition.topic)
+    served(partition)
+
+
+def published_client(cluster):
+    ready = cluster.ready
+    trust = {"server_name": ready["server_name"], "ca_file": ready["ca_file"]}
+    return felix.Client(ready["brokers"], tenant_id=ready["tenant"], token=ready["token"], **trust)
+
+
+def test_a_lookup_by_time_skips_the_records_that_start_a_generation(cluster):
+    ledger = topic(cluster, "ledger")
+    assert ledger.list_offsets(0)["offset"] == ledger.list_offsets(MAX_TIMESTAMP)["offset"] == -1
+    times, offsets = [IN_2020 + 1000 * second for second in range(5)], []
+    for time in times:
+        offsets.append(ledger.produce(protocol.batch([(time, b"value")]))["offset"])
+        if len(offsets) in (2, 5):
+            change_leader(cluster, ledger)
+    found = [ledger.list_offsets(time) for time in times]
+    assert [(one["time"], one["offset"]) for one in found] == list(zip(times, offsets, strict=True))
+    assert ledger.list_offsets(times[-1] + 1)["offset"] == -1
+    assert ledger.list_offsets(MAX_TIMESTAMP)["offset"] == offsets[-1]
+    assert ledger.delete_records(offsets[1] + 1)["error"] == 0
+    assert ledger.list_offsets(0)["offset"] == offsets[2]
+
+
+def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(cluster):
+    ledger = topic(cluster, "ledger")
+    assert ledger.list_offsets(LATEST)["offset"] == 0
+    end = ledger.produce(protocol.batch([(IN_2020, b"first")]))["offset"] + 1
+    for _ in range(2):
+        change_leader(cluster, ledger)
+    assert ledger.list_offsets(LATEST)["offset"] == end
+    assert b"first" in ledger.fetch(end - 1)["batches"][-1]
+    # An earlier release let consumers commit up to the true end.
+    for offset in (end, end + 1, end + 2):
+        fetched = ledger.fetch(offset)
+        assert (fetched["error"], fetched["high_watermark"], fetched["batches"]) == (0, offset, [])
+    assert ledger.fetch(end + 3)["error"] == kafka.KafkaError.OFFSET_OUT_OF_RANGE
+    assert ledger.produce(protocol.batch([(IN_2020, b"second")]))["offset"] == end + 2
+    assert b"second" in ledger.fetch(end)["batches"][-1]
+
+
+def test_a_conditional_write_may_expect_the_end_that_clients_see(cluster):
+    ledger = topic(cluster, "ledger")
+
+    def commit(expected):
+        return cluster.attempt("commit", "ledger", "order-1", "event", "--put", "a=b", "--expected-offset", str(expected))
+
+    assert commit(0).returncode == 0
+    assert "offset_mismatch" in commit(0).stderr
+    for hidden in range(3):
+        end = ledger.list_offsets(LATEST)["offset"]
+        for _ in range(2):
+            change_leader(cluster, ledger)
+        assert "offset_mismatch" in commit(end - 1).stderr
+        assert "offset_mismatch" in commit(end + 3).stderr
+        assert commit(end + hidden).returncode == 0
+
+
+def test_shard_moved_names_the_new_leader(cluster):
+    cluster.run("stream", "create", "ledger")
+    cluster.run("cache", "create", "prices")
+    client, scope = published_client(cluster), (cluster.ready["tenant"], cluster.ready["namespace"])
+    subscription = client.subscribe_sharded(*scope, "ledger")
+    watch = client.watch_cache(*scope, "prices", felix.CacheWatchFilter.key("tea"))
+    for shard, next_event in ((["ledger"], subscription.next_event), (["prices", "--cache"], watch.recv)):
+        new = cluster.others(cluster.json("shard", "info", *shard)["leader"])[0]
+        cluster.make_leader(new, *shard)
+        moved, generation = next_event(timeout=PATIENCE_SECONDS), cluster.json("shard", "info", *shard)["generation"]
+        assert (moved.node_id, moved.addr, moved.generation) == (new, cluster.nodes[new]["address"], generation)
+
+
+def coordinator(cluster, group):
+    found = Reader(wire(cluster, "dev").ask(robot.FIND_COORDINATOR, 0, robot.text(group))).skip(6)
+    address = "{host}:{port}".format(**found.fields(host="text", port="i"))
+    return next(name for name, node in cluster.nodes.items() if node["kafka_address"] == address)
+
+
+def test_a_coordinator_that_cannot_confirm_its_leadership_gives_no_offsets(cluster):
+    topic(cluster, "ledger")
+    name = coordinator(cluster, "billing")
+    ledger = served(Partition(wire(cluster, name), "ledger"))
+    until(lambda: ledger.commit(Member("billing"), 7)["error"], "the commit")
+
+    def error():
+        return Reader(ledger.wire.ask(robot.OFFSET_FETCH, 5, robot.text("billing") + ledger.named(b""))[-2:]).number("h")
+
+    assert error() == 0
+    with contextlib.ExitStack() as faults:
+        for other in cluster.others(name):
+            faults.enter_context(cluster.fault("pause", other))
+        assert error() in (kafka.KafkaError.COORDINATOR_NOT_AVAILABLE, kafka.KafkaError.NOT_COORDINATOR)
+    until(error, "a coordinator")
+    assert ledger.committed("billing")["offset"] == 7
+
+
+def test_kafka_tools_see_every_leader_as_preferred_and_see_moves(start):
+    cluster = start(brokers=4)
+    ledger = topic(cluster, "ledger", "--shards", "6", "--replication", "3")
+    for index in range(6):
+        described = served(Partition(ledger.wire, "ledger", index)).metadata()
+        assert described["replicas"][0] == described["leader"]
+
+    def reassignments():
+        # A timeout, null for all topics, and no tagged fields.
+        reply = ledger.wire.ask(LIST_PARTITION_REASSIGNMENTS, 0, protocol.TIMEOUT + b"\0\0", flexible=True)
+        return reply.partition(b"ledger")[2]
+
+    assert not reassignments()
+    before = ledger.metadata()["replicas"]
+    (spare,) = cluster.others(*cluster.json("shard", "info", "ledger")["replicas"])
+    with cluster.peers_blocked(spare):
+        cluster.run("shard", "move", "ledger", "--shard", "0", "--to", spare)
+        until(lambda: not reassignments(), "the move to be listed")
+        # Each list begins with its length plus one.
+        partitions, index, _, *replicas, _, adding, _, removing = struct.unpack_from(">bib4ibibi", reassignments())
+    assert (partitions - 1, index, removing) == (1, 0, before[0])
+    assert sorted(replicas) == sorted([*before, adding])
+    until(reassignments, "the move to end")
+    until(lambda: ledger.metadata()["leader"] != adding, "the new leader")
+
+
+def test_the_console_shows_the_shards_and_kafka_groups_of_every_broker(cluster):
+    def console(path):
+        headers = {"Authorization": f"Bearer {cluster.ready['token']}"}
+        request = urllib.request.Request(f"{cluster.ready['console_url']}api/{path}", headers=headers)
+        with urllib.request.urlopen(request) as page:
+            return json.load(page)
+
+    # The first broker begins with all coordinators, and hands them to the others when it stops.
+    cluster.stop("dev")
+    cluster.start("dev")
+    connection = topic(cluster, "ledger", "--shards", "6").wire
+    partitions = [served(Partition(connection, "ledger", index)) for index in range(6)]
+    ends = [one.produce(protocol.batch([(IN_2020, b"value")] * 5))["offset"] + 5 for one in partitions]
+    groups = [f"group-{number:02}" for number in range(30)]
+    assert len({coordinator(cluster, group) for group in groups}) > 1
+    for group, partition in itertools.product(groups, partitions):
+        until(lambda: partition.commit(Member(group), 1)["error"], "the commit")  # noqa: B023 (called at once)
+
+    (listed,) = (one for one in console("ns/default/streams")["items"] if one["stream"] == "ledger")
+    for stream in (listed, console("ns/default/streams/ledger")):
+        assert [(shard["error"], shard["end"]) for shard in stream["shards"]] == [(None, end) for end in ends]
+    for index in range(6):
+        assert len(console(f"ns/default/streams/ledger/records?shard={index}&from=earliest")["records"]) == 5
+    shown = {one["group"]: [offset["end"] for offset in one["offsets"]] for one in console("kafka/groups")["items"]}
+    assert shown == dict.fromkeys(groups, ends)
+
+
+def test_a_partition_without_a_leader_does_not_hide_those_that_have_one(cluster):
+    topic(cluster, "ledger", "--shards", "6", "--replication", "1")
+    leaders = [cluster.json("shard", "info", "ledger", "--shard", str(index))["leader"] for index in range(6)]
+    connection = wire(cluster, "dev")
+    partitions = [served(Partition(connection, "ledger", index)) for index in range(6)]
+    cluster.kill("dev-2")
+    until(lambda: cluster.json("broker", "info", "dev-2")["state"] == "live", "the broker to be down")
+    assert [one.metadata()["error"] == 0 for one in partitions] == [leader != "dev-2" for leader in leaders]
+
+
+@pytest.mark.long
+def test_hundreds_of_moves_end_no_idempotent_producer(cluster):
+    topic(cluster, "ledger")
+    stopping, errors, sent = threading.Event(), [], {}
+
+    def produce(name):
+        settings = {"bootstrap.servers": cluster.nodes[name]["kafka_address"], "enable.idempotence": True}
+        producer = kafka.Producer({**settings, "linger.ms": 0, "log_level": 2})
+        try:
+            while not stopping.wait(0.002):
+                producer.produce("ledger", f"{name}/{sent[name]}", on_delivery=lambda error, _: errors.append(error))
+                sent[name] += 1
+                producer.poll(0)
+            errors.append(producer.flush(PATIENCE_SECONDS))
+        except (kafka.KafkaException, SystemError) as error:
+            errors.append(error)
+
+    sent.update(dict.fromkeys(cluster.nodes, 0))
+    threads = [threading.Thread(target=produce, args=[name]) for name in cluster.nodes]
+    for thread in threads:
+        thread.start()
+    try:
+        for name in itertools.islice(itertools.cycle(cluster.nodes), 300):
+            cluster.make_leader(name, "ledger")
+            assert not any(errors), next(filter(None, errors))
+    finally:
+        stopping.set()
+        for thread in threads:
+            thread.join()
+    assert not any(errors), next(filter(None, errors))
+    log = cluster.read("ledger")
+    for name, count in sent.items():
+        assert [one for one in log if one.startswith(f"{name}/")] == [f"{name}/{number}" for number in range(count)]
