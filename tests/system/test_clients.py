@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import struct
+import subprocess
 import threading
 import urllib.request
 from types import SimpleNamespace
@@ -43,6 +44,10 @@ def change_leader(cluster, partition):
     served(partition)
 
 
+def scope(cluster):
+    return cluster.ready["tenant"], cluster.ready["namespace"]
+
+
 def published_client(cluster):
     ready = cluster.ready
     trust = {"server_name": ready["server_name"], "ca_file": ready["ca_file"]}
@@ -72,21 +77,39 @@ def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(c
     for _ in range(2):
         change_leader(cluster, ledger)
     assert ledger.list_offsets(LATEST)["offset"] == end
-    assert b"first" in ledger.fetch(end - 1)["batches"][-1]
-    # An earlier release let consumers commit up to the true end.
-    for offset in (end, end + 1, end + 2):
-        fetched = ledger.fetch(offset)
-        assert (fetched["error"], fetched["high_watermark"], fetched["batches"]) == (0, offset, [])
-    assert ledger.fetch(end + 3)["error"] == kafka.KafkaError.OFFSET_OUT_OF_RANGE
+    # Consumers step over the control records, and commit up to the true end.
+    assert [ledger.fetch(end + past)["error"] for past in range(4)] == [0, 0, 0, kafka.KafkaError.OFFSET_OUT_OF_RANGE]
     assert ledger.produce(protocol.batch([(IN_2020, b"second")]))["offset"] == end + 2
     assert b"second" in ledger.fetch(end)["batches"][-1]
+
+
+def test_a_group_that_has_committed_past_the_listed_end_can_be_cut_over(cluster, programs):
+    source, copy = topic(cluster, "ledger"), topic(cluster, "copy")
+    end = source.produce(protocol.batch([(IN_2020, b"value")]))["offset"] + 1
+    file = cluster.home / "mirror.yaml"
+    mirror = {"name": "mirror", "kafka": {"main": {"brokers": cluster.ready["kafka_bootstrap"]}}}
+    destination = {"topic": "copy", "partition": "preserve", "cutover": True}
+    file.write_text(json.dumps({**mirror, "source": {"topic": "ledger"}, "destinations": [destination]}))
+    pipeline = cluster.spawn("mirror", ["run", str(file)], program=str(programs / "felix-pipeline"))
+    until(lambda: pipeline.poll() is None and not copy.list_offsets(LATEST)["offset"], "the copy")
+    change_leader(cluster, source)
+
+    def cut_over(offset):
+        until(lambda: source.commit(Member("billing"), offset)["error"], "the commit")
+        command = [programs / "felix-pipeline", "cutover", file, "billing"]
+        return subprocess.run(command, env=cluster.environment, capture_output=True, text=True, check=False)
+
+    assert "offset_out_of_range" in cut_over(end + 2).stderr
+    moved = cut_over(end + 1)
+    assert moved.returncode == 0, moved.stderr
+    assert copy.committed("billing")["offset"] == copy.list_offsets(LATEST)["offset"]
 
 
 def test_a_conditional_write_may_expect_the_end_that_clients_see(cluster):
     ledger = topic(cluster, "ledger")
 
     def commit(expected):
-        return cluster.attempt("commit", "ledger", "order-1", "event", "--put", "a=b", "--expected-offset", str(expected))
+        return cluster.attempt("commit", "ledger", "order", "event", "--put", "a=b", f"--expected-offset={expected}")
 
     assert commit(0).returncode == 0
     assert "offset_mismatch" in commit(0).stderr
@@ -102,9 +125,9 @@ def test_a_conditional_write_may_expect_the_end_that_clients_see(cluster):
 def test_shard_moved_names_the_new_leader(cluster):
     cluster.run("stream", "create", "ledger")
     cluster.run("cache", "create", "prices")
-    client, scope = published_client(cluster), (cluster.ready["tenant"], cluster.ready["namespace"])
-    subscription = client.subscribe_sharded(*scope, "ledger")
-    watch = client.watch_cache(*scope, "prices", felix.CacheWatchFilter.key("tea"))
+    client = published_client(cluster)
+    subscription = client.subscribe_sharded(*scope(cluster), "ledger")
+    watch = client.watch_cache(*scope(cluster), "prices", felix.CacheWatchFilter.key("tea"))
     for shard, next_event in ((["ledger"], subscription.next_event), (["prices", "--cache"], watch.recv)):
         new = cluster.others(cluster.json("shard", "info", *shard)["leader"])[0]
         cluster.make_leader(new, *shard)
@@ -125,7 +148,8 @@ def test_a_coordinator_that_cannot_confirm_its_leadership_gives_no_offsets(clust
     until(lambda: ledger.commit(Member("billing"), 7)["error"], "the commit")
 
     def error():
-        return Reader(ledger.wire.ask(robot.OFFSET_FETCH, 5, robot.text("billing") + ledger.named(b""))[-2:]).number("h")
+        reply = ledger.wire.ask(robot.OFFSET_FETCH, 5, robot.text("billing") + ledger.named(b""))
+        return Reader(reply[-2:]).number("h")
 
     assert error() == 0
     with contextlib.ExitStack() as faults:

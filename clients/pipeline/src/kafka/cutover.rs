@@ -86,12 +86,12 @@ impl<'a> GroupMove<'a> {
             .committed(std::slice::from_ref(&copy))?
             .pop()
             .flatten();
-        let (oldest, end) = self.copy.bounds(&copy)?;
-        if before > Some(end) {
+        let (oldest, _) = self.copy.bounds(&copy)?;
+        if self.copy.ends_before(&copy, before.unwrap_or(0))? {
             return Err(beyond_end("copy"));
         }
         let read_to = committed.unwrap_or(0);
-        if read_to > self.source.bounds(source)?.1 {
+        if self.source.ends_before(source, read_to)? {
             return Err(beyond_end("source"));
         }
         let from = before.unwrap_or(0).max(oldest);

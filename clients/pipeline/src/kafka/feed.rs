@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use rdkafka::consumer::base_consumer::PartitionQueue;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -187,11 +188,11 @@ impl QueueFeed {
 
     /// The consumer's callbacks log the errors that are not returned.
     fn drain(&self) -> Outcome<Vec<Record>> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (mut records, mut bytes, mut block) = (Vec::new(), 0, BytesMut::new());
         while bytes < READ_BYTES && records.len() < READ_RECORDS {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
-                    let record = record_of(&message);
+                    let record = record_of(&message, &mut block);
                     bytes += record.bytes();
                     records.push(record);
                 }

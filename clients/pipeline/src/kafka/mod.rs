@@ -21,7 +21,7 @@ use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rdkafka::ClientConfig;
 use rdkafka::message::{BorrowedMessage, Headers, Message};
 
@@ -134,12 +134,21 @@ fn client_config(
     Ok(config)
 }
 
-fn record_of(message: &BorrowedMessage<'_>) -> Record {
+/// Copies a message. Its key and value go into `block`, so that many records share one allocation.
+fn record_of(message: &BorrowedMessage<'_>, block: &mut BytesMut) -> Record {
+    const BLOCK_BYTES: usize = 64 << 10;
+    let mut copy = |bytes: &[u8]| {
+        if block.capacity() < bytes.len() {
+            *block = BytesMut::with_capacity(bytes.len().max(BLOCK_BYTES));
+        }
+        block.extend_from_slice(bytes);
+        block.split().freeze()
+    };
     let mut record = Record {
         offset: message.offset().unsigned_abs(),
         timestamp_ms: message.timestamp().to_millis(),
-        key: message.key().map(Bytes::copy_from_slice),
-        value: message.payload().map(Bytes::copy_from_slice),
+        key: message.key().map(&mut copy),
+        value: message.payload().map(&mut copy),
         ..Record::default()
     };
     let Some(headers) = message.headers() else {

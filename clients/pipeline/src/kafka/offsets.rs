@@ -4,10 +4,12 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
 
+use bytes::BytesMut;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
+use super::source::offset_of;
 use super::{client_config, login, missing_topic, record_of, unavailable};
 use crate::config::Cluster;
 use crate::failure::{Failure, Outcome};
@@ -79,8 +81,32 @@ impl GroupOffsets {
         Ok((oldest.max(0).cast_unsigned(), end.max(0).cast_unsigned()))
     }
 
+    /// Whether a partition ends before an offset. Felix lists an end without the control records at its tail, and a
+    /// consumer may have committed past them.
+    pub(super) fn ends_before(&self, partition: &Partition, offset: u64) -> Outcome<bool> {
+        let (_, end) = self.bounds(partition)?;
+        if offset <= end {
+            return Ok(false);
+        }
+        self.assign_and_read(partition, end, |_| ControlFlow::Break(()))?;
+        let positions = self.0.position().map_err(unavailable)?;
+        self.0.unassign().map_err(unavailable)?;
+        Ok(positions.elements().first().and_then(offset_of) < Some(offset))
+    }
+
     /// Shows records to `visit` until it breaks. Returns `None` at the end of the partition.
     pub(super) fn read<T>(
+        &self,
+        partition: &Partition,
+        from: u64,
+        visit: impl FnMut(&Record) -> ControlFlow<T>,
+    ) -> Outcome<Option<T>> {
+        let found = self.assign_and_read(partition, from, visit)?;
+        self.0.unassign().map_err(unavailable)?;
+        Ok(found)
+    }
+
+    fn assign_and_read<T>(
         &self,
         partition: &Partition,
         from: u64,
@@ -89,14 +115,14 @@ impl GroupOffsets {
         self.0
             .assign(&list([(partition, from)]))
             .map_err(unavailable)?;
-        let mut last_record = Instant::now();
-        let found = loop {
+        let (mut last_record, mut block) = (Instant::now(), BytesMut::new());
+        loop {
             match self.0.poll(REQUEST_TIMEOUT) {
-                Some(Ok(message)) => match visit(&record_of(&message)) {
-                    ControlFlow::Break(found) => break Some(found),
+                Some(Ok(message)) => match visit(&record_of(&message, &mut block)) {
+                    ControlFlow::Break(found) => return Ok(Some(found)),
                     ControlFlow::Continue(()) => last_record = Instant::now(),
                 },
-                Some(Err(KafkaError::PartitionEOF(_))) => break None,
+                Some(Err(KafkaError::PartitionEOF(_))) => return Ok(None),
                 // One broker may be down while another leads the partition.
                 Some(Err(KafkaError::MessageConsumption(
                     Code::BrokerTransportFailure
@@ -107,9 +133,7 @@ impl GroupOffsets {
                 Some(Err(error)) => return Err(unavailable(error)),
                 None => return Err(unavailable("the broker does not answer")),
             }
-        };
-        self.0.unassign().map_err(unavailable)?;
-        Ok(found)
+        }
     }
 
     /// The offset of the first record within `from..to`. Compaction and transactions leave offsets without one.

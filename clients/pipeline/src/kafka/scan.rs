@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -105,7 +106,7 @@ impl Scan {
     }
 
     fn read(&mut self) -> Outcome<Vec<Record>> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (mut records, mut bytes, mut block) = (Vec::new(), 0, BytesMut::new());
         let mut deadline = Instant::now() + REQUEST_TIMEOUT;
         while !self.unread.is_empty() && bytes < READ_BYTES && records.len() < READ_RECORDS {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -116,7 +117,7 @@ impl Scan {
             };
             match self.consumer.poll(wait) {
                 Some(Ok(message)) => {
-                    let record = record_of(&message);
+                    let record = record_of(&message, &mut block);
                     bytes += record.bytes();
                     records.push(record);
                 }

@@ -194,6 +194,10 @@ impl StreamActor {
     fn subscribe_sink(self: &Arc<Self>, start: Start, sink: Sink) -> ReaderId {
         self.with(|inner| {
             let reader = ReaderId(inner.readers.insert(sink) as u64);
+            let start = match start {
+                Start::Latest => Start::Offset(Marks::of(&inner.core).visible),
+                Start::Earliest | Start::Offset(_) => start,
+            };
             inner.turn(self, Input::Subscribe { reader, start });
             reader
         })

@@ -22,7 +22,7 @@ use crate::limits::PULL_BYTES;
 use crate::logs::cluster::ShardKey;
 use crate::logs::mailbox::{Mailbox, ReaderEvent};
 use crate::logs::position;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::check_stream;
@@ -108,12 +108,6 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
             Some(reset) => Start::Offset(Offset(reset.offset)),
             None => start,
         };
-    }
-    // A live subscription begins at the end that clients are told.
-    if let (Start::Latest, marks) = (start, actor.marks())
-        && marks.visible < marks.committed
-    {
-        start = Start::Offset(marks.visible);
     }
     let (reader, mailbox) = actor.subscribe(start);
     let reader = Reader {

@@ -266,8 +266,8 @@ impl Collected {
         self.has_error = true;
         self.shards.push(FetchedShard {
             error: 0,
-            high_watermark: marks.visible.0,
-            stable: marks.visible.0,
+            high_watermark: marks.committed.0,
+            stable: marks.committed.0,
             start: marks.start.0,
             diverging: Some(end.generation.cast_unsigned()),
             diverging_end: end.end.cast_unsigned(),
@@ -286,12 +286,10 @@ impl Collected {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
         self.bytes += bytes;
         self.batches.extend(batches);
-        // A consumer that stands behind a control batch must not be told that it is past the end.
-        let end = marks.visible.0.max(ask.offset);
         self.shards.push(FetchedShard {
             error: 0,
-            high_watermark: end,
-            stable: end,
+            high_watermark: marks.committed.0,
+            stable: marks.committed.0,
             start: marks.start.0,
             diverging: None,
             diverging_end: 0,
@@ -336,18 +334,14 @@ fn look(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Option<Result
         marks,
         batches: Vec::new(),
     };
-    if from >= marks.visible || room.is_none() {
+    if from == marks.committed || room.is_none() {
         return Some(Ok(nothing));
     }
     Some(found(marks, &recent?, room))
 }
 
 fn found(marks: Marks, batches: &[Arc<Batch>], room: Room) -> Result<Found, RawError> {
-    // A control batch at the tail would move a consumer past the end that it is told.
-    let visible = batches
-        .iter()
-        .take_while(|batch| batch.base < marks.visible);
-    let raw = visible.map(|batch| raw(batch));
+    let raw = batches.iter().map(|batch| raw(batch));
     let raw: Vec<Bytes> = raw.collect::<Result<_, _>>()?;
     // No frame could carry it.
     if raw
