@@ -35,8 +35,14 @@ impl Broker {
         let broker = Box::pin(felix_broker::start(broker.0, broker.1)).await?;
         kafka.brokers = vec![advertised.unwrap_or_else(|| broker.address().to_string())];
         embedding.near = Some(Arc::new(InProcess(broker.in_process())));
-        let kafka = felix_kafka::start(kafka, embedding).await?;
-        Ok(Self { kafka, broker })
+        match felix_kafka::start(kafka, embedding).await {
+            Ok(kafka) => Ok(Self { kafka, broker }),
+            Err(error) => {
+                // The caller may try again, which needs the broker's ports and directory.
+                broker.shutdown().await;
+                Err(error.into())
+            }
+        }
     }
 
     /// Answers what was accepted, and flushes.
