@@ -263,7 +263,7 @@ def make_certificate(certificate: pathlib.Path, key: pathlib.Path) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Consecutive TCP and UDP ports, reserved until this process ends. The port below them is bound as the reservation."""
+    """Consecutive TCP and UDP ports, reserved until this process ends by binding the port below them."""
     assert count < PORT_BLOCKS.step
     for base in random.sample(PORT_BLOCKS, len(PORT_BLOCKS)):
         ports = list(range(base + 1, base + 1 + count))

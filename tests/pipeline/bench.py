@@ -26,7 +26,7 @@ import apache
 import fastavro
 import jvm
 import registry
-from confluent_kafka import Consumer, Message, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from node import scratch
 from serializers import Avro, record, schema_id
@@ -187,6 +187,14 @@ def megabytes(pids: list[int]) -> float:
 @contextlib.contextmanager
 def temporary_topic(kafka: Kafka, name: str = "", **config: str) -> Iterator[str]:
     name = kafka.topic(len(PARTITIONS), name, **config)
+
+    def is_served() -> bool:
+        with contextlib.suppress(KafkaException):
+            return bool(ends(consumer, name))
+        return False
+
+    with kafka.consumer("bench") as consumer:
+        until(is_served, f"{name} being served")
     yield name
     admin = AdminClient({"bootstrap.servers": kafka.bootstrap, **QUIET})
     admin.delete_topics([name])[name].result(SECONDS)

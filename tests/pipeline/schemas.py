@@ -130,6 +130,20 @@ def one_topic_can_mix_formats_and_versions_and_each_record_keeps_its_schema(serv
 
 
 @check
+def each_destination_gets_the_fields_that_it_reads_and_no_others(servers: Servers) -> None:
+    order = ORDER | {"note": "né", "unread": "text"}
+    written = orders(servers.url, "note", "unread")[0].write(order)
+    only_id, noted = {"select": {"id": "value.id"}}, {"filter": "has(value.note)", "select": {"c": "value['card']"}}
+    with Flow(servers, only_id, noted) as flow:
+        copies = flow.run(written, written[:-1] + b"\xff", failures=["invalid_data"] * 2)
+    assert [[json.loads(value) for value in copy] for copy in copies] == [[{"id": ORDER["id"]}], [{"c": ORDER["card"]}]]
+    with Flow(servers, only_id, {"select": {"fields": "value.size()"}}) as flow:
+        assert json.loads(flow.run(written)[1][0]) == {"fields": len(order)}
+    with Flow(servers, only_id | encode(**AS_SOURCE)) as flow:
+        assert flow.run(written, failures=["schema_mismatch"]) == [[]]
+
+
+@check
 def a_schema_is_chosen_by_subject_version_or_id(servers: Servers) -> None:
     old, noted, expected = orders(servers.url), ORDER | {"note": "new"}, []
     for first, second in zip(old, orders(servers.url, "note", like=old), strict=True):

@@ -6,8 +6,10 @@ use std::time::Duration;
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 /// One line of a file source.
 pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
-/// What a task reads at once. A larger record comes alone.
-pub(crate) const READ_BYTES: usize = 2 << 20;
+/// What a task reads at once. A larger record comes alone. It fills two of Kafka's batches.
+pub(crate) const READ_BYTES: usize = 1_900_000;
+/// What a task gives a Kafka producer at once. It fits one batch.
+pub(crate) const PRODUCE_BYTES: usize = 990_000;
 /// The same bound for many small records.
 pub(crate) const READ_RECORDS: usize = 10_000;
 /// One append to a stream. It fits the batch limit of Kafka clients that read the stream.
@@ -38,6 +40,8 @@ pub(crate) const SCHEMA_REQUESTS_MAX: usize = 8;
 pub(crate) const DATA_DEPTH_MAX: usize = 100;
 /// A few bytes of Avro can announce any number of items.
 pub(crate) const AVRO_MEMORY_MAX: usize = 256 << 20;
+/// The fields of an Avro record times its named types, above which it is read in the slower way that takes less memory.
+pub(crate) const AVRO_NAME_COPIES_MAX: usize = 1024;
 /// Converting a decimal takes quadratic time.
 pub(crate) const DECIMAL_DIGITS_MAX: u64 = 1000;
 /// A request to a broker or a webhook.

@@ -1,5 +1,9 @@
 //! Starts `felix-pipeline`.
 
+/// It serves librdkafka too. Most of a record's allocations are freed by another thread, which is slow with glibc.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() {
     felix_pipeline::commands::main();
 }

@@ -284,7 +284,7 @@ impl DeadLetterReader<'_> {
         };
         let (plan, records) = (self.plan, std::slice::from_ref(&letter.record));
         let schemas = Schemas::fetch(plan.decoder.as_ref(), records, &plan.retry).await?;
-        let record = schemas.decode(&letter.record)?;
+        let record = schemas.decode(&letter.record, None)?;
         self.evaluator
             .is_true(filter, &Subject::new(&letter.partition, &record))
     }

@@ -6,6 +6,7 @@ use crate::failure::Outcome;
 use crate::limits::{LOOKUP_ROUNDS_MAX, SLICE_COST};
 use crate::lock;
 use crate::record::{Partition, Record};
+use crate::schema::Fields;
 use crate::schema::framing::Schemas;
 use crate::sink::Lookup;
 use crate::transform::{Fault, Transformed};
@@ -29,7 +30,7 @@ impl Transformer<'_> {
     pub(crate) async fn transform(&self, mut batch: &[Record]) -> Outcome<Vec<Vec<Transformed>>> {
         let lookups = &self.evaluator.lookups;
         lock(lookups).known.clear();
-        let mut round = 0;
+        let (mut round, fields) = (0, self.fields());
         loop {
             let mut outputs: Vec<Vec<Transformed>> = self
                 .destinations
@@ -38,7 +39,8 @@ impl Transformer<'_> {
                 .collect();
             let (mut count, mut spent) = (0, 0_u64);
             for record in batch {
-                spent = spent.saturating_add(self.add_outputs(record, &mut outputs));
+                spent =
+                    spent.saturating_add(self.add_outputs(record, fields.as_ref(), &mut outputs));
                 count += 1;
                 if spent >= SLICE_COST {
                     break;
@@ -62,9 +64,34 @@ impl Transformer<'_> {
         }
     }
 
+    /// The top-level fields of a value that the destinations read. `None` if one of them needs the whole value.
+    fn fields(&self) -> Option<Fields<'_>> {
+        let mut fields = Fields::new();
+        for Destination {
+            transform,
+            encoders,
+            ..
+        } in self.destinations
+        {
+            // To write with the source's schema, an output is compared with the whole input.
+            if transform.value.is_none() || encoders.iter().any(|encoder| encoder.fixed.is_none()) {
+                return None;
+            }
+            for (_, expression) in transform.expressions() {
+                fields.extend(expression.fields()?);
+            }
+        }
+        Some(fields)
+    }
+
     /// Appends one result for each destination, and returns their cost.
-    fn add_outputs(&self, source: &Record, outputs: &mut [Vec<Transformed>]) -> u64 {
-        let decoded = match self.schemas.decode(source) {
+    fn add_outputs(
+        &self,
+        source: &Record,
+        fields: Option<&Fields<'_>>,
+        outputs: &mut [Vec<Transformed>],
+    ) -> u64 {
+        let decoded = match self.schemas.decode(source, fields) {
             Ok(decoded) => decoded,
             Err(failure) => {
                 let stage = "decode";

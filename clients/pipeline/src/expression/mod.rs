@@ -145,6 +145,12 @@ impl Expression {
         self.reads("value") || self.reads("raw") || !self.root.needs.fields.is_empty()
     }
 
+    /// The top-level fields of the value that it reads. `None` if it reads the whole value.
+    pub(crate) fn fields(&self) -> Option<impl Iterator<Item = &str>> {
+        let fields = self.root.needs.fields.iter().map(String::as_str);
+        (!self.reads("value") && !self.reads("raw")).then_some(fields)
+    }
+
     pub(crate) fn reads_item(&self) -> bool {
         self.reads("item") || self.reads("index")
     }

@@ -15,6 +15,7 @@ use super::admin::partitions_of_topic;
 use super::client_log::ClientLog;
 use super::{blocking, unavailable};
 use crate::failure::{Class, Failure, Outcome};
+use crate::limits::PRODUCE_BYTES;
 use crate::lock;
 use crate::record::Record;
 
@@ -77,7 +78,34 @@ impl Sender {
     }
 
     /// Gives one outcome for each record.
+    ///
+    /// An idempotent producer has one request per partition in flight, and its thread spins while another batch is due.
+    /// So each batch is queued only after the one before it is answered.
     pub(super) async fn send(
+        &self,
+        topic: &str,
+        partition: Option<u32>,
+        records: &[Record],
+    ) -> Vec<Outcome> {
+        let (mut outcomes, mut rest) = (Vec::with_capacity(records.len()), records);
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take_while(|record| {
+                bytes += record.bytes();
+                bytes <= PRODUCE_BYTES
+            });
+            let (batch, later) = rest.split_at(fitting.count().max(1));
+            let sent = self.send_batch(topic, partition, batch).await;
+            let mut failures = sent.iter().filter_map(|outcome| outcome.as_ref().err());
+            let may_be_repeated = failures.any(|failure| failure.class != Class::Rejected);
+            outcomes.extend(sent);
+            rest = if may_be_repeated { &[] } else { later };
+        }
+        outcomes.resize_with(records.len(), || Err(Failure::not_tried()));
+        outcomes
+    }
+
+    async fn send_batch(
         &self,
         topic: &str,
         partition: Option<u32>,

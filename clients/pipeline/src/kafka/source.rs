@@ -230,8 +230,8 @@ fn consumer_config(plan: &Plan, cluster: &Cluster) -> Outcome<ClientConfig> {
     let poll_gap =
         millis((plan.session_timeout + plan.drain_timeout).clamp(POLL_GAP_MIN, POLL_GAP_MAX));
     let mut defaults = vec![
-        ("queued.max.messages.kbytes", "4096"),
-        ("fetch.queue.backoff.ms", "10"),
+        ("queued.max.messages.kbytes", "8192"),
+        ("fetch.queue.backoff.ms", "2"),
         ("fetch.wait.max.ms", "100"),
         ("max.poll.interval.ms", poll_gap.as_str()),
     ];

@@ -167,7 +167,7 @@ impl<'a> Replay<'a> {
         record: &Record,
         schemas: &Schemas<'_>,
     ) -> Option<Bytes> {
-        let decoded = schemas.decode(record).ok()?;
+        let decoded = schemas.decode(record, None).ok()?;
         let (steps, subject) = (&destination.transform, Subject::new(partition, &decoded));
         let key = match &steps.key {
             Some(key) => {

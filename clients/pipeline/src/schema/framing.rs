@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::registry::{ById, Registry, SchemaFile, lacks_schema};
-use super::{Schema, mismatch};
+use super::{Fields, Schema, mismatch};
 use crate::config::Retry;
 use crate::config::file::KeyOrValue;
 use crate::failure::{Class, Failure, Outcome};
@@ -129,8 +129,12 @@ impl<'a> Schemas<'a> {
         outage.cloned().map_or(Ok(()), Err)
     }
 
-    /// The record with JSON in place of its encoded parts.
-    pub(crate) fn decode<'r>(&self, record: &'r Record) -> Outcome<Cow<'r, Record>> {
+    /// The record with JSON in place of its encoded parts. With `fields`, the value may lack its other fields.
+    pub(crate) fn decode<'r>(
+        &self,
+        record: &'r Record,
+        fields: Option<&Fields<'_>>,
+    ) -> Outcome<Cow<'r, Record>> {
         let (Self::Fetched(Some(decoder), _), None) = (self, record.flaw) else {
             return Ok(Cow::Borrowed(record));
         };
@@ -139,9 +143,10 @@ impl<'a> Schemas<'a> {
             let Some(framed) = part.of(record) else {
                 continue;
             };
+            let fields = fields.filter(|_| *part == KeyOrValue::Value);
             let json = self
                 .schema_of(framed)
-                .and_then(|(_, schema, data)| schema.decode(data, decoder.size_max))
+                .and_then(|(_, schema, data)| schema.decode_fields(data, fields, decoder.size_max))
                 .map_err(|failure| failure.during(part.word()))?;
             if *part == KeyOrValue::Key && json == b"null" {
                 let why = "key: it holds null, which cannot be told from the text `null`";

@@ -8,6 +8,7 @@ mod json;
 mod protobuf;
 pub(crate) mod registry;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::panic::catch_unwind;
 
@@ -31,6 +32,9 @@ pub enum Language {
     /// JSON Schema.
     Json,
 }
+
+/// Names of top-level fields.
+pub(crate) type Fields<'a> = BTreeSet<&'a str>;
 
 /// A parsed schema.
 pub struct Schema(Parsed);
@@ -67,12 +71,22 @@ impl Schema {
 
     /// Converts the bytes that follow the schema's id to at most `size_max` bytes of JSON.
     pub fn decode(&self, data: &[u8], size_max: u64) -> Outcome<Vec<u8>> {
+        self.decode_fields(data, None, size_max)
+    }
+
+    /// Like [`Self::decode`], but may leave out top-level fields that are not among `fields`. It still checks their data.
+    fn decode_fields(
+        &self,
+        data: &[u8],
+        fields: Option<&Fields<'_>>,
+        size_max: u64,
+    ) -> Outcome<Vec<u8>> {
         let mut out = Output {
             bytes: Vec::with_capacity(data.len() + data.len() / 2),
             size_max,
         };
         match &self.0 {
-            Parsed::Avro(avro) => avro.decode(data, &mut out)?,
+            Parsed::Avro(avro) => avro.decode(data, fields, &mut out)?,
             Parsed::Protobuf(protobuf) => protobuf.decode(data, &mut out)?,
             Parsed::Json(_) => json::decode(data, &mut out)?,
         }
@@ -128,6 +142,18 @@ impl Output {
     fn value(&mut self, value: &(impl Serialize + ?Sized)) -> Outcome {
         serde_json::to_writer(&mut self.bytes, value).map_err(invalid_data)?;
         self.check_size()
+    }
+
+    /// Like [`Self::value`], and quicker for text that needs no escapes.
+    fn string(&mut self, text: &str) -> Outcome {
+        let is_escaped = |byte| matches!(byte, ..b' ' | b'"' | b'\\');
+        // A fold has no early exit, so the compiler can check many bytes at once.
+        if text.bytes().fold(false, |any, byte| any | is_escaped(byte)) {
+            return self.value(text);
+        }
+        self.bytes.push(b'"');
+        self.bytes.extend_from_slice(text.as_bytes());
+        self.text("\"")
     }
 
     fn check_size(&self) -> Outcome {

@@ -249,6 +249,19 @@ fn data_that_its_schema_does_not_describe_is_refused() {
 }
 
 #[test]
+fn a_string_field_is_escaped_and_checked_like_any_string() {
+    let record = avro(r#"{"type":"record","name":"A","fields":[{"name":"a","type":"string"}]}"#);
+    for text in ["", "plain é", "a\"b", "a\\b", "a\n\u{1f}", "\u{7f}"] {
+        let json = serde_json::json!({ "a": text }).to_string();
+        assert_eq!(round_trip(&record, &json), json);
+    }
+    // No length, a negative one, too few bytes, too many bytes, and not UTF-8.
+    for data in [&[][..], &[3, b'a'], &[4, b'a'], &[2, b'a', 0], &[2, 0xff]] {
+        assert_eq!(decode(&record, data).unwrap_err().code, "invalid_data");
+    }
+}
+
+#[test]
 fn a_few_bytes_that_announce_much_are_refused() {
     let nulls = avro(r#"{"type":"array","items":"null"}"#);
     for count in [&[0x80, 0x80, 0x40][..], &[0x80, 0x80, 0x80, 0x80, 0x04]] {

@@ -15,15 +15,16 @@ use std::borrow::Cow;
 
 use apache_avro::error::Details;
 use apache_avro::reader::datum::GenericDatumReader;
-use apache_avro::schema::{ResolvedSchema, UuidSchema};
+use apache_avro::schema::{RecordField, ResolvedSchema, UuidSchema};
+use apache_avro::types::Value;
 use apache_avro::writer::datum::GenericDatumWriter;
 use apache_avro::{AvroResult, Schema, util};
 use prost_reflect::prost::encoding::{decode_varint, encode_varint};
 
-use super::{Output, Reference, invalid_data, invalid_schema, mismatch, too_deep};
+use super::{Fields, Output, Reference, invalid_data, invalid_schema, mismatch, too_deep};
 use crate::expression::too_large;
 use crate::failure::{Failure, Outcome};
-use crate::limits::{AVRO_MEMORY_MAX, DATA_DEPTH_MAX};
+use crate::limits::{AVRO_MEMORY_MAX, AVRO_NAME_COPIES_MAX, DATA_DEPTH_MAX};
 
 self_cell::self_cell!(
     pub(super) struct Avro {
@@ -38,8 +39,15 @@ type Schemas = (Schema, Vec<Schema>);
 
 struct Prepared<'a> {
     names: Names<'a>,
-    reader: GenericDatumReader<'a>,
+    reader: Reader<'a>,
     writer: GenericDatumWriter<'a>,
+}
+
+enum Reader<'a> {
+    Whole(GenericDatumReader<'a>),
+    /// The library copies every name and string of a record, which takes half of a pipeline's time. So the outermost
+    /// record is read field by field, and its strings, which have no reader here, are taken from the data.
+    Fields(Vec<(&'a RecordField, Option<GenericDatumReader<'a>>)>),
 }
 
 /// The named types.
@@ -64,7 +72,12 @@ impl Avro {
         !root.is_named() && type_name(root) == "bytes"
     }
 
-    pub(super) fn decode(&self, data: &[u8], out: &mut Output) -> Outcome {
+    pub(super) fn decode(
+        &self,
+        data: &[u8],
+        wanted: Option<&Fields<'_>>,
+        out: &mut Output,
+    ) -> Outcome {
         let (mut with_length, mut data) = (Vec::new(), data);
         if self.omits_length() {
             encode_varint((data.len() as u64) << 1, &mut with_length);
@@ -72,18 +85,39 @@ impl Avro {
             data = &with_length;
         }
         let Prepared { names, reader, .. } = self.borrow_dependent();
-        // The library's messages quote values.
-        let value = reader
-            .read_value(&mut data)
-            .map_err(|error| match error.details() {
-                Details::MemoryAllocation { .. } => needs_too_much_memory(),
-                Details::DecodeRecursionLimit { .. } => too_deep(),
-                _ => invalid_data("it is cut short or has an invalid value"),
-            })?;
+        match reader {
+            Reader::Whole(reader) => {
+                let value = read_value(reader, &mut data)?;
+                to_json::write(&value, &self.borrow_owner().0, names, out)?;
+            }
+            Reader::Fields(fields) => {
+                out.text("{")?;
+                let mut separator = "";
+                let mut begin = |name, out: &mut Output| {
+                    out.text(std::mem::replace(&mut separator, ","))?;
+                    out.string(name)?;
+                    out.text(":")
+                };
+                for (RecordField { name, schema, .. }, reader) in fields {
+                    // Only strings are left out. For other types, the size of the JSON is what bounds the work.
+                    if let Some(reader) = reader {
+                        begin(name, out)?;
+                        to_json::write(&read_value(reader, &mut data)?, schema, names, out)?;
+                        continue;
+                    }
+                    let text = read_string(&mut data).ok_or_else(malformed)?;
+                    if wanted.is_none_or(|wanted| wanted.contains(name.as_str())) {
+                        begin(name, out)?;
+                        out.string(text)?;
+                    }
+                }
+                out.text("}")?;
+            }
+        }
         if !data.is_empty() {
             return Err(invalid_data("bytes are left over"));
         }
-        to_json::write(&value, &self.borrow_owner().0, names, out)
+        Ok(())
     }
 
     pub(super) fn encode(&self, json: &str, out: &mut Vec<u8>) -> Outcome {
@@ -104,10 +138,26 @@ impl Avro {
 
 fn prepare((root, references): &Schemas) -> AvroResult<Prepared<'_>> {
     let names = ResolvedSchema::new_with_schemata(references.iter().chain([root]).collect())?;
-    Ok(Prepared {
-        reader: GenericDatumReader::builder(root)
+    let reader_of = |schema| {
+        GenericDatumReader::builder(schema)
             .resolved_writer_schemata(names.clone())
-            .build()?,
+            .build()
+    };
+    let reader = match root {
+        // Each reader has its own table of the names.
+        Schema::Record(record)
+            if record.fields.len() * names.get_names().len() <= AVRO_NAME_COPIES_MAX =>
+        {
+            let fields = record.fields.iter().map(|field| match &field.schema {
+                Schema::String => Ok((field, None)),
+                schema => Ok((field, Some(reader_of(schema)?))),
+            });
+            Reader::Fields(fields.collect::<AvroResult<_>>()?)
+        }
+        _ => Reader::Whole(reader_of(root)?),
+    };
+    Ok(Prepared {
+        reader,
         // `from_json` has checked each value.
         writer: GenericDatumWriter::builder(root)
             .resolved_schemata(names.clone())
@@ -115,6 +165,27 @@ fn prepare((root, references): &Schemas) -> AvroResult<Prepared<'_>> {
             .build()?,
         names: Names(names),
     })
+}
+
+fn read_value(reader: &GenericDatumReader<'_>, data: &mut &[u8]) -> Outcome<Value> {
+    // The library's messages quote values.
+    reader
+        .read_value(data)
+        .map_err(|error| match error.details() {
+            Details::MemoryAllocation { .. } => needs_too_much_memory(),
+            Details::DecodeRecursionLimit { .. } => too_deep(),
+            _ => malformed(),
+        })
+}
+
+fn read_string<'d>(data: &mut &'d [u8]) -> Option<&'d str> {
+    // The lowest bit of a length is its sign.
+    let length = decode_varint(data).ok().filter(|zigzag| zigzag & 1 == 0)? >> 1;
+    std::str::from_utf8(data.split_off(..usize::try_from(length).ok()?)?).ok()
+}
+
+fn malformed() -> Failure {
+    invalid_data("it is cut short or has an invalid value")
 }
 
 impl<'a> Names<'a> {

@@ -22,7 +22,7 @@ pub(super) fn write<'a>(
     match (value, schema) {
         (Value::Null, _) => out.text("null"),
         (Value::Boolean(value), _) => out.value(value),
-        (Value::String(text) | Value::Enum(_, text), _) => out.value(text),
+        (Value::String(text) | Value::Enum(_, text), _) => out.string(text),
         (Value::Uuid(uuid), _) => out.value(&uuid.to_string()),
         (Value::Bytes(bytes) | Value::Fixed(_, bytes), _) => out.value(&STANDARD.encode(bytes)),
         (Value::Int(number) | Value::Date(number) | Value::TimeMillis(number), _) => {
@@ -94,7 +94,7 @@ fn write_object<'a, 'v>(
     out.text("{")?;
     for (index, (name, value, schema)) in entries.into_iter().enumerate() {
         out.text(if index == 0 { "" } else { "," })?;
-        out.value(name)?;
+        out.string(name)?;
         out.text(":")?;
         write(value, schema, names, out)?;
     }
