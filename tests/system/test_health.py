@@ -149,6 +149,14 @@ def shard(cluster, stream):
     return cluster.json("shard", "info", stream)
 
 
+def test_doctor_says_when_it_names_only_some_of_the_streams(cluster):
+    for number in range(7):
+        cluster.run("stream", "create", f"stream-{number}")
+    cluster.kill("dev-3")
+    until(lambda: cluster.json("broker", "info", "dev-3")["state"] == "live", "the broker to be down")
+    until(lambda: " more: the copy on dev-3" not in problems(cluster), "the count of the other streams")
+
+
 def problems(cluster, check="shards"):
     """The text of the problems that one of doctor's checks finds."""
     findings = json.loads(cluster.attempt("doctor", "--json", timeout="30s").stdout)["items"]

@@ -118,7 +118,7 @@ pub struct StreamSet {
     /// Copies of each shard; new ones are filled while the stream is in use
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
-    /// Which copies must store a record before it is acknowledged
+    /// Consistency level to record; at either level, a majority of the copies stores each write
     #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     pub consistency: Option<String>,
     /// Delivery guarantee recorded with the stream
@@ -238,7 +238,7 @@ pub enum CacheCommand {
         /// Copies of each shard; new ones are filled while the cache is in use
         #[arg(long, value_name = "N", required_unless_present = "consistency")]
         replication: Option<u32>,
-        /// Which copies must store a write before it is acknowledged
+        /// Consistency level to record; at either level, a majority of the copies stores each write
         #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
         consistency: Option<String>,
     },

@@ -157,8 +157,8 @@ pub struct Replication {
     /// more brokers, else 1]
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
-    /// Which copies must store a write before it is acknowledged [default: quorum with several copies, else
-    /// leader]
+    /// Consistency level to record; at either level, a majority of the copies stores each write [default: quorum
+    /// with several copies, else leader]
     #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     pub consistency: Option<String>,
 }

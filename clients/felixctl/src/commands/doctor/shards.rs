@@ -85,8 +85,12 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
     for mut group in groups {
         let count = counted(group.streams.len() as u64, "shard");
         group.streams.dedup();
+        let unnamed = group.streams.len().saturating_sub(STREAMS_NAMED_MAX);
         group.streams.truncate(STREAMS_NAMED_MAX);
         let mut detail = format!("{count} {}, of {}", group.state, group.streams.join(", "));
+        if unnamed > 0 {
+            detail = format!("{detail} and {unnamed} more");
+        }
         if !group.reason.is_empty() {
             detail = format!("{detail}: {}", group.reason);
         }
