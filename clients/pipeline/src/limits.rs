@@ -8,7 +8,7 @@ pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
 /// What a task reads at once. A larger record comes alone. It fills two of Kafka's batches.
 pub(crate) const READ_BYTES: usize = 1_900_000;
-/// What a task gives a Kafka producer at once. It fits one batch.
+/// What a task gives a Kafka producer at once. It fits one batch of the default size.
 pub(crate) const PRODUCE_BYTES: usize = 990_000;
 /// The same bound for many small records.
 pub(crate) const READ_RECORDS: usize = 10_000;

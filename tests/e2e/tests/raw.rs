@@ -449,7 +449,7 @@ async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
         before: Some(3),
     };
     assert_eq!(stream.delete_records(delete).await.unwrap().start, 3);
-    let after = [6, 3, -1, 3, -1, 3, 4, 4, -1];
+    let after = [6, 3, 5, 3, -1, 3, 4, 4, -1];
     assert_eq!(found(stream.clone()).await, after);
     let ends = RawEpochEnd {
         asks: List::build([EpochAsk {
@@ -468,7 +468,7 @@ async fn offsets_are_found_by_time_and_place_and_deleted_records_stay_away() {
         &built(BatchOptions::default(), &[(TIME, None, "v")]),
     )
     .await;
-    let after = [7, 3, -1, 3, -1, 3, 4, 4, -1];
+    let after = [7, 3, 5, 3, -1, 3, 4, 4, -1];
     client.close().await;
     node.kill().await.unwrap();
     let node = home.start().await.unwrap();

@@ -88,11 +88,13 @@ impl Sender {
         records: &[Record],
     ) -> Vec<Outcome> {
         let (mut outcomes, mut rest) = (Vec::with_capacity(records.len()), records);
+        // The file may ask for larger batches. A hundredth is left for their headers.
+        let bytes_max = PRODUCE_BYTES.max(self.batch_bytes() / 100 * 99);
         while !rest.is_empty() {
             let mut bytes = 0;
             let fitting = rest.iter().take_while(|record| {
                 bytes += record.bytes();
-                bytes <= PRODUCE_BYTES
+                bytes <= bytes_max
             });
             let (batch, later) = rest.split_at(fitting.count().max(1));
             let sent = self.send_batch(topic, partition, batch).await;
