@@ -6,9 +6,9 @@ use std::time::Duration;
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 /// One line of a file source.
 pub(crate) const LINE_BYTES_MAX: u64 = 64 << 20;
-/// What a task reads at once. A larger record comes alone. It fills two of Kafka's batches.
+/// A task reads about two Kafka batches at a time. A larger record is read alone.
 pub(crate) const READ_BYTES: usize = 1_900_000;
-/// What a task gives a Kafka producer at once. It fits one batch of the default size.
+/// A task queues this many bytes in a Kafka producer at a time, unless `batch.size` is larger.
 pub(crate) const PRODUCE_BYTES: usize = 990_000;
 /// The same bound for many small records.
 pub(crate) const READ_RECORDS: usize = 10_000;

@@ -88,7 +88,7 @@ impl Opened {
         self.end_without(|header, _| header.is_control())
     }
 
-    /// Where the start records at the end of the log begin. Those that skip offsets after a loss do not count. Blocking.
+    /// Returns the log's end without its trailing start records. It stops at one that skips offsets after a loss. Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         self.end_without(|header, batch| {
             header.offsets() == 1 && StartRecord::parse(batch).is_some()
