@@ -121,6 +121,11 @@ class Cluster:
             self.firewall(f"-A INPUT -p tcp --dport {self.peer_port(name)} -j DROP")
             yield
             self.firewall("-F")
+        elif kind == "lose-control-plane":
+            port = self.ready["controlplane_url"].rpartition(":")[2]
+            self.firewall(f"-A OUTPUT -p tcp --dport {port} -m owner --gid-owner {self.group(name)} -j REJECT --reject-with tcp-reset")
+            yield
+            self.firewall("-F")
         elif kind == "partition":
             # Clients still reach the broker, but it reaches neither its peers nor the control plane.
             for port in (*map(self.peer_port, self.nodes), self.ready["controlplane_url"].rpartition(":")[2]):

@@ -87,15 +87,24 @@ def test_a_change_of_modes_and_owners_is_no_restore(cluster):
     assert cluster.read("ledger", *cluster.via(followers[1])) == OLD + NEW
 
 
-def test_going_down_to_one_copy_does_not_choose_a_restored_one(cluster):
+@pytest.mark.parametrize("progress", ["saved", "unsaved"])
+def test_going_down_to_one_copy_does_not_choose_a_restored_one(cluster, progress):
     leader, restored = ledger(cluster, copies=2)
     backup = back_up(cluster, restored)
-    cluster.publish("ledger", NEW)
-    cluster.kill(leader, restored)
+    if progress == "saved":
+        cluster.publish("ledger", NEW)
+        cluster.kill(leader, restored)
+    else:
+        # A broker that dies right after a write has told nobody of its progress, and rsync skips its unchanged promises.
+        cluster.kill(*cluster.others(leader, restored))
+        with cluster.fault("lose-control-plane", restored):
+            cluster.publish("ledger", NEW, *cluster.via(leader))
+            cluster.kill(leader, restored)
+        shutil.copy2(backup / "replication/promises", cluster.data(restored) / "replication/promises")
     restore_with_rsync(backup, cluster.data(restored))
     cluster.start(restored)
-    cluster.run("stream", "set", "ledger", "--replication", "1")
     until(lambda: cluster.leader("ledger") != restored, "the restored broker to be named leader")
+    cluster.run("stream", "set", "ledger", "--replication", "1")
     assert is_unreadable(cluster, restored)
     cluster.start(leader)
     all_records_return(cluster, OLD + NEW)

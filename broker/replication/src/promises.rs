@@ -1,7 +1,7 @@
 //! Keeps the promises of all logs in one file, with the broker's progress and what it remembers of its peers.
 
 mod format;
-mod stamp;
+pub(crate) mod stamp;
 mod table;
 mod writer;
 

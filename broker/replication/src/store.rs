@@ -14,6 +14,7 @@ use felix_model::Offset;
 use crate::context::{Command, Context, Mailbox, Watched, blocking, extent, lock};
 use crate::limits::{RETRY, SILENCE};
 use crate::options::{LogId, Options, Storage};
+use crate::promises::stamp;
 use crate::repairs::{Mender, Repairs};
 use crate::watch;
 
@@ -136,6 +137,11 @@ impl Store {
                     ));
                 }
                 self.check_start()?;
+                let forgotten = self.context.promises.get(&self.id).forgotten;
+                if forgotten == Forgotten::Nothing && stamp::has_copied_files(dir) {
+                    let why = "the log's files were restored from a copy".to_owned();
+                    return Err(Failure(Fault::Restored, why));
+                }
             }
             DiskOp::Truncate(end) => {
                 tracing::info!(log = &*self.id, %end, "truncating a replica to match its leader");

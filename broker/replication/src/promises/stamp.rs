@@ -34,6 +34,20 @@ pub(super) fn matches(file: &Path, stored: u128) -> bool {
     stored == of(file) || stored == legacy(file)
 }
 
+/// Whether files were copied into a log's directory after its last write, keeping their times.
+///
+/// `rsync` leaves the promises file alone if that has not changed since the backup, and it lags a moment behind the logs.
+pub(crate) fn has_copied_files(dir: &Path) -> bool {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
+    let files = entries.filter_map(|entry| entry.metadata().ok().filter(Metadata::is_file));
+    let (mut created, mut modified) = (None, None);
+    for file in files {
+        created = created.max(file.created().ok());
+        modified = modified.max(file.modified().ok());
+    }
+    created > modified
+}
+
 fn key(beside: &Path) -> Option<Metadata> {
     beside.with_file_name(tls::FILE).metadata().ok()
 }
