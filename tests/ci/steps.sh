@@ -83,6 +83,7 @@ step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p feli
 step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
 step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- cluster --seeds 10000
 step long-model         long  first    60 'cc spin' tests/model/run --long
+step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
