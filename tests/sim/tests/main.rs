@@ -6,5 +6,6 @@ mod ledger;
 mod lost_tail;
 mod readings;
 mod replica_races;
+mod routing;
 mod seeds;
 mod twins;

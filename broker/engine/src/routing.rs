@@ -1,0 +1,139 @@
+//! Decides whether a broker serves, holds, forwards or refuses a request, and keeps one client's requests in order.
+
+use std::collections::VecDeque;
+
+use felix_model::TimeMs;
+
+/// Where a shard is served, as far as this broker knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// It is open on this broker.
+    Here,
+    /// Another broker leads it in this generation, and the request can be sent there.
+    Leader(u64),
+    /// It is being opened or taken over, or its leader cannot be reached yet.
+    Pending,
+    /// The request cannot get there.
+    Unavailable,
+}
+
+/// What to do with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Give it to the shard.
+    Serve,
+    /// Send it to the leader, and call [`Route::answered`] when the answer arrives.
+    Forward,
+    /// Keep it and ask again later.
+    Hold,
+    /// Answer with the reason why the shard is unavailable.
+    Refuse,
+}
+
+/// The requests of one client stream to one shard.
+///
+/// A forwarded request may still be on its way when the leader changes. Later requests therefore wait for its answer
+/// before they take another way.
+#[derive(Debug)]
+pub struct Route<R> {
+    held: VecDeque<R>,
+    /// A request is held, or was taken by [`Route::next_held`] and is not decided yet.
+    is_holding: bool,
+    unanswered: u64,
+    /// The generation of the leader that has the unanswered requests.
+    forwarded_in: u64,
+}
+
+impl<R> Default for Route<R> {
+    fn default() -> Self {
+        Self {
+            held: VecDeque::new(),
+            is_holding: false,
+            unanswered: 0,
+            forwarded_in: 0,
+        }
+    }
+}
+
+impl<R> Route<R> {
+    /// Decides a new request. After [`Decision::Hold`], pass it to [`Route::hold`].
+    pub fn offer(&mut self, location: Location) -> Decision {
+        if self.is_holding {
+            return Decision::Hold;
+        }
+        self.decide(location)
+    }
+
+    /// Queues a request. Returns true if the caller must now take [`Route::next_held`] until that returns nothing.
+    pub fn hold(&mut self, request: R) -> bool {
+        self.held.push_back(request);
+        !std::mem::replace(&mut self.is_holding, true)
+    }
+
+    /// Takes the oldest held request. Call [`Route::decide`] until it is no longer held, before taking the next.
+    pub fn next_held(&mut self) -> Option<R> {
+        let next = self.held.pop_front();
+        self.is_holding = next.is_some();
+        next
+    }
+
+    /// Decides the oldest request.
+    pub fn decide(&mut self, location: Location) -> Decision {
+        match location {
+            Location::Unavailable => Decision::Refuse,
+            Location::Here if self.unanswered == 0 => Decision::Serve,
+            Location::Leader(generation)
+                if self.unanswered == 0 || generation == self.forwarded_in =>
+            {
+                self.unanswered += 1;
+                self.forwarded_in = generation;
+                Decision::Forward
+            }
+            Location::Here | Location::Leader(_) | Location::Pending => Decision::Hold,
+        }
+    }
+
+    /// Notes that a forwarded request was answered, or that its connection was lost.
+    pub fn answered(&mut self) {
+        self.unanswered = self.unanswered.saturating_sub(1);
+    }
+
+    /// Whether a forwarded request awaits its answer.
+    #[must_use]
+    pub fn has_unanswered(&self) -> bool {
+        self.unanswered > 0
+    }
+
+    /// Whether the route can be dropped.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        !self.is_holding && self.unanswered == 0
+    }
+}
+
+/// A period in which requests found a shard without a leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Outage {
+    began: TimeMs,
+    last_seen: TimeMs,
+}
+
+impl Outage {
+    /// An outage that is first seen now.
+    #[must_use]
+    pub fn new(now: TimeMs) -> Self {
+        Self {
+            began: now,
+            last_seen: now,
+        }
+    }
+
+    /// Whether a request may wait longer. The limit counts from the start of the outage, so that pipelined requests do not
+    /// each wait it out in turn. After as long without a request, a new outage begins.
+    pub fn may_hold(&mut self, now: TimeMs, limit_ms: u64) -> bool {
+        if now.since(std::mem::replace(&mut self.last_seen, now)) > limit_ms {
+            self.began = now;
+        }
+        now.since(self.began) < limit_ms
+    }
+}
