@@ -1,4 +1,4 @@
-//! Reads the wall clock, as it is and in a form that never goes back.
+//! Reads the wall clock, as it is and in two forms that never go back.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +11,15 @@ pub(crate) fn now() -> TimeMs {
     TimeMs(micros(wall()) / 1000)
 }
 
+/// The time of day at the first call, plus the time since. Setting the host's clock moves no claim, session or lease.
+pub(crate) fn steady() -> TimeMs {
+    static START: LazyLock<(Instant, TimeMs)> = LazyLock::new(|| (Instant::now(), now()));
+    START.1.plus(micros(START.0.elapsed()) / 1000)
+}
+
 /// The time by which cache entries expire. It equals [`now`] unless the host's clock was set back. Then it keeps
 /// running, 1 % slow, until that clock has caught up: what expired stays expired, and lifetimes keep their length.
-pub(crate) fn steady_now() -> TimeMs {
+pub(crate) fn expiry_now() -> TimeMs {
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
     static CLOCK: SteadyClock = SteadyClock(AtomicU64::new(0));
     CLOCK.read(wall(), STARTED.elapsed())

@@ -216,9 +216,6 @@ impl Config {
     }
 
     /// Refuses settings that do not go together.
-    ///
-    /// # Errors
-    /// [`ConfigRefused::Conflict`] says which.
     pub fn check(&self) -> Result<(), ConfigRefused> {
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             return Err(ConfigRefused::Conflict(

@@ -1,7 +1,10 @@
 //! Gives the engine's refusals their error codes.
 
+use std::cmp::Ordering;
+
 use felix_engine::cache::CacheRefused;
 use felix_engine::{AppendRefused, CloseReason};
+use felix_model::Generation;
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::raw::RawError;
 use felix_wire::message::RefusedReason;
@@ -181,4 +184,13 @@ pub(crate) fn leadership_lost() -> Failure {
         Code::LeadershipLost,
         "the shard lost its leader before a majority confirmed the request, which may or may not be applied; an idempotent request can be sent again",
     )
+}
+
+/// Compares the generation that a Kafka client takes for a shard's with the real one.
+pub(crate) fn check_generation(asked: Option<u64>, current: Generation) -> Result<(), RawError> {
+    match asked.map(|asked| asked.cmp(&current.0.into())) {
+        Some(Ordering::Less) => Err(RawError::FencedLeaderEpoch),
+        Some(Ordering::Greater) => Err(RawError::UnknownLeaderEpoch),
+        Some(Ordering::Equal) | None => Ok(()),
+    }
 }

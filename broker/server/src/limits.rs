@@ -47,6 +47,12 @@ pub(crate) const PUBLISH_WINDOW: u32 = 1024;
 /// stream is not read, so that a client that does not read its replies cannot pile them up.
 pub(crate) const CALLS_UNANSWERED_MAX: usize = 4096;
 
+/// Bytes of one client stream's requests that may wait for their shards. Beyond it the stream is not read.
+pub(crate) const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// What a held request takes beside its payload.
+pub(crate) const HELD_REQUEST_BYTES: usize = 1024;
+
 /// Subscriptions on one connection.
 pub(crate) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 4096;
 

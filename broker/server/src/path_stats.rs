@@ -2,8 +2,9 @@
 //! narrower than it is.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::Connection;
 
 /// The connections that are open now: as many as the limit on connections allows.
@@ -79,7 +80,7 @@ impl Paths {
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

@@ -15,6 +15,7 @@ mod expiry;
 mod failover;
 mod groups;
 mod handshakes;
+mod holding;
 mod issuers;
 mod kafka_answers;
 mod kafka_logins;

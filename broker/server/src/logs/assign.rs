@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_engine::CloseReason;
+use felix_journal::LogReader;
 use felix_meta::Assignment;
-use felix_model::ShardIndex;
+use felix_model::{Offset, ShardIndex};
 use felix_replication::MemberId;
 
 use super::cluster::{Cluster, LOG_KINDS, NotServed, Role, ShardKey, is_replicated, sets_of};
 use super::handle::Handle;
 use super::log::LogSpec;
 use super::registry::Registry;
-use super::spec::{OpenShard, Spec};
+use super::spec::Spec;
 
 /// How long a change of the sets waits for the disk.
 const REMEMBER_WAIT: Duration = Duration::from_secs(1);
@@ -173,6 +174,24 @@ impl<S: Spec> Registry<S> {
             handle.set_tenure(shard, tenure);
         }
         Ok(())
+    }
+
+    /// Updates what this broker keeps ready for a shard whose replica has changed. Blocking.
+    pub(crate) fn follow(&self, id: &S::Id, shard: ShardIndex) {
+        let Some(handle) = self.get(id).filter(|_| !self.is_stopping()) else {
+            return;
+        };
+        if let Err(error) = S::follow(self, &handle, shard, &|| self.followed(&handle, shard)) {
+            tracing::warn!(name = S::label(id), shard = shard.0, %error, "a follower cannot read its log; a takeover will take longer");
+        }
+    }
+
+    fn followed(&self, handle: &Handle<S>, shard: ShardIndex) -> Option<(LogReader, Offset)> {
+        let cluster = self
+            .cluster()
+            .filter(|_| handle.open_actor(shard).is_none())?;
+        let log = handle.spec().key(shard).log("data");
+        self.runtime.block_on(cluster.replicas.reader(&log))
     }
 
     /// Has every idle leader ask its replicas whether it still leads. Without an answer it steps down.

@@ -1,23 +1,25 @@
 //! Tracks which shards this broker leads or follows, and connects its replicas to the control plane.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use felix_controlplane_client::{Follower, FollowerState};
+use felix_engine::routing::Outage;
 use felix_meta::{
     Assignment, BrokerId, Catalogue, DISK_RECOVERY, ResourceId, ShardChange, ShardRequest,
 };
-use felix_model::{Generation, Incarnation, ShardIndex};
+use felix_model::{Generation, Incarnation, ShardIndex, TimeMs};
 use felix_replication::{Cause, Event, LogId, Loss, MemberId, Peer, Replicas, Sets, Storage};
 use felix_wire::ack::Owner;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
-use super::lock;
 use super::report::Followers;
+use crate::clock::steady;
 
 /// How often a held request looks at the links to other brokers, which announce no change.
 pub(crate) const RECHECK: Duration = Duration::from_millis(20);
@@ -110,6 +112,7 @@ pub(crate) struct Cluster {
     /// How long requests wait for a leader.
     pub(super) hold: Duration,
     pub(super) lease: Lease,
+    pub(super) started: TimeMs,
     /// Requests that were forwarded and are not answered yet.
     pub(crate) forwarded: TaskTracker,
     pub(super) takeovers: AtomicU64,
@@ -129,8 +132,7 @@ pub(super) struct State {
     pub(super) by_log: HashMap<LogId, ShardKey>,
     /// Shards whose replicas were closed since [`Cluster::take_changed`].
     stopped: Vec<ShardKey>,
-    /// When requests first and last found a shard without a leader.
-    leaderless: HashMap<ShardKey, (Instant, Instant)>,
+    leaderless: HashMap<ShardKey, Outage>,
 }
 
 /// A shard of which this broker holds a replica. Its logs are replicated separately under one assignment.
@@ -173,7 +175,8 @@ impl Cluster {
             me,
             catalogue,
             hold,
-            lease: Lease::new(),
+            lease: Lease::default(),
+            started: steady(),
             forwarded: super::tracker(),
             takeovers: AtomicU64::default(),
             handovers: AtomicU64::default(),
@@ -216,7 +219,7 @@ impl Cluster {
             let (id, owner) = Self::leader(&catalogue, key)?;
             return Err(NotServed::Elsewhere(id, owner));
         }
-        match (lock(&self.state).shards.get(key), is_replicated(assignment)) {
+        match (self.state.lock().shards.get(key), is_replicated(assignment)) {
             (None, false) if self.newer_sets(key, assignment).is_some() => Err(NotServed::Outdated),
             (None, false) => Ok(Role::Alone),
             (Some(shard), true) if shard.leads(assignment.generation) => {
@@ -277,7 +280,7 @@ impl Cluster {
                 Err(_) => false,
             };
             if settled && held {
-                lock(&self.state).leaderless.remove(key);
+                self.state.lock().leaderless.remove(key);
             }
             if settled || !self.may_hold(key) {
                 return role;
@@ -287,14 +290,12 @@ impl Cluster {
         }
     }
 
-    /// The hold counts from the start of the outage, so that pipelined requests do not each wait it out in turn.
+    /// Whether a request may wait longer for the shard's leader.
     pub(crate) fn may_hold(&self, key: &ShardKey) -> bool {
-        let (now, mut state) = (Instant::now(), lock(&self.state));
-        let (first, last) = state.leaderless.entry(key.clone()).or_insert((now, now));
-        if now - std::mem::replace(last, now) > self.hold {
-            *first = now;
-        }
-        now - *first < self.hold
+        let (now, mut state) = (steady(), self.state.lock());
+        let outage = state.leaderless.entry(key.clone());
+        let outage = outage.or_insert_with(|| Outage::new(now));
+        outage.may_hold(now, self.hold.as_millis() as u64)
     }
 
     pub(crate) fn reaches(&self, broker: BrokerId) -> bool {
@@ -324,7 +325,7 @@ impl Cluster {
         let logs = self.replicas.take_changed();
         let State {
             by_log, stopped, ..
-        } = &mut *lock(&self.state);
+        } = &mut *self.state.lock();
         let changed = logs.iter().filter_map(|log| by_log.get(log).cloned());
         changed.chain(stopped.drain(..)).collect()
     }
@@ -360,7 +361,7 @@ impl Cluster {
     ) {
         let (leader, catalogue) = (assignment.leader, self.catalogue.current());
         let assignment = for_replicas(assignment);
-        let State { shards, by_log, .. } = &mut *lock(&self.state);
+        let State { shards, by_log, .. } = &mut *self.state.lock();
         let shard = shards.entry(key.clone()).or_default();
         let previous = shard.leader.replace(leader);
         if previous == Some(self.me) && leader != self.me && shard.leads(shard.generation) {
@@ -388,7 +389,7 @@ impl Cluster {
 
     /// Gives a changed set to the replicas that run under its generation. It starts none.
     pub(super) fn seat(&self, key: &ShardKey, assignment: &Assignment) {
-        if let Some(shard) = lock(&self.state).shards.get(key)
+        if let Some(shard) = self.state.lock().shards.get(key)
             && shard.generation == assignment.generation
         {
             for log in shard.logs.keys() {
@@ -399,7 +400,8 @@ impl Cluster {
 
     /// The generation that this broker's replicas of the shard were last given, if it has any.
     pub(super) fn generation(&self, key: &ShardKey) -> Option<Generation> {
-        lock(&self.state)
+        self.state
+            .lock()
             .shards
             .get(key)
             .map(|shard| shard.generation)
@@ -407,16 +409,18 @@ impl Cluster {
 
     /// Closes the replicas of a shard's logs. Their promises stay.
     pub(super) async fn stop_replicating(&self, key: &ShardKey) {
-        let logs = lock(&self.state)
+        let logs = self
+            .state
+            .lock()
             .shards
             .get(key)
             .map(|shard| shard.logs.keys().cloned().collect());
         let logs: Vec<LogId> = logs.unwrap_or_default();
         for log in &logs {
             self.replicas.remove(log).await;
-            lock(&self.state).by_log.remove(log);
+            self.state.lock().by_log.remove(log);
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.shards.remove(key);
         state.stopped.push(key.clone());
         state.leaderless.remove(key);
@@ -432,7 +436,7 @@ impl Cluster {
 
     /// Acts on a replica's event. Returns the shard if this broker's role in it may have changed.
     pub(crate) fn on_event(&self, log: &LogId, event: Event) -> Option<ShardKey> {
-        let State { shards, by_log, .. } = &mut *lock(&self.state);
+        let State { shards, by_log, .. } = &mut *self.state.lock();
         let key = by_log.get(log)?;
         let shard = shards.get_mut(key)?;
         let current = shard.generation;

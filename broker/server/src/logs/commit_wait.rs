@@ -1,11 +1,9 @@
 //! Lets blocking work wait until a majority holds what was written to a replicated log.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
 
 use felix_model::Offset;
-
-use super::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// Follows the written and the committed end of one leader's log.
 #[derive(Debug, Default)]
@@ -28,7 +26,7 @@ impl CommitWait {
     }
 
     pub(super) fn committed(&self, end: Offset) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.committed = state.committed.max(end);
         if state.waiters > 0 {
             self.changed.notify_all();
@@ -37,7 +35,7 @@ impl CommitWait {
 
     /// This broker no longer leads the log.
     pub(super) fn end(&self) {
-        lock(&self.state).ended = true;
+        self.state.lock().ended = true;
         self.changed.notify_all();
     }
 
@@ -45,12 +43,11 @@ impl CommitWait {
     /// A leader without a majority steps down, which bounds the wait.
     pub(super) fn wait(&self) -> Option<Offset> {
         let written = Offset(self.written.load(Ordering::Acquire));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.waiters += 1;
-        let waited = self
-            .changed
-            .wait_while(state, |state| !state.ended && state.committed < written);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while(&mut state, |state| {
+            !state.ended && state.committed < written
+        });
         state.waiters -= 1;
         (!state.ended).then_some(state.committed)
     }

@@ -2,15 +2,16 @@
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use felix_model::{Generation, ShardIndex};
 use felix_wire::error::{Code, Failure};
+use parking_lot::{Mutex, RwLock};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::lease::Tenure;
-use super::spec::Spec;
+use super::spec::{Actor, Spec};
 
 /// One incarnation of a stream or cache. Requests may keep it until it is gone.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl<S: Spec> Slots<S> {
 
 #[derive(Debug)]
 struct Slot<S: Spec> {
-    actor: RwLock<Option<Arc<S::Shard>>>,
+    actor: RwLock<Option<Arc<Actor<S>>>>,
     opening: tokio::sync::Mutex<()>,
     /// The error of the last attempt to open it, if that failed.
     open_failure: Mutex<Option<String>>,
@@ -92,7 +93,7 @@ impl<S: Spec> Handle<S> {
     }
 
     pub(crate) fn spec(&self) -> Arc<S> {
-        Arc::clone(&self.spec.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.spec.read())
     }
 
     /// Whether it was deleted or recreated, so that a request must look the name up again.
@@ -102,7 +103,7 @@ impl<S: Spec> Handle<S> {
 
     pub(super) fn set_spec(&self, spec: S) {
         self.slots.grow_to(spec.shards() as usize);
-        *self.spec.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(spec);
+        *self.spec.write() = Arc::new(spec);
     }
 
     pub(super) fn set_gone(&self) {
@@ -120,20 +121,20 @@ impl<S: Spec> Handle<S> {
     }
 
     /// The shard, if it is open.
-    pub(crate) fn open_actor(&self, shard: ShardIndex) -> Option<Arc<S::Shard>> {
+    pub(crate) fn open_actor(&self, shard: ShardIndex) -> Option<Arc<Actor<S>>> {
         let actor = self.slot(shard)?.actor.read();
-        actor.unwrap_or_else(PoisonError::into_inner).clone()
+        actor.clone()
     }
 
     /// Admits a request, unless `actor` was closed meanwhile.
     pub(super) fn admit(
         &self,
         shard: ShardIndex,
-        actor: Arc<S::Shard>,
-    ) -> Option<Admission<S::Shard>> {
+        actor: Arc<Actor<S>>,
+    ) -> Option<Admission<Actor<S>>> {
         let slot = self.slot(shard)?;
         let token = slot.admitted.token();
-        let current = slot.actor.read().unwrap_or_else(PoisonError::into_inner);
+        let current = slot.actor.read();
         Arc::ptr_eq(current.as_ref()?, &actor).then_some(Admission { actor, token })
     }
 
@@ -145,12 +146,12 @@ impl<S: Spec> Handle<S> {
     }
 
     pub(super) fn open_failure(&self, shard: ShardIndex) -> Option<String> {
-        super::lock(&self.slot(shard)?.open_failure).clone()
+        self.slot(shard)?.open_failure.lock().clone()
     }
 
     pub(super) fn set_open_failure(&self, shard: ShardIndex, error: Option<String>) {
         if let Some(slot) = self.slot(shard) {
-            *super::lock(&slot.open_failure) = error;
+            *slot.open_failure.lock() = error;
         }
     }
 
@@ -174,7 +175,7 @@ impl<S: Spec> Handle<S> {
         }
     }
 
-    pub(super) fn open_actors(&self) -> Vec<(ShardIndex, Arc<S::Shard>)> {
+    pub(super) fn open_actors(&self) -> Vec<(ShardIndex, Arc<Actor<S>>)> {
         self.indexes()
             .filter_map(|shard| Some((shard, self.open_actor(shard)?)))
             .collect()
@@ -203,9 +204,9 @@ impl<S: Spec> Handle<S> {
     pub(super) fn replace(
         &self,
         shard: ShardIndex,
-        actor: Option<Arc<S::Shard>>,
-    ) -> Option<Arc<S::Shard>> {
-        let current = self.slot(shard)?.actor.write();
-        std::mem::replace(&mut *current.unwrap_or_else(PoisonError::into_inner), actor)
+        actor: Option<Arc<Actor<S>>>,
+    ) -> Option<Arc<Actor<S>>> {
+        let mut current = self.slot(shard)?.actor.write();
+        std::mem::replace(&mut *current, actor)
     }
 }

@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, Role, ShardKey};
-use super::lock;
 
 /// A replica that is less than this far behind has caught up. It is also the pause between two checks.
 const CAUGHT_UP_LAG: Duration = Duration::from_millis(100);
@@ -41,7 +40,7 @@ impl Cluster {
 
     /// Hands over every shard that another broker can lead. Gives up when none has moved for the time of a hold.
     pub(crate) async fn hand_over_all(self: &Arc<Self>) {
-        let keys = lock(&self.state).shards.keys().cloned().collect();
+        let keys = self.state.lock().shards.keys().cloned().collect();
         self.hand_over_each(keys).await;
     }
 
@@ -85,7 +84,7 @@ impl Cluster {
 
     /// Returns the earlier value, if this broker has a replica.
     fn set_handing_over(&self, key: &ShardKey, value: bool) -> Option<bool> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         Some(std::mem::replace(
             &mut state.shards.get_mut(key)?.is_handing_over,
             value,
@@ -138,7 +137,9 @@ impl Cluster {
 
     /// The state of each of the shard's logs, always in the same order.
     async fn statuses(&self, key: &ShardKey) -> Option<Vec<Status>> {
-        let mut logs: Vec<_> = lock(&self.state)
+        let mut logs: Vec<_> = self
+            .state
+            .lock()
             .shards
             .get(key)?
             .logs

@@ -3,21 +3,62 @@
 use std::sync::atomic::Ordering;
 
 use felix_meta::health::{Fault, ShardReport};
-use felix_meta::{BrokerId, ShardChange};
+use felix_meta::{BrokerId, ResourceId, ShardChange};
+use felix_model::StreamId;
 use felix_replication::{COMPARE_EVERY, Compared, MemberId};
 
-use super::cluster::Cluster;
-use super::lock;
+use super::cluster::{Cluster, NotServed, Role, ShardKey};
 use super::registry::Registry;
-use super::report::Survey;
-use super::spec::{OpenShard, Spec};
-use crate::metrics::{ReplicationMetrics, as_gauge};
+use super::report::{Outage, Survey};
+use super::spec::Spec;
+use crate::metrics::{Metrics, as_gauge};
 
 /// A size is reported again when it has changed by a quarter. It must fall by more than this too, so that retention
 /// causes no reports on small shards.
 const SHRINK_STEP_MIB: u32 = 16;
 
 impl<S: Spec> Registry<S> {
+    /// Why a shard that is assigned to this broker is not fully served.
+    pub(crate) fn outage(&self, id: &S::Id, key: &ShardKey) -> Option<Outage> {
+        let (cluster, store) = (self.cluster()?, self.store.as_deref()?);
+        let Some(handle) = self.get(id) else {
+            return Some((Fault::TakingOver, String::new()));
+        };
+        let spec = handle.spec();
+        let role = match self.role(&spec, key.shard) {
+            Ok(role) => role,
+            Err(why @ (NotServed::CutOff | NotServed::Outdated)) => {
+                return Some((Fault::Failed, why.to_string()));
+            }
+            Err(_) => return Some(cluster.takeover_outage(key)),
+        };
+        spec.sync()?;
+        if role == Role::Alone && !store.corrupt().is_empty() {
+            for log in S::logs(self, &spec, key.shard).unwrap_or_default() {
+                if let Some(damage) = store.corrupt().get(&log.directory) {
+                    return Some((Fault::Damaged, damage.clone()));
+                }
+            }
+        }
+        if let Some(actor) = handle.open_actor(key.shard) {
+            for log in [actor.log(), actor.group_log()].into_iter().flatten() {
+                if let Some(damage) = log.reader().damage() {
+                    return Some((Fault::Damaged, damage.to_string()));
+                }
+                if log.has_failed() {
+                    return Some((Fault::Failed, "a write failed".to_owned()));
+                }
+            }
+        } else if let Some(error) = handle.open_failure(key.shard) {
+            return Some((Fault::Failed, error));
+        }
+        let catalogue = cluster.catalogue.current();
+        // A full disk still takes the positions of Kafka groups.
+        let is_full = store.refuses_records(key.assignment(&catalogue)?)
+            && key.resource != ResourceId::Stream(StreamId::kafka_groups());
+        is_full.then(|| (Fault::Full, String::new()))
+    }
+
     /// Tells the control plane how large the shards are and how far their moves have come.
     pub(crate) fn report_shards(&self) {
         let Some(cluster) = self
@@ -59,7 +100,7 @@ impl<S: Spec> Registry<S> {
 
 impl Cluster {
     /// Compares the logs that this broker leads with their followers, and raises the alarm. Never returns.
-    pub(crate) async fn compare_replicas(&self, metrics: &ReplicationMetrics) {
+    pub(crate) async fn compare_replicas(&self, metrics: &Metrics) {
         let report = |result: Compared| match result {
             Compared::Equal(batches) => metrics.compared.increment(batches as u64),
             Compared::Diverged {
@@ -69,7 +110,7 @@ impl Cluster {
             } => {
                 metrics.diverged.increment(1.0);
                 let noted = (log.clone(), followers.clone());
-                lock(&self.followers).diverged.extend([noted]);
+                self.followers.lock().diverged.extend([noted]);
                 let catalogue = self.catalogue.current();
                 let name = |id: &MemberId| {
                     let broker = catalogue.cluster().broker(BrokerId(id.0))?;
@@ -83,14 +124,14 @@ impl Cluster {
             }
             Compared::Resolved(log) => {
                 metrics.diverged.decrement(1.0);
-                lock(&self.followers).diverged.remove(&log);
+                self.followers.lock().diverged.remove(&log);
                 tracing::info!(%log, "the replicas agree again, or this broker no longer leads them");
             }
         };
         self.replicas.compare(COMPARE_EVERY, report).await;
     }
 
-    pub(crate) fn measure(&self, survey: &Survey, metrics: &ReplicationMetrics) {
+    pub(crate) fn measure(&self, survey: &Survey, metrics: &Metrics) {
         let catalogue = self.catalogue.current();
         let cluster = catalogue.cluster();
         let count = |wanted: fn(&ShardReport) -> bool| {

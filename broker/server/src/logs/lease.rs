@@ -1,43 +1,29 @@
-//! Keeps two brokers from serving the same in-memory shard.
-//!
-//! Such a shard has no replicas that could fence its old leader. A broker therefore serves it only while it knows that
-//! no other broker had a newer catalogue a moment ago. Its peers can tell it that, or else the control plane. A broker
-//! that is given the shard waits until all peers have that catalogue, or until their leases have run out.
+//! Keeps this broker's lease on its in-memory shards, by the rules of [`felix_engine::lease`].
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use felix_engine::lease::{self, Announcement, LEASE_MS};
 use felix_meta::Catalogue;
-use felix_model::Generation;
+use felix_model::{Generation, TimeMs};
 use felix_replication::MemberId;
+use parking_lot::Mutex;
 
 use super::cluster::{Cluster, NotServed, ShardKey};
-use super::lock;
+use crate::clock::steady;
 
-/// How long knowledge of the catalogue lets a broker serve.
-const LEASE: Duration = Duration::from_secs(2);
-/// How long a new leader waits for a silent broker. The excess covers clock rates and messages on their way.
-const LEASE_WAIT: Duration = Duration::from_millis(2_500);
 const RENEWAL: Duration = Duration::from_millis(250);
 
 /// One broker's right to serve its in-memory shards.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Lease {
-    began: Instant,
-    /// Counted from `began`.
-    ends_ms: AtomicU64,
+    /// By [`steady`].
+    ends: AtomicU64,
     /// The revision that the peers were told. No request is served by an older one.
     revision: AtomicU64,
-    arrivals: Mutex<HashMap<ShardKey, Arrival>>,
-}
-
-/// When this broker learned that it leads a shard.
-#[derive(Clone, Copy, Debug)]
-struct Arrival {
-    tenure: Tenure,
-    at: Instant,
+    /// When this broker first saw that it leads each shard.
+    arrivals: Mutex<HashMap<ShardKey, (Generation, Announcement)>>,
 }
 
 /// This broker leads a shard in this generation, as of this revision of the catalogue.
@@ -48,32 +34,21 @@ pub(super) struct Tenure {
 }
 
 impl Lease {
-    pub(super) fn new() -> Self {
-        Self {
-            began: Instant::now(),
-            ends_ms: AtomicU64::default(),
-            revision: AtomicU64::default(),
-            arrivals: Mutex::default(),
-        }
-    }
-
     /// The revision by which shards may be served; `None` when the lease has run out.
     pub(super) fn revision(&self) -> Option<u64> {
-        (self.began.elapsed() < self.ends()).then(|| self.revision.load(Ordering::SeqCst))
+        (steady() < self.ends()).then(|| self.revision.load(Ordering::SeqCst))
     }
 
-    fn ends(&self) -> Duration {
-        Duration::from_millis(self.ends_ms.load(Ordering::SeqCst))
+    fn ends(&self) -> TimeMs {
+        TimeMs(self.ends.load(Ordering::SeqCst))
     }
 
-    fn renew(&self, from: Instant) {
-        let ends = (from + LEASE).saturating_duration_since(self.began);
-        self.ends_ms
-            .fetch_max(ends.as_millis() as u64, Ordering::SeqCst);
+    fn renew(&self, from: TimeMs) {
+        self.ends.fetch_max(from.plus(LEASE_MS).0, Ordering::SeqCst);
     }
 
     pub(super) fn release(&self, key: &ShardKey) {
-        lock(&self.arrivals).remove(key);
+        self.arrivals.lock().remove(key);
     }
 }
 
@@ -85,25 +60,19 @@ impl Cluster {
             .assignment(&catalogue)
             .filter(|shard| shard.leader == self.me);
         let generation = assignment.ok_or(NotServed::TakingOver)?.generation;
-        let now = Arrival {
-            tenure: Tenure {
-                generation,
-                revision: catalogue.revision().0,
-            },
-            at: Instant::now(),
+        let now = Announcement {
+            revision: catalogue.revision().0,
+            at: steady(),
         };
-        let mut arrivals = lock(&self.lease.arrivals);
-        let arrival = arrivals.entry(key.clone()).or_insert(now);
-        if arrival.tenure.generation != generation {
-            *arrival = now;
+        let mut arrivals = self.lease.arrivals.lock();
+        let known = arrivals.entry(key.clone()).or_insert((generation, now));
+        if known.0 != generation {
+            *known = (generation, now);
         }
-        let Arrival { tenure, at } = *arrival;
+        let arrival = known.1;
         drop(arrivals);
-        let knows =
-            |peer: Option<(u64, Instant)>| peer.is_some_and(|(has, _)| has >= tenure.revision);
-        let is_released = generation == Generation(1)
-            || at.elapsed() >= LEASE_WAIT
-            || self.announcements(&catalogue).into_iter().all(knows);
+        let peers = self.announcements(&catalogue);
+        let is_released = lease::is_released(generation, arrival, now.at, &peers);
         match revision {
             Some(revision) if is_released => Ok(Tenure {
                 generation,
@@ -117,7 +86,7 @@ impl Cluster {
     /// Starts to serve by the newest catalogue, then tells the peers. Returns its revision.
     pub(super) fn announce(&self) -> u64 {
         // The lock keeps two callers from announcing in the wrong order.
-        let _arrivals = lock(&self.lease.arrivals);
+        let _arrivals = self.lease.arrivals.lock();
         let revision = self.catalogue.current().revision().0;
         self.lease.revision.store(revision, Ordering::SeqCst);
         self.replicas.announce(revision);
@@ -127,17 +96,15 @@ impl Cluster {
     /// Renews the lease for as long as it runs. The control plane is asked only when some peer does not vouch for it.
     pub(crate) async fn keep_lease(&self) {
         loop {
-            let (now, revision) = (Instant::now(), self.announce());
-            let vouched = self
-                .announcements(&self.catalogue.current())
-                .into_iter()
-                .map(|peer| peer.filter(|(has, _)| *has <= revision))
-                .try_fold(now, |oldest, peer| Some(oldest.min(peer?.1)));
+            let (now, revision) = (steady(), self.announce());
+            let peers = self.announcements(&self.catalogue.current());
+            let vouched = lease::renewed_from(Announcement { revision, at: now }, &peers);
             vouched.into_iter().for_each(|at| self.lease.renew(at));
-            let is_needed = !lock(&self.lease.arrivals).is_empty();
+            let is_needed = !self.lease.arrivals.lock().is_empty();
             if is_needed
-                && vouched.is_none_or(|at| at.elapsed() > LEASE / 2)
-                && tokio::time::timeout(LEASE / 2, self.refresh()).await == Ok(true)
+                && vouched.is_none_or(|at| now.since(at) > LEASE_MS / 2)
+                && tokio::time::timeout(Duration::from_millis(LEASE_MS / 2), self.refresh()).await
+                    == Ok(true)
             {
                 self.announce();
                 self.lease.renew(now);
@@ -150,18 +117,29 @@ impl Cluster {
     pub(super) fn is_left_behind(&self) -> bool {
         let catalogue = self.catalogue.current();
         let mut peers = self.announcements(&catalogue).into_iter().flatten();
-        self.lease.began.elapsed() > self.lease.ends() + self.hold
-            && peers.any(|(has, _)| has > catalogue.revision().0)
+        steady()
+            > self
+                .lease
+                .ends()
+                .max(self.started)
+                .plus(self.hold.as_millis() as u64)
+            && peers.any(|peer| peer.revision > catalogue.revision().0)
     }
 
     /// What each other broker last announced.
-    fn announcements(&self, catalogue: &Catalogue) -> Vec<Option<(u64, Instant)>> {
+    fn announcements(&self, catalogue: &Catalogue) -> Vec<Option<Announcement>> {
         let peers = catalogue
             .cluster()
             .brokers()
             .filter(|broker| broker.id != self.me);
         peers
-            .map(|broker| self.replicas.announced(MemberId(broker.id.0)))
+            .map(|broker| {
+                let (revision, heard) = self.replicas.announced(MemberId(broker.id.0))?;
+                // The clock is read first, so that a pause here can only shorten the lease.
+                let (now, age) = (steady(), heard.elapsed().as_millis() as u64);
+                let at = TimeMs(now.0.saturating_sub(age));
+                Some(Announcement { revision, at })
+            })
             .collect()
     }
 }

@@ -13,16 +13,8 @@ use felix_model::ShardIndex;
 
 use super::cluster::{Role, ShardKey};
 use super::handle::Handle;
-use super::lock;
-use super::registry::Registry;
-use super::spec::{OpenShard, Spec};
-
-/// What becomes of the files of a stream or cache that ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Files {
-    Keep,
-    Remove,
-}
+use super::registry::{Files, Registry};
+use super::spec::Spec;
 
 impl<S: Spec> Registry<S> {
     /// Applies new settings to `handles`, and ends those that the catalogue no longer has. `find` looks a name up.
@@ -52,7 +44,7 @@ impl<S: Spec> Registry<S> {
     }
 
     fn remove_handle(self: &Arc<Self>, handle: &Arc<Handle<S>>, files: Files) {
-        let (spec, mut handles) = (handle.spec(), lock(&self.handles));
+        let (spec, mut handles) = (handle.spec(), self.handles.lock());
         if handles
             .get(spec.id())
             .is_some_and(|current| Arc::ptr_eq(current, handle))

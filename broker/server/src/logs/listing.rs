@@ -7,7 +7,7 @@ use felix_journal::data_dir::group_log_beside;
 use serde::Serialize;
 
 use super::registry::Registry;
-use super::spec::{OpenShard, Spec};
+use super::spec::Spec;
 
 /// One line of the shard listing.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use felix_engine::replica::StartRecord;
@@ -16,19 +17,22 @@ use felix_journal::{
 };
 use felix_model::{BatchHeader, Generation, Offset, TimeMs};
 use felix_replication::{Leader, LogId, Storage};
+use felix_wire::error::Failure;
+use parking_lot::{Mutex, MutexGuard};
+use tokio_util::task::TaskTracker;
 
 use super::cluster::{Cluster, NotServed, Role};
 use super::commit_wait::CommitWait;
 use super::leadership::Leadership;
-use super::lock;
+pub(crate) use super::open_failed::RecoveryError;
 use super::space::SpaceGate;
 use crate::metrics::Metrics;
 
 /// Bytes read at a time while a log is replayed.
 const REPLAY_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Why a log could not be opened or replayed.
-pub(crate) type RecoveryError = Box<dyn std::error::Error + Send + Sync>;
+/// How long closing a log waits for the confirmations of its last reads.
+const CONFIRMATIONS_WAIT: Duration = Duration::from_secs(2);
 
 /// The broker's data directory.
 #[derive(Debug)]
@@ -146,6 +150,7 @@ impl Store {
         let progress = Arc::new(Progress {
             core: OnceLock::new(),
             quorum: (role != Role::Alone).then(CommitWait::default),
+            confirmations: super::tracker(),
             failed: AtomicBool::new(false),
             on_failure: Box::new(on_failure),
             metrics: Arc::clone(&self.metrics),
@@ -214,7 +219,7 @@ impl Store {
 
     /// The damaged logs by directory, each with a description of the damage.
     pub(crate) fn corrupt(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
-        lock(&self.corrupt)
+        self.corrupt.lock()
     }
 }
 
@@ -224,9 +229,7 @@ pub(crate) trait Core: Send + Sync + 'static {
     fn on_write(self: Arc<Self>, report: WriteReport);
 
     /// Whether the core can go on after the disk was full. Any other failure needs recovery.
-    fn survives_full_disk(&self) -> bool {
-        true
-    }
+    fn survives_full_disk(&self) -> bool;
 }
 
 /// How far the writes to a log have come.
@@ -313,9 +316,22 @@ impl Log {
         Leadership(self.leader.clone())
     }
 
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.leader.is_some()
+    }
+
+    /// Like [`Leadership::confirm`]. Closing the log waits for it, so that a planned change of leader fails no read.
+    pub(crate) fn confirm(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let leadership = self.leadership();
+        let confirmed = async move { leadership.confirm().await };
+        self.progress.confirmations.track_future(confirmed)
+    }
+
     /// Flushes and closes the log. `false` when the flush failed.
     pub(crate) async fn close(self) -> bool {
         if let (Some(leader), Some(quorum)) = (&self.leader, &self.progress.quorum) {
+            let confirmed = self.progress.confirmations.wait();
+            let _ = tokio::time::timeout(CONFIRMATIONS_WAIT, confirmed).await;
             // The replica keeps the files open.
             leader.release();
             quorum.end();
@@ -384,6 +400,7 @@ impl Log {
 /// Passes the journal's reports to the core.
 struct Progress {
     quorum: Option<CommitWait>,
+    confirmations: TaskTracker,
     core: OnceLock<Weak<dyn Core>>,
     failed: AtomicBool,
     on_failure: Box<dyn Fn() + Send + Sync>,
@@ -469,7 +486,7 @@ fn page_of(page: felix_journal::Page) -> Page {
 }
 
 /// Batches as the journal gave them, or `None` when one is not a batch.
-pub(crate) fn batches(page: Vec<Bytes>) -> Option<Vec<Arc<Batch>>> {
+fn batches(page: Vec<Bytes>) -> Option<Vec<Arc<Batch>>> {
     page.into_iter()
         .map(|log| Batch::from_log(log).ok().map(Arc::new))
         .collect()

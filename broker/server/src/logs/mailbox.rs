@@ -3,10 +3,10 @@
 //! A reader has at most one pull outstanding, so the queue holds a delivery and at most its end behind it.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use felix_engine::{ReaderEnd, Run, SubscribeRefused};
 use felix_model::Offset;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// One thing a shard says to a reader.
@@ -44,21 +44,14 @@ pub(crate) struct Mailbox {
 impl Mailbox {
     /// Puts something in. Never waits.
     pub(crate) fn put(&self, said: ReaderEvent) {
-        self.said
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push_back(said);
+        self.said.lock().push_back(said);
         self.arrived.notify_one();
     }
 
     /// Takes the oldest, waiting for it. Cancel-safe.
     pub(crate) async fn take(&self) -> ReaderEvent {
         loop {
-            let oldest = self
-                .said
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .pop_front();
+            let oldest = self.said.lock().pop_front();
             if let Some(said) = oldest {
                 return said;
             }

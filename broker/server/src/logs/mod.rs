@@ -7,6 +7,7 @@ pub(crate) mod cache;
 pub(crate) mod cluster;
 mod commit_wait;
 pub(crate) mod coordinator;
+pub(crate) mod driver;
 pub(crate) mod handle;
 mod handover;
 mod health;
@@ -18,6 +19,7 @@ pub(crate) mod log;
 pub(crate) mod mailbox;
 pub(crate) mod open_failed;
 pub(crate) mod position;
+pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod report;
 mod space;
@@ -25,16 +27,11 @@ pub(crate) mod spec;
 mod stalled;
 pub(crate) mod standby;
 pub(crate) mod stream;
+pub(crate) mod timers;
 pub(crate) mod work_queue;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_journal::SyncMode;
 use tokio_util::task::TaskTracker;
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Counts requests under way, one token each. Waiting on it ends whenever there is none.
 pub(crate) fn tracker() -> TaskTracker {

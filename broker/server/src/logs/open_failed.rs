@@ -8,9 +8,10 @@ use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure, Retry};
 
 use super::cluster::NotServed;
-use super::log::RecoveryError;
-use super::spec::Spec;
 use crate::errors::closed;
+
+/// Why a log could not be opened or replayed.
+pub(crate) type RecoveryError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a shard is not served.
 #[derive(Debug, thiserror::Error)]
@@ -34,14 +35,14 @@ pub(crate) enum OpenFailed {
 }
 
 impl OpenFailed {
-    pub(super) fn recovery<S: Spec>(spec: &S, shard: ShardIndex, source: RecoveryError) -> Self {
+    pub(super) fn recovery(name: String, shard: ShardIndex, source: RecoveryError) -> Self {
         if let Some(why) = source.downcast_ref::<NotServed>() {
             return why.clone().into();
         }
         match source.downcast::<Self>() {
             Ok(failed) => *failed,
             Err(source) => Self::Recovery {
-                name: S::label(spec.id()),
+                name,
                 shard: shard.0,
                 source,
             },

@@ -12,7 +12,7 @@ use felix_model::{Generation, Incarnation, Offset};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::message::{LogId, LogReset, ResetCause};
 
-use super::spec::OpenShard;
+use super::log::{Log, Marks};
 
 /// A random incarnation for a shard in memory, whose offsets start over whenever it is opened. It stays below 2^53,
 /// so JavaScript reads it exactly.
@@ -22,13 +22,13 @@ pub(super) fn memory_incarnation() -> Incarnation {
 
 /// Checks an offset that was read from the log `known` against a shard whose log is `current`.
 pub(crate) async fn check(
-    actor: &impl OpenShard,
+    (log, marks): (Option<Log>, Marks),
     current: LogId,
     (known, offset): (LogId, Offset),
 ) -> Result<Option<LogReset>, Failure> {
     let reset = |cause, at: Offset| LogReset {
         cause,
-        offset: at.max(actor.marks().start).0,
+        offset: at.max(marks.start).0,
     };
     if known.incarnation != current.incarnation {
         return Ok(Some(reset(ResetCause::Recreated, Offset::ZERO)));
@@ -37,7 +37,7 @@ pub(crate) async fn check(
     if known.generation > current.generation {
         return Ok(Some(reset(ResetCause::Truncated, Offset::ZERO)));
     }
-    let Some(log) = actor.log().filter(|_| known != current) else {
+    let Some(log) = log.filter(|_| known != current) else {
         return Ok(None);
     };
     let search = move || changed_below(&log.reader(), Generation(known.generation), offset);

@@ -5,18 +5,18 @@
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use felix_engine::CloseReason;
 use felix_model::ShardIndex;
+use parking_lot::Mutex;
 
 use super::handle::{Admission, Handle};
-use super::leftovers::Files;
-use super::lock;
 use super::log::{LogSpec, Opened, RecoveryError, Store};
 use super::open_failed::OpenFailed;
-use super::spec::{OpenShard, Spec};
+use super::spec::{Actor, Spec};
+use super::timers::Timers;
 use crate::metrics::Metrics;
 
 /// The first and the longest pause before a closed shard is opened again.
@@ -25,8 +25,15 @@ const REOPEN_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::fr
 /// How long a shard that moves waits for requests that were admitted and have not reached it yet.
 const ADMITTED_WAIT: Duration = Duration::from_secs(2);
 
+/// What becomes of the files of a stream or cache that ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Files {
+    Keep,
+    Remove,
+}
+
 /// An open shard with its stream or cache.
-pub(crate) type Served<S> = (Arc<Handle<S>>, ShardIndex, Arc<<S as Spec>::Shard>);
+pub(crate) type Served<S> = (Arc<Handle<S>>, ShardIndex, Arc<Actor<S>>);
 
 /// All streams, or all caches, that this broker serves.
 #[derive(Debug)]
@@ -34,6 +41,7 @@ pub(crate) struct Registry<S: Spec> {
     pub(crate) store: Option<Arc<Store>>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) timers: Arc<Timers>,
     pub(crate) common: S::Common,
     pub(super) handles: Mutex<HashMap<S::Id, Arc<Handle<S>>>>,
     stopping: AtomicBool,
@@ -45,6 +53,7 @@ impl<S: Spec> Registry<S> {
             store,
             runtime: tokio::runtime::Handle::current(),
             metrics,
+            timers: Arc::default(),
             common: S::Common::default(),
             handles: Mutex::default(),
             stopping: AtomicBool::new(false),
@@ -53,7 +62,7 @@ impl<S: Spec> Registry<S> {
 
     /// Returns the handle for `spec` and applies changed settings. A newer incarnation deletes the older one.
     pub(crate) fn handle(self: &Arc<Self>, spec: S) -> Arc<Handle<S>> {
-        let mut handles = lock(&self.handles);
+        let mut handles = self.handles.lock();
         if let Some(handle) = handles.get(spec.id()) {
             let known = handle.spec();
             // A request may have read the catalogue just before it changed.
@@ -85,11 +94,11 @@ impl<S: Spec> Registry<S> {
     }
 
     pub(crate) fn get(&self, id: &S::Id) -> Option<Arc<Handle<S>>> {
-        lock(&self.handles).get(id).cloned()
+        self.handles.lock().get(id).cloned()
     }
 
     pub(crate) fn handles(&self) -> Vec<Arc<Handle<S>>> {
-        lock(&self.handles).values().cloned().collect()
+        self.handles.lock().values().cloned().collect()
     }
 
     pub(crate) fn open_shards(&self) -> Vec<Served<S>> {
@@ -116,11 +125,25 @@ impl<S: Spec> Registry<S> {
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
-    ) -> Result<Arc<S::Shard>, OpenFailed> {
-        match handle.open_actor(shard) {
-            Some(actor) if self.has_lease(handle, shard) => Ok(actor),
-            Some(_) | None => Box::pin(self.open_when_led(handle, shard)).await,
+    ) -> Result<Arc<Actor<S>>, OpenFailed> {
+        match self.served(handle, shard) {
+            Some(actor) => Ok(actor),
+            None => Box::pin(self.open_when_led(handle, shard)).await,
         }
+    }
+
+    fn served(&self, handle: &Handle<S>, shard: ShardIndex) -> Option<Arc<Actor<S>>> {
+        let actor = handle.open_actor(shard);
+        actor.filter(|_| self.has_lease(handle, shard))
+    }
+
+    /// Like [`Registry::admit`], if that would not have to wait.
+    pub(crate) fn try_admit(
+        &self,
+        handle: &Handle<S>,
+        shard: ShardIndex,
+    ) -> Option<Admission<Actor<S>>> {
+        handle.admit(shard, self.served(handle, shard)?)
     }
 
     /// Like [`Registry::open`], for a request that a planned change of leader must not refuse.
@@ -128,7 +151,7 @@ impl<S: Spec> Registry<S> {
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
-    ) -> Result<Admission<S::Shard>, OpenFailed> {
+    ) -> Result<Admission<Actor<S>>, OpenFailed> {
         loop {
             if let Some(admission) = handle.admit(shard, self.open(handle, shard).await?) {
                 return Ok(admission);
@@ -140,7 +163,7 @@ impl<S: Spec> Registry<S> {
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
-    ) -> Result<Arc<S::Shard>, OpenFailed> {
+    ) -> Result<Arc<Actor<S>>, OpenFailed> {
         let (began, spec) = (Instant::now(), handle.spec());
         loop {
             let cluster = self.cluster().filter(|_| !handle.is_gone());
@@ -168,7 +191,7 @@ impl<S: Spec> Registry<S> {
         self: Arc<Self>,
         handle: Arc<Handle<S>>,
         shard: ShardIndex,
-    ) -> Result<Arc<S::Shard>, OpenFailed> {
+    ) -> Result<Arc<Actor<S>>, OpenFailed> {
         let opening = handle.opening(shard).await;
         // Checked under the lock, because shutdown and deletion wait for an opening that began earlier.
         if self.is_stopping() {
@@ -185,7 +208,8 @@ impl<S: Spec> Registry<S> {
         let (registry, of) = (Arc::clone(&self), Arc::clone(&handle));
         let recovery = tokio::task::spawn_blocking(move || S::recover(&registry, &of, shard));
         let recovered = recovery.await.map_err(|_| OpenFailed::Interrupted)?;
-        let actor = recovered.map_err(|error| OpenFailed::recovery(&*handle.spec(), shard, error));
+        let actor = recovered
+            .map_err(|error| OpenFailed::recovery(S::label(handle.spec().id()), shard, error));
         handle.set_open_failure(shard, actor.as_ref().err().and_then(OpenFailed::cause));
         let actor = actor?;
         handle.replace(shard, Some(Arc::clone(&actor)));
@@ -236,7 +260,7 @@ impl<S: Spec> Registry<S> {
         self: &Arc<Self>,
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
-        stale: impl FnOnce(&Arc<S::Shard>) -> bool + Send + 'static,
+        stale: impl FnOnce(&Arc<Actor<S>>) -> bool + Send + 'static,
     ) {
         let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
         self.runtime.spawn(async move {

@@ -4,14 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use felix_meta::health::{CopyReport, CopyState, Fault, ShardReport};
-use felix_meta::{BrokerId, Position, ResourceId};
-use felix_model::{ShardIndex, StreamId};
+use felix_meta::{BrokerId, Position};
+use felix_model::ShardIndex;
 use felix_replication::{Follower, FollowerState, LogId, MemberId, Phase};
 
-use super::cluster::{Cluster, NotServed, Role, ShardKey};
-use super::lock;
-use super::registry::Registry;
-use super::spec::{OpenShard, Spec};
+use super::cluster::{Cluster, ShardKey};
 
 /// A follower is current while it gets each committed record within this time.
 const CURRENT_WITHIN: Duration = Duration::from_secs(1);
@@ -97,7 +94,7 @@ impl Target {
 }
 
 impl Cluster {
-    /// Looks at every shard that this broker leads, and wakes none. `outage` is [`Registry::outage`] of its kind.
+    /// Looks at every shard that this broker leads, and wakes none. `outage` says why one is not fully served.
     pub(crate) fn survey(&self, outage: impl Fn(&ShardKey) -> Option<Outage>) -> Survey {
         let catalogue = self.catalogue.current();
         let cluster = catalogue.cluster();
@@ -109,7 +106,7 @@ impl Cluster {
                 .collect(),
             ..Survey::default()
         };
-        let mut followers = lock(&self.followers);
+        let mut followers = self.followers.lock();
         let mut targets = Targets::new();
         for (resource, placement) in cluster.placements() {
             for (shard, assignment) in (0..).map(ShardIndex).zip(&placement.shards) {
@@ -200,7 +197,7 @@ impl Cluster {
     }
 
     /// Why this broker's replicas do not lead a shard yet.
-    fn takeover_outage(&self, key: &ShardKey) -> Outage {
+    pub(super) fn takeover_outage(&self, key: &ShardKey) -> Outage {
         let found = self.logs_of(key).into_iter().find_map(|log| {
             let health = self.replicas.health(&log)?;
             if health.lacks_trusted_copies {
@@ -213,52 +210,9 @@ impl Cluster {
     }
 
     fn logs_of(&self, key: &ShardKey) -> Vec<LogId> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let logs = state.shards.get(key).map(|shard| shard.logs.keys());
         logs.into_iter().flatten().cloned().collect()
-    }
-}
-
-impl<S: Spec> Registry<S> {
-    /// Why a shard that is assigned to this broker is not fully served.
-    pub(crate) fn outage(&self, id: &S::Id, key: &ShardKey) -> Option<Outage> {
-        let (cluster, store) = (self.cluster()?, self.store.as_deref()?);
-        let Some(handle) = self.get(id) else {
-            return Some((Fault::TakingOver, String::new()));
-        };
-        let spec = handle.spec();
-        let role = match self.role(&spec, key.shard) {
-            Ok(role) => role,
-            Err(why @ (NotServed::CutOff | NotServed::Outdated)) => {
-                return Some((Fault::Failed, why.to_string()));
-            }
-            Err(_) => return Some(cluster.takeover_outage(key)),
-        };
-        spec.sync()?;
-        if role == Role::Alone && !store.corrupt().is_empty() {
-            for log in S::logs(self, &spec, key.shard).unwrap_or_default() {
-                if let Some(damage) = store.corrupt().get(&log.directory) {
-                    return Some((Fault::Damaged, damage.clone()));
-                }
-            }
-        }
-        if let Some(actor) = handle.open_actor(key.shard) {
-            for log in [actor.log(), actor.group_log()].into_iter().flatten() {
-                if let Some(damage) = log.reader().damage() {
-                    return Some((Fault::Damaged, damage.to_string()));
-                }
-                if log.has_failed() {
-                    return Some((Fault::Failed, "a write failed".to_owned()));
-                }
-            }
-        } else if let Some(error) = handle.open_failure(key.shard) {
-            return Some((Fault::Failed, error));
-        }
-        let catalogue = cluster.catalogue.current();
-        // A full disk still takes the positions of Kafka groups.
-        let is_full = store.refuses_records(key.assignment(&catalogue)?)
-            && key.resource != ResourceId::Stream(StreamId::kafka_groups());
-        is_full.then(|| (Fault::Full, String::new()))
     }
 }
 

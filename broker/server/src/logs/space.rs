@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, Role, ShardKey};
-use super::lock;
 use super::log::{LogSpec, Store};
 
 /// Equal disks fill together. A leader waits this long for the other replicas to say so, before it hands over.
@@ -37,7 +36,7 @@ impl SpaceGate {
     pub(super) fn new(store: &Store, spec: &LogSpec, role: Role, refusals: Counter) -> Arc<Self> {
         let cluster = store.cluster.get().filter(|_| role != Role::Alone);
         let shard = cluster.and_then(|cluster| {
-            let key = lock(&cluster.state).by_log.get(&spec.id)?.clone();
+            let key = cluster.state.lock().by_log.get(&spec.id)?.clone();
             Some((Arc::downgrade(cluster), key))
         });
         Arc::new(Self {
@@ -158,7 +157,7 @@ impl Cluster {
 
     fn led_with_room_elsewhere(&self, room: &Room) -> Vec<ShardKey> {
         let catalogue = self.catalogue.current();
-        let mut keys: Vec<_> = lock(&self.state).shards.keys().cloned().collect();
+        let mut keys: Vec<_> = self.state.lock().shards.keys().cloned().collect();
         keys.retain(|key| {
             key.assignment(&catalogue)
                 .is_some_and(|shard| shard.leader == self.me && self.majority_has_room(shard, room))

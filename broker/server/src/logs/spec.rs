@@ -5,18 +5,17 @@ use std::hash::Hash;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_engine::CloseReason;
 use felix_journal::{DiskError, SyncMode};
 use felix_meta::ResourceId;
 use felix_model::{Incarnation, ShardIndex};
 use metrics::Gauge;
-use tokio::sync::oneshot;
 
 use super::cluster::ShardKey;
+use super::driver::Driver;
 use super::handle::Handle;
-use super::leadership::Leadership;
-use super::log::{Log, LogSpec, Marks, RecoveryError, Store};
+use super::log::{LogSpec, RecoveryError, Store};
 use super::open_failed::OpenFailed;
+use super::readers::Readable;
 use super::registry::Registry;
 use super::standby::Followed;
 use crate::metrics::Metrics;
@@ -26,7 +25,7 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
     /// `stream` or `cache`, for messages.
     const NOUN: &'static str;
     type Id: Clone + Debug + Display + Eq + Hash + Send + Sync;
-    type Shard: OpenShard;
+    type Machine: Readable;
     /// State of one shard that outlives a reopening.
     type PerShard: Debug + Default + Send + Sync;
     /// State that all shards of this kind share.
@@ -65,13 +64,13 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         registry: &Arc<Registry<Self>>,
         handle: &Arc<Handle<Self>>,
         shard: ShardIndex,
-    ) -> Result<Arc<Self::Shard>, RecoveryError>;
+    ) -> Result<Arc<Actor<Self>>, RecoveryError>;
     /// Writes the snapshots that make the next start quick. Blocking.
     fn snapshot(
         registry: &Registry<Self>,
         handle: &Handle<Self>,
         shard: ShardIndex,
-        actor: &Self::Shard,
+        actor: &Actor<Self>,
     );
     /// Keeps a follower ready to take over. Blocking.
     fn follow(
@@ -81,32 +80,13 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         replica: Followed<'_>,
     ) -> Result<(), RecoveryError>;
     /// A remark for the shard listing.
-    fn remark(&self, _actor: &Self::Shard) -> Option<String> {
+    fn remark(&self, _actor: &Actor<Self>) -> Option<String> {
         None
     }
 }
 
-/// A shard that is being served.
-pub(crate) trait OpenShard: Debug + Send + Sync + 'static {
-    /// The log of a durable shard.
-    fn log(&self) -> Option<Log>;
-    /// The leadership of that log.
-    fn leadership(&self) -> Leadership {
-        self.log().map(|log| log.leadership()).unwrap_or_default()
-    }
-    /// Start, committed mark and end of the log.
-    fn marks(&self) -> Marks;
-    /// Refuses new requests and ends the readers. Resolves when every write in flight is settled.
-    fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()>;
-    /// The log of the shard's consumer groups, while they are open.
-    fn group_log(&self) -> Option<Log> {
-        None
-    }
-    /// Stops the shard's consumer groups and returns their log for closing.
-    fn stop_groups(&self) -> Option<Log> {
-        None
-    }
-}
+/// An open shard of a stream or a cache.
+pub(crate) type Actor<S> = Driver<<S as Spec>::Machine>;
 
 /// A log found in the data directory.
 pub(crate) struct OnDisk<Id> {

@@ -1,40 +1,15 @@
 //! Keeps a follower's state up to date with its log, so that taking over replays only the last seconds.
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
 use felix_journal::LogReader;
-use felix_model::{BatchHeader, Generation, Offset, ShardIndex};
+use felix_model::{BatchHeader, Generation, Offset};
+use parking_lot::Mutex;
 
-use super::handle::Handle;
-use super::lock;
 use super::log::{RecoveryError, replay_all};
 use super::position::cut_below;
-use super::registry::Registry;
-use super::spec::Spec;
 
 /// Returns a follower's log and its committed mark, or nothing once this broker no longer follows it.
 pub(crate) type Followed<'a> = &'a dyn Fn() -> Option<(LogReader, Offset)>;
-
-impl<S: Spec> Registry<S> {
-    /// Updates what this broker keeps ready for a shard whose replica has changed. Blocking.
-    pub(crate) fn follow(&self, id: &S::Id, shard: ShardIndex) {
-        let Some(handle) = self.get(id).filter(|_| !self.is_stopping()) else {
-            return;
-        };
-        if let Err(error) = S::follow(self, &handle, shard, &|| self.followed(&handle, shard)) {
-            tracing::warn!(name = S::label(id), shard = shard.0, %error, "a follower cannot read its log; a takeover will take longer");
-        }
-    }
-
-    fn followed(&self, handle: &Handle<S>, shard: ShardIndex) -> Option<(LogReader, Offset)> {
-        let cluster = self
-            .cluster()
-            .filter(|_| handle.open_actor(shard).is_none())?;
-        let log = handle.spec().key(shard).log("data");
-        self.runtime.block_on(cluster.replicas.reader(&log))
-    }
-}
 
 /// The state that a follower has built from the committed part of its log.
 #[derive(Debug)]
@@ -62,7 +37,7 @@ impl<T> Standby<T> {
         empty: impl FnOnce() -> T,
         apply: impl Fn(&mut T, &Bytes) -> Result<(), RecoveryError>,
     ) -> Result<(), RecoveryError> {
-        let mut slot = lock(&self.0);
+        let mut slot = self.0.lock();
         let (kept, Some((log, committed))) = (slot.take(), replica()) else {
             return Ok(());
         };
@@ -100,7 +75,7 @@ impl<T> Standby<T> {
 
     /// Hands the state to a new leader, with the offset to replay from. Blocking.
     pub(super) fn take(&self, log: &LogReader) -> Option<(T, Offset)> {
-        let built = lock(&self.0).take().filter(|built| built.fits(log))?;
+        let built = self.0.lock().take().filter(|built| built.fits(log))?;
         Some((built.state, built.end))
     }
 }

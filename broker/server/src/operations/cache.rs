@@ -1,37 +1,65 @@
 //! Routes cache and counter operations to their shards, and merges lists that span shards.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, Found, LIST_MAX};
 use felix_engine::keyed::Key;
-use felix_model::{Routing, ShardIndex};
+use felix_model::{CacheId, Routing, ShardIndex};
 use felix_wire::error::{Code, Failure, Retry};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::quotas::{Exceeded, TenantUse, User};
-use crate::logs::cache::shard::{CacheActor, Request};
+use super::client::Client;
+use super::forward::{self, Leader};
+use super::shared::Shared;
+use super::submit::{self, Target, submit};
+use crate::logs::cache::shard::{CacheActor, Request, added_bytes};
 use crate::logs::cache::values::{Done, Outcome};
-use crate::logs::cache::{CacheHandle, Caches};
+use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
 
-/// Reaches the shards of caches for one client.
-#[derive(Clone)]
-pub(crate) struct Router {
-    pub(crate) caches: Arc<Caches>,
-    pub(crate) forward: Option<Arc<dyn Forward>>,
-}
+/// The ops of one turn on one shard.
+impl submit::Request for Vec<Request> {
+    type Spec = CacheSpec;
 
-/// Runs operations on whichever broker leads their shard.
-pub(crate) trait Forward: Send + Sync {
-    /// Returns when the requests are on their way.
-    fn forward<'a>(
-        &'a self,
-        caches: &'a Arc<Caches>,
-        handle: &'a Arc<CacheHandle>,
-        shard: ShardIndex,
-        requests: Vec<Request>,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+    fn registry(shared: &Shared) -> &Arc<Caches> {
+        &shared.caches
+    }
+
+    fn bytes(&self) -> usize {
+        let sizes = self.iter().filter_map(|request| added_bytes(&request.op));
+        sizes.sum::<u64>() as usize + size_of_val(self.as_slice())
+    }
+
+    fn may_forward(&self) -> bool {
+        true
+    }
+
+    async fn serve(self, _: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
+        actor.ask(self);
+    }
+
+    async fn forward(self, to: Target<'_, CacheSpec>, leader: Leader) {
+        let spec = to.handle.spec();
+        let names = [
+            spec.id.tenant.as_str(),
+            spec.id.namespace.as_str(),
+            spec.id.cache.as_str(),
+        ];
+        for Request { op, done } in self {
+            let ask = forward::cache::encode(op, to.shard);
+            leader
+                .call(names, ask, |reply| done(forward::cache::decode(reply)))
+                .await;
+        }
+    }
+
+    fn refuse(self, _: Target<'_, CacheSpec>, failure: Failure) {
+        for request in self {
+            (request.done)(Err(failure.clone()));
+        }
+    }
 }
 
 /// The pages of one list as they come in from its shards.
@@ -53,7 +81,7 @@ impl std::fmt::Debug for Gather {
 
 impl Gather {
     fn add(&self, outcome: Outcome) {
-        let mut parts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parts = self.0.lock();
         parts.pages.push(outcome);
         parts.left = parts.left.saturating_sub(1);
         if parts.left > 0 {
@@ -135,11 +163,11 @@ impl Parts {
 }
 
 /// Carries out one op and waits for its outcome. Whether the caller may is not asked here; see [`crate::operations::permissions::check_cache`].
-pub(crate) async fn one(router: &Router, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
+pub(crate) async fn one(client: &Arc<Client>, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
     let (sender, receiver) = oneshot::channel();
     let shard = shard_of(&op, handle.spec().shards);
     let done: Done = Box::new(|outcome| drop(sender.send(outcome)));
-    ask(router, handle, vec![(shard, Request { op, done })]).await;
+    ask(client, handle, vec![(shard, Request { op, done })]).await;
     receiver.await.unwrap_or_else(|_| {
         Err(Failure::new(Code::Internal, "the outcome was lost").with_retry(Retry::OutcomeUnknown))
     })
@@ -148,7 +176,7 @@ pub(crate) async fn one(router: &Router, handle: &Arc<CacheHandle>, op: CacheOp)
 /// Hands ops to their shards, which are opened if need be. Ops on one shard become one batch, in order; nothing is
 /// promised about the order between shards. Returns when they are on their way, not when they are answered.
 pub(crate) async fn ask(
-    router: &Router,
+    client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
     asked: Vec<(ShardIndex, Request)>,
 ) {
@@ -160,40 +188,15 @@ pub(crate) async fn ask(
         }
     }
     for (shard, asked) in by_shard {
-        match (&router.forward, &router.caches) {
-            (Some(forward), caches) => forward.forward(caches, handle, shard, asked).await,
-            (None, caches) => match caches.admit(handle, shard).await {
-                Ok(admission) => serve(&admission.actor, asked).await,
-                Err(why) => refuse(asked, &why.failure()),
+        submit(
+            Target {
+                client,
+                handle,
+                shard,
             },
-        }
-    }
-}
-
-/// Runs operations on a shard of this broker.
-pub(crate) async fn serve(actor: &Arc<CacheActor>, requests: Vec<Request>) {
-    // Committing a write proves leadership. Any other answer could come from a leader that was replaced.
-    let always_writes = |request: &Request| {
-        matches!(
-            request.op,
-            CacheOp::Put {
-                condition: None,
-                ..
-            } | CacheOp::Add { .. }
+            asked,
         )
-    };
-    if let Some(log) = &actor.replicated
-        && !requests.iter().all(always_writes)
-        && let Err(failure) = log.leadership().confirm().await
-    {
-        return refuse(requests, &failure);
-    }
-    actor.ask(requests);
-}
-
-pub(crate) fn refuse(requests: Vec<Request>, failure: &Failure) {
-    for request in requests {
-        (request.done)(Err(failure.clone()));
+        .await;
     }
 }
 
@@ -209,30 +212,30 @@ pub(crate) enum Of {
 /// Lists shards of a cache, and then runs `done` with the page. One that is empty has nothing behind it: who asked goes
 /// on behind the last row of a page, so an empty one is asked for again from where it ended.
 pub(crate) async fn list(
-    router: &Router,
+    client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
     (of, op): (Of, CacheOp),
     done: Done,
 ) {
-    let (again, on) = (router.clone(), Arc::clone(handle));
+    let (again, on) = (Arc::clone(client), Arc::clone(handle));
     let asked = op.clone();
     let done: Done = Box::new(move |outcome| match go_on(&outcome, asked) {
         Some(op) => {
-            let runtime = again.caches.runtime.clone();
+            let runtime = again.shared.caches.runtime.clone();
             drop(runtime.spawn(async move { boxed_list(&again, &on, (of, op), done).await }));
         }
         None => done(outcome),
     });
-    list_once(router, handle, (of, op), done).await;
+    list_once(client, handle, (of, op), done).await;
 }
 
 fn boxed_list<'a>(
-    router: &'a Router,
+    client: &'a Arc<Client>,
     handle: &'a Arc<CacheHandle>,
     asked: (Of, CacheOp),
     done: Done,
 ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-    Box::pin(list(router, handle, asked, done))
+    Box::pin(list(client, handle, asked, done))
 }
 
 /// The list behind a page without rows that does not end the list.
@@ -270,7 +273,7 @@ fn go_on(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
 }
 
 async fn list_once(
-    router: &Router,
+    client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
     (of, op): (Of, CacheOp),
     done: Done,
@@ -304,7 +307,7 @@ async fn list_once(
         let op = op.clone();
         (ShardIndex(shard), Request { op, done })
     });
-    ask(router, handle, asked.collect()).await;
+    ask(client, handle, asked.collect()).await;
 }
 
 /// The shard of an op; of a list, the first one.
@@ -329,7 +332,7 @@ pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
 ///
 /// # Errors
 /// `tenant_quota` or `quota_exceeded`, with when it is worth trying again.
-pub(crate) fn admit(used: &TenantUse, by: User<'_>, op: &CacheOp) -> Result<(), Exceeded> {
+pub(crate) fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
     let (bytes, adds) = match op {
         CacheOp::Get { .. }
         | CacheOp::List { .. }
@@ -342,7 +345,9 @@ pub(crate) fn admit(used: &TenantUse, by: User<'_>, op: &CacheOp) -> Result<(), 
         CacheOp::Add { key, .. } => (key.len() + size_of::<i64>(), key.len()),
         CacheOp::Delete { key, .. } | CacheOp::DeleteCounter { key } => (key.len(), 0),
     };
-    used.write_to_cache(by, bytes as u64, adds as u64)
+    let by = client.user(id.namespace.as_str());
+    let charged = client.used.write_to_cache(by, bytes as u64, adds as u64);
+    charged.map_err(|exceeded| client.shared.exceeded(exceeded))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Looks up names, keys and revocations in the catalogue, and asks the control plane about unknown names.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use felix_auth::{KeySet, Principal, PublicKey, Revocation, Revocations, RevokedKind};
@@ -10,6 +10,7 @@ use felix_engine::Overflow;
 use felix_journal::RetentionPolicy;
 use felix_meta::{CacheRecord, Catalogue, StreamRecord, TenantEntry};
 use felix_model::{StreamId, TenantId};
+use parking_lot::Mutex;
 
 use crate::limits::CATALOGUE_PAUSE;
 use crate::logs::stream::{Kind, StreamSpec};
@@ -59,7 +60,7 @@ impl Names {
         let Some(entry) = catalogue.tenant(tenant.as_str()) else {
             return Arc::new(KeySet::default());
         };
-        let mut known = lock(&self.keys);
+        let mut known = self.keys.lock();
         if let Some((made_from, keys)) = known.get(tenant)
             && (Arc::ptr_eq(made_from, entry) || made_from.keys == entry.keys)
         {
@@ -95,7 +96,7 @@ impl Names {
 
     /// What of a tenant was revoked, compiled once for every change of it.
     fn revocations(&self, tenant: &TenantId, entry: &Arc<TenantEntry>) -> Arc<Revocations> {
-        let mut known = lock(&self.revoked);
+        let mut known = self.revoked.lock();
         if let Some((made_from, revocations)) = known.get(tenant)
             && (Arc::ptr_eq(made_from, entry) || made_from.revocations == entry.revocations)
         {
@@ -117,7 +118,7 @@ impl Names {
     /// asked now.
     pub(crate) async fn catch_up(&self) -> bool {
         {
-            let mut caught_up = lock(&self.caught_up);
+            let mut caught_up = self.caught_up.lock();
             if caught_up.is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE) {
                 return false;
             }
@@ -157,9 +158,12 @@ impl Names {
         if let Some(found) = look(&self.catalogue()) {
             return Some(found);
         }
-        let is_down = lock(&self.unreachable).is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
+        let is_down = self
+            .unreachable
+            .lock()
+            .is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
         if !is_down && !self.refresh().await {
-            *lock(&self.unreachable) = Some(Instant::now());
+            *self.unreachable.lock() = Some(Instant::now());
         }
         look(&self.catalogue())
     }
@@ -221,10 +225,6 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue) -> StreamSpec {
         retention_covers_commits: record.retention_covers_commits,
         kind,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Who holds a login, as his newest token says.

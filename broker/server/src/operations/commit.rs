@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_auth::{Action, Principal};
+use felix_auth::Action;
 use felix_engine::state::{
     CommitOp, CommitRefused, Committed, ENTITY_BYTES_MAX, LIST_MAX, STATE_KEY_BYTES_MAX, StateFound,
 };
@@ -16,17 +16,18 @@ use felix_model::{Offset, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::oneshot;
 
+use super::client::Client;
+use super::fair_queue::Grant;
 use super::permissions::check_stream;
 use super::publish::reserve;
-use super::quotas::User;
 use super::shared::Shared;
+use super::submit::{Request, Target, submit};
 use crate::errors::{NotPublished, closed, not_appended};
 use crate::logs::handle::Admission;
 use crate::logs::leadership::Leadership;
-use crate::logs::spec::OpenShard;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{StreamActor, read_commit};
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec, state_snapshot};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams, state_snapshot};
 
 /// What may be asked.
 #[derive(Debug)]
@@ -107,31 +108,23 @@ const PAGE_BYTES: usize = 4 * 1024 * 1024;
 ///
 /// # Errors
 /// [`Refused`]; nothing was appended, unless its class says that this is not known.
-pub(crate) async fn call(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    id: &StreamId,
-    op: Op,
-) -> Result<Answer, Refused> {
+pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<Answer, Refused> {
     match op {
         Op::Commit { op, shard } => {
-            let (sender, heard) = oneshot::channel();
-            let done = Box::new(move |outcome| {
-                // Whoever stopped waiting does not need to know.
-                let _ = sender.send(outcome);
+            let (sender, outcome) = oneshot::channel();
+            commit(client, id, (op, shard), |outcome| {
+                drop(sender.send(outcome))
+            })
+            .await;
+            let outcome = outcome.await.map_err(|_| {
+                Failure::new(Code::Storage, "the shard was closed while it committed")
+                    .with_retry(Retry::OutcomeUnknown)
             });
-            submit(shared, principal, id, (op, shard), done).await?;
-            match heard.await {
-                Ok(outcome) => outcome.map(Answer::Committed),
-                // The shard went away with the commit in it.
-                Err(_) => Err(unheard().into()),
-            }
+            outcome?.map(Answer::Committed)
         }
         Op::Get { entity, key, shard } => {
-            check_stream(principal, Action::StreamSubscribe, id)?;
-            check(&entity, &key)?;
-            let target = target(shared, principal, id, &entity, shard).await?;
-            get(target.admission.actor, entity, key).await
+            let admission = open_to_read(client, id, (&entity, &key), shard).await?;
+            get(admission.actor, entity, key).await
         }
         Op::List {
             entity,
@@ -140,11 +133,9 @@ pub(crate) async fn call(
             limit,
             shard,
         } => {
-            check_stream(principal, Action::StreamSubscribe, id)?;
-            check(&entity, &prefix)?;
-            let target = target(shared, principal, id, &entity, shard).await?;
+            let admission = open_to_read(client, id, (&entity, &prefix), shard).await?;
             let limit = if limit == 0 { LIST_MAX } else { limit };
-            list(target.admission.actor, entity, prefix, after, limit).await
+            list(admission.actor, entity, prefix, after, limit).await
         }
     }
 }
@@ -161,25 +152,28 @@ fn check(entity: &[u8], key: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The shard of an entity, opened.
-struct Target {
-    handle: Arc<StreamHandle>,
-    spec: Arc<StreamSpec>,
-    shard: ShardIndex,
-    admission: Admission<StreamActor>,
+async fn open_to_read(
+    client: &Client,
+    id: &StreamId,
+    (entity, key): (&[u8], &[u8]),
+    shard: Option<u32>,
+) -> Result<Admission<StreamActor>, Failure> {
+    check_stream(&client.principal, Action::StreamSubscribe, id)?;
+    check(entity, key)?;
+    let (handle, shard) = find_shard(client, id, entity, shard).await?;
+    Ok(client.shared.shards.admit(&handle, shard).await?)
 }
 
-async fn target(
-    shared: &Arc<Shared>,
-    principal: &Principal,
+async fn find_shard(
+    client: &Client,
     id: &StreamId,
     entity: &[u8],
     shard: Option<u32>,
-) -> Result<Target, Failure> {
-    if shared.draining() {
+) -> Result<(Arc<StreamHandle>, ShardIndex), Failure> {
+    if client.shared.draining() {
         return Err(closed(CloseReason::Stopping));
     }
-    let handle = shared.stream(id, principal).await?;
+    let handle = client.shared.stream(id, &client.principal).await?;
     let spec = handle.spec();
     if matches!(spec.kind, Kind::Memory { .. }) {
         let message = "commits and their state need a durable stream: this one is in memory";
@@ -189,75 +183,105 @@ async fn target(
         Some(shard) => handle.index(shard)?,
         None => spec.routing.shard(Some(entity), spec.shards),
     };
-    let admission = shared.shards.admit(&handle, shard).await?;
-    Ok(Target {
-        handle,
-        spec,
-        shard,
-        admission,
-    })
+    Ok((handle, shard))
 }
 
-/// Hears what became of a commit, on whatever thread finished it. It must not block. Dropped unheard when the shard
-/// goes away with the commit in it.
-type Done = Box<dyn FnOnce(Result<Committed, Refused>) + Send>;
-
-fn unheard() -> Failure {
-    Failure::new(Code::Storage, "the shard was closed while it committed")
-        .with_retry(Retry::OutcomeUnknown)
-}
-
-/// Hands a commit to its shard. Commits that are handed over one after the other are judged in that order.
-pub(crate) async fn submit(
-    shared: &Arc<Shared>,
-    principal: &Principal,
+/// Submits a commit. `done` runs on any thread and must not block.
+pub(crate) async fn commit(
+    client: &Arc<Client>,
     id: &StreamId,
     (op, shard): (CommitOp, Option<u32>),
-    done: Done,
-) -> Result<(), Failure> {
-    check_stream(principal, Action::StreamPublish, id)?;
-    let Target {
-        handle,
-        spec,
-        shard,
-        admission,
-    } = target(shared, principal, id, &op.commit.entity, shard).await?;
-    let options = state_snapshot::options(&spec);
-    // Before the marker: what is refused anyway leaves nothing behind.
-    if let Err(refused) = op.check(options.commit_bytes_max) {
-        shared.metrics.publish_refused.increment(1);
-        done(Err(refusal(&refused, &Leadership::default())));
-        return Ok(());
-    }
-    let bytes = bytes(&op);
-    let by = User {
-        namespace: id.namespace.as_str(),
-        principal: &principal.subject,
+    done: impl FnOnce(Result<Committed, Refused>) + Send + 'static,
+) {
+    let found = match check_stream(&client.principal, Action::StreamPublish, id) {
+        Ok(()) => find_shard(client, id, &op.commit.entity, shard).await,
+        Err(failure) => Err(failure),
     };
-    shared
-        .used(&id.tenant)
-        .write(by, bytes, 1)
-        .map_err(|exceeded| shared.exceeded(exceeded))?;
-    let grant = reserve(shared, &id.tenant, bytes).await?;
-    shared.shards.mark(&handle, shard, Marker::Commits).await?;
-    let actor = &admission.actor;
-    shared.shards.cover_commits(&handle, shard, actor).await?;
-    let metrics = Arc::clone(&shared.metrics);
-    let leadership = admission.actor.leadership();
-    let counted = move |outcome: Result<Committed, CommitRefused>| {
-        match &outcome {
-            Ok(Committed { repeated, .. }) if !repeated => {
-                metrics.published_messages.increment(1);
-                metrics.published_bytes.increment(bytes);
-            }
-            Ok(_) => {}
-            Err(_) => metrics.publish_refused.increment(1),
+    match found {
+        Ok((ref handle, shard)) => {
+            submit(
+                Target {
+                    client,
+                    handle,
+                    shard,
+                },
+                Commit { op, done },
+            )
+            .await
         }
-        done(outcome.map_err(|refused| refusal(&refused, &leadership)));
-        drop(grant);
-    };
-    actor.commit(op, options, Box::new(counted));
-    Ok(())
+        Err(failure) => done(Err(failure.into())),
+    }
+}
+
+struct Commit<D> {
+    op: CommitOp,
+    done: D,
+}
+
+impl<D: FnOnce(Result<Committed, Refused>) + Send + 'static> Request for Commit<D> {
+    type Spec = StreamSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Streams> {
+        &shared.shards
+    }
+
+    fn bytes(&self) -> usize {
+        bytes(&self.op) as usize
+    }
+
+    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let Self { op, done } = self;
+        let metrics = Arc::clone(&to.client.shared.metrics);
+        let options = state_snapshot::options(&to.handle.spec());
+        // Before the marker, so that a commit that is refused anyway leaves nothing behind.
+        if let Err(refused) = op.check(options.commit_bytes_max) {
+            metrics.publish_refused.increment(1);
+            return done(Err(refusal(&refused, &Leadership::default())));
+        }
+        let bytes = bytes(&op);
+        let grant = match prepare(to, actor, bytes).await {
+            Ok(grant) => grant,
+            Err(failure) => return done(Err(failure.into())),
+        };
+        let leadership = actor.leadership();
+        let counted = move |outcome: Result<Committed, CommitRefused>| {
+            match &outcome {
+                Ok(Committed { repeated, .. }) if !repeated => {
+                    metrics.published_messages.increment(1);
+                    metrics.published_bytes.increment(bytes);
+                }
+                Ok(_) => {}
+                Err(_) => metrics.publish_refused.increment(1),
+            }
+            done(outcome.map_err(|refused| refusal(&refused, &leadership)));
+            drop(grant);
+        };
+        actor.commit(op, options, Box::new(counted));
+    }
+
+    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
+        (self.done)(Err(failure.into()));
+    }
+}
+
+/// Charges a commit, waits for room in the tenant's queue, and records that the shard has commits.
+async fn prepare(
+    to: Target<'_, StreamSpec>,
+    actor: &StreamActor,
+    bytes: u64,
+) -> Result<Grant, Failure> {
+    let (shared, spec) = (&to.client.shared, to.handle.spec());
+    to.client.charge(spec.id.namespace.as_str(), bytes, 1)?;
+    let grant = reserve(shared, &spec.id.tenant, bytes).await?;
+    shared
+        .shards
+        .mark(to.handle, to.shard, Marker::Commits)
+        .await?;
+    shared
+        .shards
+        .cover_commits(to.handle, to.shard, actor)
+        .await?;
+    Ok(grant)
 }
 
 /// What a commit weighs.

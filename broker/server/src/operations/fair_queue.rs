@@ -7,10 +7,11 @@
 //! (budget / tenants, a newcomer included), so that one tenant never has to wait for another's backlog to clear.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use felix_model::TenantId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::limits::{FAIR_QUANTUM_BYTES, PUBLISH_QUEUE_DEPTH, PUBLISH_QUEUE_WAIT};
@@ -323,7 +324,7 @@ impl FairQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

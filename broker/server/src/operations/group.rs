@@ -1,129 +1,178 @@
 //! Admits requests of consumer groups and schedules, and routes them to their shard.
-//!
-//! [`call`] is the one way in, for JSON messages and for the frames of our own extension alike.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_auth::Principal;
-use felix_engine::AppendRefused;
-use felix_engine::groups::{GroupRequest, Ticket, Totals};
+use felix_engine::groups::{Answer, GroupName, GroupRequest, Holder};
+use felix_engine::{AppendRefused, CloseReason};
+use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{Reply, ScheduleCancel};
 use serde::Serialize;
 
+use super::client::Client;
+use super::forward::{Leader, unreadable};
 use super::permissions::check_group;
-use super::quotas::User;
 use super::shared::Shared;
-use crate::errors::append_failure;
+use super::submit::{Request, Target, submit};
+use crate::errors::{append_failure, closed};
 use crate::logs::handle::Admission;
 use crate::logs::leadership::Leadership;
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
-use crate::logs::work_queue::shard::{QueueActor, Reply};
+use crate::logs::open_failed::OpenFailed;
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
 
-/// A poll that waits. Dropped before it is answered, it is taken back.
-#[derive(Debug)]
-pub(crate) struct PendingPoll {
-    actor: Arc<QueueActor>,
-    ticket: Ticket,
-    answered: Arc<AtomicBool>,
+/// Gets the answer, and the leadership that explains a failed write. It must not block.
+pub(crate) trait Done:
+    FnOnce(Result<(Answer, Leadership), Failure>) + Send + 'static
+{
 }
 
-impl PendingPoll {
-    /// Whether the answer has left.
-    pub(crate) fn is_answered(&self) -> bool {
-        self.answered.load(Ordering::Acquire)
-    }
-}
+impl<F: FnOnce(Result<(Answer, Leadership), Failure>) + Send + 'static> Done for F {}
 
-impl Drop for PendingPoll {
-    fn drop(&mut self) {
-        if !self.is_answered() {
-            self.actor.forget(self.ticket);
-        }
-    }
-}
-
-/// Asks the groups of one shard of a stream, once the principal may. What `reply` makes is called with the answer,
-/// perhaps before this returns; when this refuses, it is not even made.
-///
-/// # Errors
-/// Nothing was asked: the permission is missing, the shard is not served, or the stream keeps nothing that a group
-/// could be durable beside.
-pub(crate) async fn call(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    (handle, shard): (&Arc<StreamHandle>, u32),
+/// A request that the client may make.
+pub(crate) struct Admitted {
+    shard: ShardIndex,
     ask: GroupRequest,
-    reply: impl FnOnce(Leadership) -> Reply,
-) -> Result<Option<PendingPoll>, Failure> {
-    check_group(principal, &handle.spec().id, &ask)?;
-    if let GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. } = &ask {
-        let id = &handle.spec().id;
-        let by = User {
-            namespace: id.namespace.as_str(),
-            principal: &principal.subject,
-        };
-        let written = shared.used(&id.tenant).write(by, batch.len() as u64, 1);
-        written.map_err(|exceeded| shared.exceeded(exceeded))?;
-    }
-    let Admission {
-        actor,
-        token: _token,
-    } = open_actor(shared, handle, shard).await?;
-    if let GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. } = &ask
-        && actor.group_log().space.refuses(batch.len() as u64)
-    {
-        return Err(append_failure(AppendRefused::StorageFull));
-    }
-    let waits =
-        matches!(&ask, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0);
-    let reply = reply(actor.group_log().leadership());
-    if !waits {
-        actor.ask(ask, reply);
-        return Ok(None);
-    }
-    let answered = Arc::new(AtomicBool::new(false));
-    let heard = Arc::clone(&answered);
-    let ticket = actor.ask(
-        ask,
-        Box::new(move |answer| {
-            heard.store(true, Ordering::Release);
-            reply(answer);
-        }),
-    );
-    Ok(Some(PendingPoll {
-        actor,
-        ticket,
-        answered,
-    }))
+    /// Only a cancellation can be forwarded.
+    pub(crate) may_forward: bool,
 }
 
-async fn open_actor(
-    shared: &Arc<Shared>,
-    handle: &Arc<StreamHandle>,
+/// Checks a request's permission and shard, and charges a scheduled record.
+pub(crate) fn admit(
+    client: &Client,
+    handle: &StreamHandle,
     shard: u32,
-) -> Result<Admission<QueueActor>, Failure> {
+    ask: GroupRequest,
+) -> Result<Admitted, Failure> {
     let spec = handle.spec();
-    let index = handle.index(shard)?;
+    check_group(&client.principal, &spec.id, &ask)?;
+    if let Some(bytes) = scheduled_bytes(&ask) {
+        client.charge(spec.id.namespace.as_str(), bytes as u64, 1)?;
+    }
+    let shard = handle.index(shard)?;
     check_durable(&spec)?;
-    loop {
-        let Admission {
-            actor: stream,
-            token,
-        } = shared.shards.admit(handle, index).await?;
-        if let Some(actor) = stream.groups() {
-            return Ok(Admission { actor, token });
+    Ok(Admitted {
+        shard,
+        ask,
+        may_forward: false,
+    })
+}
+
+fn scheduled_bytes(ask: &GroupRequest) -> Option<usize> {
+    let (GroupRequest::Schedule { batch, .. } | GroupRequest::Recur { batch, .. }) = ask else {
+        return None;
+    };
+    Some(batch.len())
+}
+
+impl Admitted {
+    /// Sends it to the shard's groups. A poll that waits ends with the client's stream.
+    pub(crate) async fn submit(
+        self,
+        client: &Arc<Client>,
+        handle: &Arc<StreamHandle>,
+        done: impl Done,
+    ) {
+        let shard = self.shard;
+        submit(
+            Target {
+                client,
+                handle,
+                shard,
+            },
+            Call(self, done),
+        )
+        .await;
+    }
+}
+
+struct Call<D>(Admitted, D);
+
+impl<D: Done> Request for Call<D> {
+    type Spec = StreamSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Streams> {
+        &shared.shards
+    }
+
+    fn bytes(&self) -> usize {
+        scheduled_bytes(&self.0.ask).unwrap_or_default()
+    }
+
+    fn may_forward(&self) -> bool {
+        self.0.may_forward
+    }
+
+    fn is_ready(actor: &StreamActor) -> bool {
+        actor.groups().is_some()
+    }
+
+    async fn admit(to: Target<'_, StreamSpec>) -> Result<Admission<StreamActor>, OpenFailed> {
+        let streams = &to.client.shared.shards;
+        loop {
+            let Admission { actor, token } = streams.admit(to.handle, to.shard).await?;
+            if Self::is_ready(&actor) {
+                return Ok(Admission { actor, token });
+            }
+            drop(token);
+            // If the shard was closed meanwhile, the next round finds out where it is.
+            if let Err(error) = streams.open_groups(to.handle, to.shard).await
+                && (to.handle.open_actor(to.shard)).is_some_and(|open| Arc::ptr_eq(&open, &actor))
+            {
+                return Err(error);
+            }
         }
-        drop(token);
-        // If the shard was closed meanwhile, the next round finds out where it is.
-        if let Err(error) = shared.shards.open_groups(handle, index).await
-            && handle
-                .open_actor(index)
-                .is_some_and(|open| Arc::ptr_eq(&open, &stream))
-        {
-            return Err(error.failure());
+    }
+
+    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let Self(Admitted { ask, .. }, done) = self;
+        let Some(groups) = actor.groups() else {
+            return done(Err(closed(CloseReason::Reopening)));
+        };
+        if scheduled_bytes(&ask).is_some_and(|bytes| groups.own_log().space.refuses(bytes as u64)) {
+            return done(Err(append_failure(AppendRefused::StorageFull)));
         }
+        let leadership = groups.leadership();
+        let reply = Box::new(move |answer| done(Ok((answer, leadership))));
+        if matches!(&ask, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0) {
+            to.client.polls.ask(groups, ask, reply);
+        } else {
+            groups.ask(ask, reply);
+        }
+    }
+
+    async fn forward(self, to: Target<'_, StreamSpec>, leader: Leader) {
+        let Self(Admitted { ask, .. }, done) = self;
+        let GroupRequest::Cancel { id } = ask else {
+            return done(Err(Failure::not_leader(leader.owner)));
+        };
+        let cancel = ScheduleCancel {
+            id: String::from_utf8_lossy(id.as_bytes()).as_ref().into(),
+            shard: Some(to.shard.0),
+        };
+        let id = &to.handle.spec().id;
+        let names = [
+            id.tenant.as_str(),
+            id.namespace.as_str(),
+            id.stream.as_str(),
+        ];
+        let on_reply = |reply: Result<Reply, felix_wire::extension::Refused>| {
+            done(match reply {
+                Ok(Reply::ScheduleCancel(cancelled)) => {
+                    let existed = cancelled.existed;
+                    Ok((Answer::Cancelled { existed }, Leadership::default()))
+                }
+                Ok(_) => Err(unreadable()),
+                Err(refused) => Err(refused.failure),
+            });
+        };
+        leader.call(names, cancel.into(), on_reply).await;
+    }
+
+    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
+        (self.1)(Err(failure));
     }
 }
 
@@ -151,25 +200,6 @@ pub(crate) struct ListedGroup {
     dead_letters: u64,
     trimmed: u64,
     waiting_polls: u64,
-}
-
-/// Sums over the groups of all open shards.
-pub(crate) fn totals(shared: &Shared) -> Totals {
-    let mut sum = Totals::default();
-    for (_, _, actor) in shared.shards.open_shards() {
-        if let Some(groups) = actor.groups() {
-            let totals = groups.totals();
-            sum.groups += totals.groups;
-            sum.lag += totals.lag;
-            sum.in_flight += totals.in_flight;
-            sum.owed += totals.owed;
-            sum.dead_letters += totals.dead_letters;
-            sum.waiting += totals.waiting;
-            sum.trimmed += totals.trimmed;
-            sum.schedules += totals.schedules;
-        }
-    }
-    sum
 }
 
 /// The lag of each stream and group, summed over the open shards.
@@ -207,6 +237,32 @@ pub(crate) fn listing(shared: &Shared) -> Vec<ListedGroup> {
         }
     }
     listed
+}
+
+/// Who takes records on a connection. A member is a consumer's name under one principal.
+///
+/// # Errors
+/// The consumer's name is none.
+pub(crate) fn holder(
+    consumer: Option<&str>,
+    connection: u64,
+    principal: &Principal,
+) -> Result<Holder, Failure> {
+    let member = consumer
+        .map(|consumer| {
+            GroupName::new(consumer).map_err(|error| {
+                let message = format!("the consumer's name: {error}");
+                Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
+            })?;
+            let subject: &str = &principal.subject;
+            Ok::<_, Failure>(
+                [consumer.as_bytes(), b"\0", subject.as_bytes()]
+                    .concat()
+                    .into(),
+            )
+        })
+        .transpose()?;
+    Ok(Holder { connection, member })
 }
 
 #[cfg(test)]

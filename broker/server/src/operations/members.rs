@@ -14,8 +14,8 @@ use felix_wire::error::{Code, Failure, Retry};
 use super::group::check_durable;
 use super::permissions::check_group;
 use super::shared::Shared;
+use crate::clock::steady;
 use crate::logs::coordinator::CoordinatorShard;
-use crate::logs::work_queue::timers::steady;
 
 /// A native group that this broker coordinates and the caller may consume.
 pub(crate) struct Members {

@@ -38,9 +38,6 @@ pub(crate) fn forbidden(action: &str, id: &StreamId) -> Failure {
 }
 
 /// Whether a principal may ask this.
-///
-/// # Errors
-/// `forbidden`.
 pub(crate) fn check_group(
     principal: &Principal,
     id: &StreamId,

@@ -1,81 +1,346 @@
-//! Checks records against the limits of their stream and appends them to a shard.
+//! Admits a publish of either protocol, and appends it to its shard or forwards it.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
-use felix_engine::{AppendRefused, Appended, Draft, Produced};
-use felix_model::native::{NativeProducer, payload_digest};
-use felix_model::{InternalHeaders, Offset, Payloads, ProducerId, ShardIndex, TenantId};
+use felix_engine::{AppendRefused, Appended, CloseReason, Draft, Produced};
+use felix_model::{Offset, Routing, ShardIndex, TenantId};
+use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
-use felix_wire::publish::Producer;
+use felix_wire::message::PublishWidth;
 
+use super::client::{Client, StreamName};
 use super::fair_queue::Grant;
+use super::forward::{self, Leader};
+use super::records::{Publish, Size, draft, measure, produced};
 use super::shared::Shared;
-use crate::clock::now;
+use super::submit::{Request, Target, submit};
+use crate::errors::{NotPublished, check_generation, closed};
+use crate::logs::leadership::Leadership;
 use crate::logs::stream::marker::Marker;
-use crate::logs::stream::producers::digest_with_key;
-use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
+use crate::logs::stream::shard::{Reply, StreamActor};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::metrics::Metrics;
 
-/// A batch that passed every check.
-pub(crate) struct Admitted {
-    pub(crate) shard: ShardIndex,
-    pub(crate) actor: Arc<StreamActor>,
-    pub(crate) draft: Draft,
-    pub(crate) size: Size,
-    pub(crate) expected: Option<Offset>,
-    /// The native producer. A Kafka producer is named in the batch itself.
-    pub(crate) producer: Option<Produced>,
-    pub(crate) idempotent: bool,
-    /// When the request was read.
-    pub(crate) started: Instant,
+/// How a publish ended.
+pub(crate) enum Outcome {
+    Appended {
+        appended: Appended,
+        /// Of the shard's log.
+        start: Offset,
+        is_durable: bool,
+    },
+    /// The shard refused it, or does not know whether it is stored.
+    Refused(AppendRefused, Leadership),
+    /// Another broker answered.
+    Forwarded(Result<Option<Offset>, NotPublished>, Owner),
+    /// It reached no shard.
+    Failed(Failure),
 }
 
-/// Waits for room in the tenant's queue and hands the batch to its shard.
-///
-/// `answer` gets the outcome and the log's start offset, and returns whether the client was still waiting for it.
-///
-/// # Errors
-/// Nothing was appended, and `answer` is not called.
+/// What the client's protocol allows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    pub(crate) ack: Ack,
+    pub(crate) may_forward: bool,
+}
+
+/// When the client is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ack {
+    Never,
+    /// Once the batch is queued. For a native publish, that holds only on a single durable copy.
+    Queued,
+    Committed,
+}
+
+/// A batch of the Kafka protocol that passed its checks.
+pub(crate) struct KafkaBatch {
+    pub(crate) draft: Draft,
+    pub(crate) size: Size,
+    pub(crate) is_idempotent: bool,
+    /// The generation that the producer takes for the shard's.
+    pub(crate) generation: Option<u64>,
+}
+
+enum Body {
+    Native(Publish, Size),
+    Kafka(KafkaBatch),
+}
+
+struct Append<R> {
+    body: Body,
+    options: Options,
+    /// When the request was read.
+    started: Instant,
+    reply: R,
+}
+
+/// Carries out a native publish. `width` is what the client computed its shards with.
+pub(crate) async fn publish(
+    client: &Arc<Client>,
+    (name, width): (StreamName<'_>, Option<&PublishWidth>),
+    (publish, options): (Publish, Options),
+    reply: impl FnOnce(Outcome) + Send + 'static,
+) {
+    let started = Instant::now();
+    let handle = stream(client, name).await;
+    let admitted = handle.and_then(|handle| Ok((admit(client, &handle, &publish, width)?, handle)));
+    let ((shard, size), handle) = match admitted {
+        Ok(admitted) => admitted,
+        Err(failure) => return reply(failed(client, failure)),
+    };
+    let request = Append {
+        body: Body::Native(publish, size),
+        options,
+        started,
+        reply,
+    };
+    let handle = &handle;
+    submit(
+        Target {
+            client,
+            handle,
+            shard,
+        },
+        request,
+    )
+    .await;
+}
+
+/// Carries out a Kafka produce, which is never forwarded.
 pub(crate) async fn append(
-    shared: &Shared,
-    handle: &Arc<StreamHandle>,
-    batch: Admitted,
-    answer: impl FnOnce(Result<Appended, AppendRefused>, Offset) -> bool + Send + 'static,
-) -> Result<(), Failure> {
-    let Admitted { size, started, .. } = batch;
-    let spec = handle.spec();
-    let mut grant = None;
-    if matches!(spec.kind, Kind::Durable { .. }) {
-        grant = Some(reserve(shared, &spec.id.tenant, size.bytes).await?);
-        if batch.idempotent {
-            shared
-                .shards
-                .mark(handle, batch.shard, Marker::Producers)
-                .await?;
+    to: Target<'_, StreamSpec>,
+    (batch, ack): (KafkaBatch, Ack),
+    started: Instant,
+    reply: impl FnOnce(Outcome) + Send + 'static,
+) {
+    let may_forward = false;
+    let request = Append {
+        body: Body::Kafka(batch),
+        options: Options { ack, may_forward },
+        started,
+        reply,
+    };
+    submit(to, request).await;
+}
+
+/// The stream of a publish, if the client may publish there now.
+pub(crate) async fn stream(
+    client: &Client,
+    name: StreamName<'_>,
+) -> Result<Arc<StreamHandle>, Failure> {
+    if client.shared.draining() {
+        return Err(closed(CloseReason::Stopping));
+    }
+    client.stream_to_publish(name).await
+}
+
+/// Counts a publish that reached no shard.
+pub(crate) fn failed(client: &Client, failure: Failure) -> Outcome {
+    client.shared.metrics.publish_refused.increment(1);
+    Outcome::Failed(failure)
+}
+
+fn admit(
+    client: &Client,
+    handle: &StreamHandle,
+    publish: &Publish,
+    width: Option<&PublishWidth>,
+) -> Result<(ShardIndex, Size), Failure> {
+    let (spec, key) = (handle.spec(), publish.key.as_deref());
+    if let Some(width) = width.filter(|_| key.is_some()) {
+        check_width(&spec, width)?;
+    }
+    let shard = match publish.shard {
+        Some(shard) => handle.index(shard)?,
+        None => spec.routing.shard(key, spec.shards),
+    };
+    let size = measure(&publish.content, &spec)?;
+    client.charge(
+        spec.id.namespace.as_str(),
+        size.payload_bytes,
+        size.records.into(),
+    )?;
+    Ok((shard, size))
+}
+
+/// Refuses a key that was routed over another width than the stream has.
+fn check_width(spec: &StreamSpec, width: &PublishWidth) -> Result<(), Failure> {
+    let routing = width.routing.as_deref();
+    let routing = routing.map_or(Some(Routing::Modulo), |name| name.parse().ok());
+    if width.namespace != spec.id.namespace.as_str()
+        || width.stream != spec.id.stream.as_str()
+        || (width.shards, routing) == (spec.shards, Some(spec.routing))
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "the key was routed over {} shards and the stream has {} ({})",
+        width.shards, spec.shards, spec.routing
+    );
+    Err(Failure::new(Code::StaleWidth, message))
+}
+
+/// A batch that its shard can take.
+struct Prepared {
+    draft: Draft,
+    expected: Option<Offset>,
+    /// A Kafka producer is named in the batch itself.
+    producer: Option<Produced>,
+    /// Of a durable stream.
+    grant: Option<Grant>,
+}
+
+impl Body {
+    fn size(&self) -> Size {
+        match self {
+            Self::Native(_, size) | Self::Kafka(KafkaBatch { size, .. }) => *size,
         }
     }
-    let metrics = Arc::clone(&shared.metrics);
-    let done = move |outcome: Result<Appended, AppendRefused>, start| {
-        let stored = outcome.is_ok();
-        if stored {
-            metrics.published_messages.increment(size.records.into());
-            metrics.published_bytes.increment(size.payload_bytes);
-        } else {
-            metrics.publish_refused.increment(1);
+
+    /// Builds the batch, and waits for room in the tenant's queue.
+    async fn prepare(
+        self,
+        to: Target<'_, StreamSpec>,
+        actor: &StreamActor,
+    ) -> Result<Prepared, Failure> {
+        let (shared, spec, bytes) = (&to.client.shared, to.handle.spec(), self.size().bytes);
+        let (draft, expected, producer, is_idempotent) = match self {
+            Self::Native(publish, _) => {
+                let (key, content) = (publish.key.as_deref(), &publish.content);
+                let producer = publish.producer.map(|it| produced(it, key, content));
+                let producer = producer.transpose()?;
+                let draft = draft(content, key, &spec, publish.producer)?;
+                (
+                    draft,
+                    publish.expected.map(Offset),
+                    producer,
+                    publish.producer.is_some(),
+                )
+            }
+            Self::Kafka(batch) => {
+                if batch.generation.is_some() {
+                    let current = actor.generation();
+                    check_generation(batch.generation, current).map_err(|error| {
+                        let message = format!("the shard's generation is {}", current.0);
+                        Failure::new(Code::NotLeader, message).with_reason(error.word())
+                    })?;
+                }
+                (batch.draft, None, None, batch.is_idempotent)
+            }
+        };
+        let mut grant = None;
+        if matches!(spec.kind, Kind::Durable { .. }) {
+            grant = Some(reserve(shared, &spec.id.tenant, bytes).await?);
+            if is_idempotent {
+                shared
+                    .shards
+                    .mark(to.handle, to.shard, Marker::Producers)
+                    .await?;
+            }
         }
-        if answer(outcome, start) {
-            metrics.publish_seconds.record(started.elapsed());
-        } else if !stored {
-            metrics.acked_dropped.increment(size.records.into());
-        }
-        drop(grant);
-    };
-    batch
-        .actor
-        .append(batch.draft, batch.expected, batch.producer, Box::new(done));
-    Ok(())
+        Ok(Prepared {
+            draft,
+            expected,
+            producer,
+            grant,
+        })
+    }
+}
+
+impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
+    type Spec = StreamSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Streams> {
+        &shared.shards
+    }
+
+    fn bytes(&self) -> usize {
+        self.body.size().bytes as usize
+    }
+
+    fn may_forward(&self) -> bool {
+        self.options.may_forward
+    }
+
+    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let (ack, started, reply) = (self.options.ack, self.started, self.reply);
+        let (size, leadership) = (self.body.size(), actor.leadership());
+        let is_early = ack == Ack::Queued
+            && (matches!(self.body, Body::Kafka(_))
+                || actor.log().is_some_and(|log| !log.is_replicated()));
+        let mut batch = match self.body.prepare(to, actor).await {
+            Ok(batch) => batch,
+            Err(failure) => return reply(failed(to.client, failure)),
+        };
+        let (metrics, is_durable) = (Arc::clone(&to.client.shared.metrics), batch.grant.is_some());
+        let written = is_early.then(|| {
+            let (metrics, grant) = (Arc::clone(&metrics), batch.grant.take());
+            move |outcome: Result<Appended, AppendRefused>, _| {
+                count(&metrics, size, outcome.is_ok(), None);
+                drop(grant);
+            }
+        });
+        let grant = batch.grant;
+        let done = Box::new(move |outcome: Result<Appended, AppendRefused>, start| {
+            if !matches!(outcome, Ok(Appended::Accepted)) {
+                count(
+                    &metrics,
+                    size,
+                    outcome.is_ok(),
+                    (ack != Ack::Never).then_some(started),
+                );
+            }
+            reply(match outcome {
+                Ok(appended) => Outcome::Appended {
+                    appended,
+                    start,
+                    is_durable,
+                },
+                Err(refused) => Outcome::Refused(refused, leadership),
+            });
+            drop(grant);
+        });
+        let reply = match written {
+            Some(written) => Reply::Early {
+                queued: done,
+                written: Box::new(written),
+            },
+            None => Reply::Committed(done),
+        };
+        actor.append(batch.draft, batch.expected, batch.producer, reply);
+    }
+
+    async fn forward(self, to: Target<'_, StreamSpec>, leader: Leader) {
+        let (reply, owner, spec) = (self.reply, leader.owner.clone(), to.handle.spec());
+        let Body::Native(publish, _) = self.body else {
+            return reply(failed(to.client, Failure::not_leader(owner)));
+        };
+        let encode = move |id, into: &mut _| forward::publish::encode(publish, &spec.id, id, into);
+        let on_answer =
+            move |frame| reply(Outcome::Forwarded(forward::publish::decode(frame), owner));
+        leader.send(Box::new(encode), on_answer).await;
+    }
+
+    fn refuse(self, to: Target<'_, StreamSpec>, failure: Failure) {
+        (self.reply)(failed(to.client, failure));
+    }
+}
+
+/// Counts the outcome of an append. `waiting_since` is set if the client waits for it.
+fn count(metrics: &Metrics, size: Size, is_stored: bool, waiting_since: Option<Instant>) {
+    if is_stored {
+        metrics.published_messages.increment(size.records.into());
+        metrics.published_bytes.increment(size.payload_bytes);
+    } else {
+        metrics.publish_refused.increment(1);
+    }
+    if let Some(started) = waiting_since {
+        metrics.publish_seconds.record(started.elapsed());
+    } else if !is_stored {
+        metrics.acked_dropped.increment(size.records.into());
+    }
 }
 
 /// Takes a share of the bytes that may be in flight, or refuses with `overloaded`.
@@ -90,150 +355,4 @@ pub(super) async fn reserve(
             .with_reason("publish_queue_full")
             .with_retry_after_ms(full.retry_after_ms)
     })
-}
-
-/// What is published.
-#[derive(Debug)]
-pub(crate) enum Content {
-    /// Payloads without keys or headers of their own.
-    Payloads(Payloads),
-    /// A record batch v2.
-    Records(Bytes),
-}
-
-/// What a publish weighs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
-    pub(crate) records: u32,
-    pub(crate) payload_bytes: u64,
-    /// Against the budget of what may be in flight.
-    pub(crate) bytes: u64,
-}
-
-pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Failure> {
-    let limit = spec.max_record_bytes as usize;
-    let too_large = |size: usize| {
-        Failure::new(
-            Code::LimitExceeded,
-            format!("a payload of {size} bytes is over the stream's limit of {limit}"),
-        )
-        .with_reason("record_bytes")
-    };
-    match content {
-        Content::Payloads(payloads) => {
-            if payloads.count == 0 {
-                return Err(Failure::new(
-                    Code::InvalidRequest,
-                    "the batch holds no payload",
-                ));
-            }
-            // A list no longer than the limit holds no longer payload; most are.
-            if payloads.bytes.len() > limit
-                && let Some(large) = payloads.iter().map(<[u8]>::len).find(|size| *size > limit)
-            {
-                return Err(too_large(large));
-            }
-            let list = payloads.bytes.len() as u64;
-            let lengths = 4 * (u64::from(payloads.count) + 1);
-            Ok(Size {
-                records: payloads.count,
-                payload_bytes: list.saturating_sub(lengths),
-                bytes: list,
-            })
-        }
-        Content::Records(batch) => {
-            let header = felix_model::verify_from_client(batch)
-                .map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
-            if batch.len() > limit
-                && let Some(large) = record_sizes(batch).find(|size| *size > limit)
-            {
-                return Err(too_large(large));
-            }
-            let bytes = batch.len() as u64;
-            Ok(Size {
-                records: header.records(),
-                payload_bytes: bytes,
-                bytes,
-            })
-        }
-    }
-}
-
-/// What counts against the stream's limit in each record of a verified batch. A key that could
-/// also go with a plain payload is free, as it is there, so every exported record can be imported.
-fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
-    let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
-    let records = felix_model::Records::new(batch)
-        .into_iter()
-        .flatten()
-        .flatten();
-    records.map(move |record| {
-        // Even an empty header takes two bytes.
-        let headers: usize = record
-            .headers
-            .iter()
-            .map(|(name, value)| 2 + name.len() + length(value))
-            .sum();
-        length(record.key).saturating_sub(u16::MAX.into()) + length(record.value) + headers
-    })
-}
-
-pub(crate) fn produced(
-    producer: Producer,
-    key: Option<&[u8]>,
-    content: &Content,
-) -> Result<Produced, Failure> {
-    let digest = match content {
-        Content::Payloads(payloads) => digest_with_key(payload_digest(payloads.iter()), key),
-        Content::Records(_) => {
-            return Err(Failure::new(
-                Code::FeatureNotEnabled,
-                "idempotent publishing takes payloads, not record batches",
-            )
-            .with_reason("idempotent_records"));
-        }
-    };
-    Ok(Produced {
-        producer: ProducerId(producer.id),
-        sequence: producer.sequence,
-        digest,
-    })
-}
-
-pub(crate) fn draft(
-    content: &Content,
-    key: Option<&[u8]>,
-    spec: &StreamSpec,
-    producer: Option<Producer>,
-) -> Result<Draft, Failure> {
-    let invalid =
-        |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
-    let time = now();
-    match (content, spec.kind) {
-        (Content::Payloads(payloads), Kind::Memory { .. }) => {
-            let mut draft = Draft::from_payloads(payloads.clone(), time);
-            if let Some(key) = key {
-                draft = draft.with_key(Bytes::copy_from_slice(key));
-            }
-            Ok(draft)
-        }
-        (Content::Payloads(payloads), Kind::Durable { .. }) => {
-            let internal = InternalHeaders {
-                // The name of the publisher is not kept: readers could not be given the batch verbatim.
-                publisher: None,
-                sequence: producer.map(|p| NativeProducer {
-                    producer: ProducerId(p.id),
-                    sequence: p.sequence,
-                }),
-            };
-            let time = i64::try_from(time.0).unwrap_or(i64::MAX);
-            let log = felix_model::records_from_payloads(payloads, key, time, &internal)
-                .map_err(|error| invalid(&error))?;
-            let draft = Draft::from_log(log).map_err(|error| invalid(&error))?;
-            Ok(draft.with_native(payloads.clone()))
-        }
-        (Content::Records(batch), _) => {
-            Draft::from_log(BytesMut::from(batch.as_ref())).map_err(|error| invalid(&error))
-        }
-    }
 }

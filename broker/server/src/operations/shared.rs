@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
+use felix_engine::groups::Totals;
 use felix_meta::ResourceId;
 use felix_model::{CacheId, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
@@ -203,7 +204,7 @@ impl Shared {
         self.shards.count_drops();
         let metrics = &self.metrics;
         if let Some(cluster) = self.shards.cluster() {
-            cluster.measure(&self.survey(cluster), &metrics.replication);
+            cluster.measure(&self.survey(cluster), metrics);
         }
         let paths = self.paths.measure();
         metrics.path_mtu.set(as_gauge(paths.mtu_bytes));
@@ -224,7 +225,7 @@ impl Shared {
         metrics
             .ready
             .set(if self.readiness().is_ok() { 1.0 } else { 0.0 });
-        let totals = crate::operations::group::totals(self);
+        let totals = group_totals(self);
         metrics.groups.set(as_gauge(totals.groups));
         metrics.group_lag.set(as_gauge(totals.lag));
         metrics.group_in_flight.set(as_gauge(totals.in_flight));
@@ -240,4 +241,23 @@ impl Shared {
                 .set(as_gauge(store.journal.space().available));
         }
     }
+}
+
+/// Sums over the groups of all open shards.
+fn group_totals(shared: &Shared) -> Totals {
+    let mut sum = Totals::default();
+    for (_, _, actor) in shared.shards.open_shards() {
+        if let Some(groups) = actor.groups() {
+            let totals = groups.totals();
+            sum.groups += totals.groups;
+            sum.lag += totals.lag;
+            sum.in_flight += totals.in_flight;
+            sum.owed += totals.owed;
+            sum.dead_letters += totals.dead_letters;
+            sum.waiting += totals.waiting;
+            sum.trimmed += totals.trimmed;
+            sum.schedules += totals.schedules;
+        }
+    }
+    sum
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use felix_auth::Principal;
@@ -12,9 +12,9 @@ use felix_model::Offset;
 use felix_wire::message::{
     Message, SubscriptionCursor, SubscriptionFilter, SubscriptionView, SubscriptionsPage,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::shared::Shared;
-use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamSpec};
 
@@ -137,7 +137,7 @@ impl Subscriptions {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SortKey, Arc<Row>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// One page of the listing, after `cursor`.

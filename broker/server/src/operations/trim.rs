@@ -15,8 +15,7 @@ use super::shared::Shared;
 use crate::errors::{NotPublished, not_appended};
 use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
-use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::shard::{Reply, StreamActor};
 use crate::logs::stream::{Kind, StreamHandle, Streams, log_start};
 
 /// Every reader that comes too late is sent a trim's headers.
@@ -156,10 +155,10 @@ impl Trim {
             record,
             expected,
             None,
-            Box::new(move |outcome, _| {
+            Reply::Committed(Box::new(move |outcome, _| {
                 // The caller may have disconnected.
                 let _ = done.send(outcome);
-            }),
+            })),
         );
         outcome
             .await

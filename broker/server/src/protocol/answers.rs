@@ -3,12 +3,13 @@
 //! A publish takes its place when it is read and fills it when it is done, from whatever thread finished it
 //! (often a journal thread). What may leave is gathered and goes out in one write.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::error::Failure;
 use felix_wire::negotiate::Peer;
 use felix_wire::session::{Slot, Window};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::limits::CALLS_UNANSWERED_MAX;
@@ -185,7 +186,7 @@ impl Answers {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -61,9 +61,6 @@ fn admit(conn: &Conn, holder: &Holder) -> Result<Arc<TenantUse>, Failure> {
 }
 
 /// Judges a token that is presented on a connection.
-///
-/// # Errors
-/// As for [`authenticate`].
 pub(crate) async fn judge(
     conn: &Conn,
     digest: [u8; 32],

@@ -13,9 +13,6 @@ pub(crate) fn presented(quic: &Connection) -> Option<CertificateNames> {
 }
 
 /// Whether a certificate, if there is one, names the principal of a token or the actor who acts for him.
-///
-/// # Errors
-/// `unauthenticated`, reason `token_not_of_certificate`.
 pub(crate) fn check(
     names: Option<&CertificateNames>,
     principal: &Principal,

@@ -3,20 +3,20 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use felix_auth::{CertificateNames, Principal};
 use felix_model::TimeMs;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Expiring;
 use felix_wire::message::Message;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendStream};
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use super::answers::Answers;
-use super::extensions::reauth;
-use super::login::Login;
+use super::login::{Login, is_same};
 use super::service::Service;
 use crate::limits::{
     SUBSCRIPTIONS_PER_CONNECTION_MAX, TOKENS_REMEMBERED_MAX, UNAUTHENTICATED_STREAMS_MAX,
@@ -24,12 +24,19 @@ use crate::limits::{
 use crate::operations::quotas::{Exceeded, OpenReader, Present, TenantUse, User};
 use crate::operations::shared::Shared;
 
+/// How a client is connected.
+pub(crate) enum Transport {
+    Quic(Connection),
+    /// Through another broker.
+    Tunnel,
+    InProcess,
+}
+
 /// What the streams of one connection share.
 pub(crate) struct Conn {
     pub(crate) id: u64,
     pub(crate) remote: SocketAddr,
-    /// Its connection; one in this process has none.
-    quic: Option<Connection>,
+    pub(super) transport: Transport,
     pub(crate) shared: Arc<Shared>,
     pub(crate) service: Arc<Service>,
     /// The names in the certificate that the client presented, where tokens are bound to it.
@@ -70,14 +77,14 @@ impl Conn {
     pub(crate) fn new(
         id: u64,
         remote: SocketAddr,
-        quic: Option<Connection>,
+        transport: Transport,
         certificate: Option<CertificateNames>,
         service: Arc<Service>,
     ) -> Arc<Self> {
         Arc::new(Self {
             id,
             remote,
-            quic,
+            transport,
             shared: Arc::clone(&service.shared),
             service,
             certificate,
@@ -90,14 +97,21 @@ impl Conn {
         })
     }
 
+    fn quic(&self) -> Option<&Connection> {
+        match &self.transport {
+            Transport::Quic(quic) => Some(quic),
+            Transport::Tunnel | Transport::InProcess => None,
+        }
+    }
+
     /// The address on this side, where it is known.
     pub(crate) fn local_ip(&self) -> Option<IpAddr> {
-        self.quic.as_ref().and_then(Connection::local_ip)
+        self.quic().and_then(Connection::local_ip)
     }
 
     /// Opens a stream to the client; `None` when the connection is lost, or is none that has streams.
     pub(crate) async fn open_uni(&self) -> Option<SendStream> {
-        match &self.quic {
+        match self.quic() {
             Some(quic) => quic.open_uni().await.ok(),
             None => None,
         }
@@ -105,7 +119,7 @@ impl Conn {
 
     /// Resolves when the connection is gone.
     pub(crate) async fn closed(&self) {
-        match &self.quic {
+        match self.quic() {
             Some(quic) => drop(quic.closed().await),
             None => std::future::pending().await,
         }
@@ -113,7 +127,7 @@ impl Conn {
 
     /// Tells the client to use another broker when this one is about to exit.
     pub(crate) fn warn_before_exit(&self) {
-        let Some(quic) = self.quic.clone() else {
+        let Some(quic) = self.quic().cloned() else {
             return;
         };
         if self.service.dialer.is_none() || self.will_warn.swap(true, Ordering::Relaxed) {
@@ -231,7 +245,7 @@ impl Conn {
             return;
         }
         for (answers, principal) in &identities.told {
-            if reauth::is_same(principal, &holder)
+            if is_same(principal, &holder)
                 && let Some(answers) = answers.upgrade()
             {
                 answers.push(frame.clone());
@@ -240,9 +254,7 @@ impl Conn {
     }
 
     fn identities(&self) -> MutexGuard<'_, Identities> {
-        self.identities
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.identities.lock()
     }
 
     /// Takes one of the connection's subscriptions, and one of those that quotas allow.

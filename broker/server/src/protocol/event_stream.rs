@@ -86,9 +86,6 @@ impl ReadAccess {
     }
 
     /// As [`Self::look`], for a reader that stops only where it can be resumed: the next look says the same.
-    ///
-    /// # Errors
-    /// [`Barred`].
     pub(crate) fn look_ahead(&mut self) -> Result<(), Barred> {
         let seen = self.seen;
         let looked = self.look();
@@ -97,9 +94,6 @@ impl ReadAccess {
     }
 
     /// Looks at it again if it moved. One comparison if it did not.
-    ///
-    /// # Errors
-    /// [`Barred`].
     pub(crate) fn look(&mut self) -> Result<(), Barred> {
         let serial = self.login.serial();
         if serial == self.seen {

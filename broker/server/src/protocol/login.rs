@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use felix_auth::{LEEWAY_SECONDS, Principal};
 use felix_model::{TenantId, TimeMs};
 use felix_wire::error::{Code, Failure};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -146,7 +147,7 @@ impl Login {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -322,7 +323,7 @@ impl Logins {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -330,6 +331,11 @@ impl Drop for Login {
     fn drop(&mut self) {
         self.registry.forget(self);
     }
+}
+
+/// Whether two tokens speak for the same principal through the same actor.
+pub(crate) fn is_same(one: &Principal, other: &Principal) -> bool {
+    one.tenant == other.tenant && one.subject == other.subject && one.actor == other.actor
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Principals that several connections speak for: a fleet that shares a token costs its permissions once.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use felix_auth::Principal;
+use parking_lot::Mutex;
 
 use crate::limits::PRINCIPALS_SHARED_MAX;
 
@@ -17,7 +18,7 @@ pub(crate) struct Principals {
 impl Principals {
     /// The principal as others hold it already, if they do.
     pub(crate) fn share(&self, token: [u8; 32], principal: Principal) -> Arc<Principal> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(held) = known.get(&token).and_then(Weak::upgrade) {
             return held;
         }

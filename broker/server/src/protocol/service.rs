@@ -7,9 +7,9 @@ use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
 use felix_wire::negotiate::{Features, Served};
 
-use super::forward::Dialer;
 use super::login::{Login, Logins, Over};
 use super::principals::Principals;
+use super::tunnels::Dialer;
 use crate::limits::PUBLISH_WINDOW;
 use crate::operations::catalogue::Revoked;
 use crate::operations::shared::Shared;

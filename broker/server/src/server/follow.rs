@@ -10,7 +10,7 @@ use felix_meta::{Catalogue, ResourceId};
 use felix_model::{CacheId, ShardIndex, StreamId};
 use tokio::time::{Instant, sleep_until};
 
-use super::StartRefused;
+use super::refused::StartRefused;
 use crate::config::Config;
 use crate::logs::cache::CacheSpec;
 use crate::logs::registry::Registry;

@@ -13,7 +13,7 @@ use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
 
-use super::StartRefused;
+use super::refused::StartRefused;
 use super::report::send_reports;
 use super::requests::send_requests;
 use crate::config::ConfigRefused;
@@ -165,7 +165,7 @@ impl Member {
             }
         };
         let requests = send_requests(&self.cluster, &self.membership, self.requests);
-        let comparison = self.cluster.compare_replicas(&shared.metrics.replication);
+        let comparison = self.cluster.compare_replicas(&shared.metrics);
         let stalled = self.cluster.resign_stalled(self.stalled);
         let space = async {
             if let Some(store) = &shared.shards.store {

@@ -7,6 +7,7 @@ mod follow;
 mod isolation;
 mod join;
 mod linger;
+mod refused;
 mod report;
 mod requests;
 pub(crate) mod shard_copy;
@@ -18,14 +19,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use felix_controlplane_client::{CallFailed, Held};
-use felix_journal::{DataDir, DataDirRefused, Journal, JournalOptions, RealDisk, data_dir};
+use felix_controlplane_client::Held;
+use felix_journal::{DataDir, Journal, JournalOptions, RealDisk, data_dir};
 use felix_model::{ClusterId, NodeId};
 use quinn::{Endpoint, VarInt};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::follow::follow_changes;
+pub use self::refused::StartRefused;
 use crate::clock::now;
 use crate::config::{Config, ConfigRefused};
 use crate::limits::{DRAIN_TIMEOUT, EXPIRY_LOOK_INTERVAL};
@@ -55,51 +57,12 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the streams that are compacted are looked at.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
-/// How often expired entries of caches are deleted.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often caches are looked at for the slower chores.
 const CACHES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often held appends time out and histograms are folded.
+/// How often dropped records are counted and histograms are folded.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Why a broker did not start. Nothing is left running.
-#[derive(Debug, thiserror::Error)]
-pub enum StartRefused {
-    /// The configuration.
-    #[error(transparent)]
-    Config(#[from] ConfigRefused),
-    /// The certificate.
-    #[error(transparent)]
-    Tls(#[from] TlsRefused),
-    /// The data directory.
-    #[error(transparent)]
-    DataDir(#[from] DataDirRefused),
-    /// The disk.
-    #[error("the journal cannot start: {0}")]
-    Journal(#[from] felix_journal::DiskError),
-    /// The control plane.
-    #[error("the catalogue cannot be had from the control plane: {0}")]
-    ControlPlane(#[from] CallFailed),
-    /// The peer listener, key or promises.
-    #[error(transparent)]
-    Replication(#[from] felix_replication::StartFailed),
-    /// The registration as a member of the cluster.
-    #[error("this broker cannot register with the control plane: {0}")]
-    Register(CallFailed),
-    /// The control plane's address.
-    #[error("controlplane_url: {0}")]
-    Endpoint(String),
-    /// A listener.
-    #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// What the system said.
-        source: std::io::Error,
-    },
-}
 
 /// What a broker is started with beside its configuration, by a process that embeds it.
 #[derive(Debug, Default)]
@@ -387,7 +350,6 @@ impl Running {
         let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
         self.tasks.spawn(admin::serve(admin, shared, stop));
         self.every(UPKEEP_INTERVAL, |shared| {
-            shared.shards.time_out();
             shared.shards.count_drops();
             shared.metrics.upkeep();
         });
@@ -417,7 +379,6 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.coordinators.sweep(&shared.names.catalogue())
         });
-        self.every(EXPIRY_INTERVAL, |shared| shared.caches.expire());
         self.every(CACHES_INTERVAL, |shared| {
             shared.caches.tend();
             shared.quotas.measured(&shared.caches.held());
@@ -429,8 +390,9 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.open_owed_groups()
         });
-        let timers = Arc::clone(&self.shared.shards.common.timers);
-        self.until_stopped(async move { timers.run().await });
+        for timers in [&self.shared.shards.timers, &self.shared.caches.timers].map(Arc::clone) {
+            self.until_stopped(async move { timers.run().await });
+        }
         let service = Arc::clone(&self.service);
         self.until_stopped(async move { follow_changes(&service).await });
     }

@@ -13,7 +13,7 @@ use super::follow::{cache_spec, stream_spec};
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, Store};
 use crate::logs::registry::{Registry, Served};
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::logs::stream::StreamSpec;
 use crate::logs::stream::log_start::copy_start;
 use crate::logs::stream::marker::Marker;
@@ -93,7 +93,7 @@ pub(super) async fn copy_shard(
             let mut groups = None;
             if (is_on_disk || log.role() != Role::Alone) && *id != StreamId::kafka_groups() {
                 let opening = shared.shards.open_groups(&handle, shard);
-                groups = Some(opening.await.map_err(failed)?.group_log());
+                groups = Some(opening.await.map_err(failed)?.own_log());
             }
             tokio::task::spawn_blocking(move || {
                 copy_stream(&store, &spec, shard, &log, groups.as_ref(), &to)

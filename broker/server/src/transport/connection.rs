@@ -9,7 +9,7 @@ use crate::limits::{
     AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_FIRST, CLIENT_STREAMS_MAX, CLIENT_UNI_STREAMS_FIRST,
 };
 use crate::protocol::client_certificate;
-use crate::protocol::connection::Conn;
+use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::service::Service;
 
 /// Close code of a connection on which nobody authenticated in time.
@@ -24,7 +24,13 @@ pub(crate) async fn serve(quic: Connection, id: u64, service: Arc<Service>) {
         .then(|| client_certificate::presented(&quic))
         .flatten();
     let remote = quic.remote_address();
-    let conn = Conn::new(id, remote, Some(quic.clone()), certificate, service);
+    let conn = Conn::new(
+        id,
+        remote,
+        Transport::Quic(quic.clone()),
+        certificate,
+        service,
+    );
     accept_streams(&conn, &quic).await;
     // Every stream's task sees the lost connection and ends by itself.
     conn.tasks.close();

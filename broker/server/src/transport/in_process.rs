@@ -13,8 +13,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::CALLS_UNANSWERED_MAX;
 use crate::protocol::authenticate;
-use crate::protocol::connection::Conn;
-use crate::protocol::extensions::calls::{Caller, Gathered, Outcome, hand_over};
+use crate::protocol::connection::{Conn, Transport};
+use crate::protocol::dispatch::submit_calls;
+use crate::protocol::extensions::calls::{Caller, Gathered, Outcome};
 use crate::protocol::login::Over;
 use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
@@ -57,7 +58,13 @@ impl InProcess {
     fn open_boxed<'a>(&'a self, tenant: &'a str, token: &'a str) -> Opening<'a> {
         Box::pin(async move {
             let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-            let conn = Conn::new(0, remote, None, None, Arc::clone(&self.service));
+            let conn = Conn::new(
+                0,
+                remote,
+                Transport::InProcess,
+                None,
+                Arc::clone(&self.service),
+            );
             let offer = offer();
             let (login, used) =
                 authenticate::authenticate(&conn, &offer.auth(tenant, token)).await?;
@@ -88,7 +95,7 @@ async fn run(mut state: StreamState, mut calls: mpsc::Receiver<InProcessCall>) {
     loop {
         if login.serial() != state.seen() {
             moved.set(login.changed());
-            if let Some(over @ Over::Revoked(_)) = state.looks() {
+            if let Some(over @ Over::Revoked(_)) = state.check_login() {
                 // Whoever waits is told so when what he asked is dropped.
                 state.answers.ends_with(over.failure());
                 return;
@@ -109,7 +116,7 @@ async fn run(mut state: StreamState, mut calls: mpsc::Receiver<InProcessCall>) {
             continue;
         }
         let gathered = state.gather(heard.drain(..));
-        Box::pin(hand_over(&mut state, gathered)).await;
+        Box::pin(submit_calls(&state, gathered)).await;
     }
 }
 

@@ -11,9 +11,9 @@ use super::frames::{Frames, FramesEnded};
 use crate::limits::ENDING_WAIT;
 use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
-use crate::protocol::extensions::calls::hand_over;
+use crate::protocol::dispatch::{handle_frame, submit_calls};
 use crate::protocol::login::Over;
-use crate::protocol::stream::{StreamState, hear};
+use crate::protocol::stream::StreamState;
 
 /// Serves one stream. `send` is absent on a stream that only the client may write.
 pub(crate) async fn serve(conn: Arc<Conn>, send: Option<SendStream>, recv: RecvStream) {
@@ -68,7 +68,7 @@ async fn open(
                 }
                 let state = StreamState::new(conn, login, used, grant.peer);
                 if grant.peer.extensions.contains(Extension::Reauth) {
-                    conn.keep_told(&state.answers, &state.principal);
+                    conn.keep_told(&state.answers, &state.client.principal);
                 }
                 if grant.peer.extensions.contains(Extension::Goaway) {
                     conn.warn_before_exit();
@@ -111,13 +111,13 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
         // One comparison a turn, however many requests it holds.
         if login.serial() != state.seen() {
             moved.set(login.changed());
-            if let Some(Over::Revoked(_)) = state.looks() {
+            if let Some(Over::Revoked(_)) = state.check_login() {
                 return Ran::Revoked;
             }
         }
         while !ending && !state.answers.is_full() {
             match wire.frames.buffered() {
-                Ok(Some(frame)) => ending = hear(state, session, frame).await,
+                Ok(Some(frame)) => ending = handle_frame(state, session, frame).await.is_break(),
                 Ok(None) => {
                     // What came with the request that was refused is refused as well.
                     ending = state.has_refused();
@@ -133,13 +133,15 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
         }
         if !state.calls.is_empty() {
             let calls = std::mem::take(&mut state.calls);
-            Box::pin(hand_over(state, calls)).await;
+            Box::pin(submit_calls(state, calls)).await;
         }
         let taken = state.answers.take(&mut out);
         if !out.is_empty() && !wire.write_while(&login, &mut out).await {
             return Ran::Out;
         }
         if taken.is_err() || ((ending || finished) && state.answers.is_idle()) {
+            // A client takes the end of the stream to mean that its unacknowledged publishes have reached their shards.
+            state.client.router.settle().await;
             return Ran::Out;
         }
         tokio::select! {
@@ -165,7 +167,7 @@ async fn end_revoked(state: &mut StreamState, wire: &mut FramedStream) {
     };
     state.answers.ends_with(over.failure());
     // Polls and fetches that wait are taken back.
-    state.polls.clear();
+    state.client.polls.end();
     state.gone.cancel();
     let mut out = Vec::new();
     let mut written = true;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,24 +15,24 @@ use felix_wire::frame::{Accepts, Incoming, split};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::Message;
 use felix_wire::session::{Heard, Session, Ways};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::errors::leadership_lost;
 use crate::limits::AUTHENTICATION_TIMEOUT;
 use crate::logs::cluster::Cluster;
-use crate::logs::lock;
+use crate::operations::forward::{Forwarded, OnAnswer, Opening, Tunnel, unreachable};
 use crate::protocol::authenticate::authenticate;
-use crate::protocol::connection::Conn;
+use crate::protocol::connection::{Conn, Transport};
+use crate::protocol::dispatch::{handle_frame, submit_calls};
 use crate::protocol::event_stream::gather_small;
-use crate::protocol::extensions::calls::hand_over;
-use crate::protocol::forward::{Dialer, Forwarded, OnAnswer, Tunnel, unreachable};
 use crate::protocol::service::Service;
-use crate::protocol::stream::{StreamState, hear};
+use crate::protocol::stream::StreamState;
+use crate::protocol::tunnels::Dialer;
 
 /// Tunnels that one broker keeps open. Each takes a socket.
 const TUNNELS_MAX: usize = 8192;
@@ -69,12 +68,7 @@ struct Peers {
 }
 
 impl Dialer for Peers {
-    fn dial(
-        &self,
-        broker: BrokerId,
-        auth: Bytes,
-        unanswered: TaskTracker,
-    ) -> Pin<Box<dyn Future<Output = Result<Tunnel, Failure>> + Send + '_>> {
+    fn dial(&self, broker: BrokerId, auth: Bytes) -> Opening<'_, (Tunnel, CancellationToken)> {
         Box::pin(async move {
             let permit = Arc::clone(&self.sockets).try_acquire_owned().map_err(|_| {
                 Failure::new(
@@ -97,12 +91,7 @@ impl Dialer for Peers {
                 relay(socket, queued, peer_lost(&cluster, broker)).await;
                 drop((permit, guard));
             });
-            let unanswered = [unanswered, self.cluster.forwarded.clone()];
-            Ok(Tunnel {
-                requests,
-                closed,
-                unanswered,
-            })
+            Ok((requests, closed))
         })
     }
 }
@@ -147,7 +136,7 @@ async fn relay(
     let reading = async {
         let mut buffer = BytesMut::new();
         while let Some(frame) = read(&mut reader, &mut buffer).await {
-            let Some(on_answer) = request_id(&frame).and_then(|id| lock(&unanswered).remove(&id))
+            let Some(on_answer) = request_id(&frame).and_then(|id| unanswered.lock().remove(&id))
             else {
                 return;
             };
@@ -162,7 +151,7 @@ async fn relay(
     }
     queued.close();
 
-    let unanswered = std::mem::take(&mut *lock(&unanswered));
+    let unanswered = std::mem::take(&mut *unanswered.lock());
     unanswered
         .into_values()
         .for_each(|on_answer| on_answer(Err(leadership_lost())));
@@ -187,7 +176,7 @@ async fn send_all(
             id += 1;
             count += 1;
             match encode(id, &mut frames) {
-                Ok(()) => drop(lock(unanswered).insert(id, on_answer)),
+                Ok(()) => drop(unanswered.lock().insert(id, on_answer)),
                 Err(error) => on_answer(Err(Failure::new(Code::LimitExceeded, error.to_string()))),
             }
             if frames.len() >= BUFFER_BYTES {
@@ -234,7 +223,7 @@ pub(crate) async fn accept(service: Arc<Service>) {
 }
 
 async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) -> Option<()> {
-    let conn = Conn::new(0, remote, None, None, service);
+    let conn = Conn::new(0, remote, Transport::Tunnel, None, service);
     let (mut session, mut buffer) = (Session::new(Ways::Both), BytesMut::new());
     let first = timeout(AUTHENTICATION_TIMEOUT, read(&mut socket, &mut buffer))
         .await
@@ -250,19 +239,18 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
     session.open(grant.peer);
     write(&mut socket, &grant.answer.encode()).await?;
     let mut state = StreamState::new(&conn, login, used, grant.peer);
-    state.forwarder = state.forwarder.take().map(|client| client.relay());
     let (mut answers, mut finished) = (Vec::new(), false);
     loop {
         if state.login.serial() != state.seen() {
-            state.looks();
+            state.check_login();
         }
         while !state.answers.is_full()
             && let Some(frame) = split(&mut buffer, ACCEPTS).ok()?
         {
-            finished |= hear(&mut state, &session, frame).await;
+            finished |= handle_frame(&mut state, &session, frame).await.is_break();
         }
         let calls = std::mem::take(&mut state.calls);
-        Box::pin(hand_over(&mut state, calls)).await;
+        Box::pin(submit_calls(&state, calls)).await;
         state.answers.take(&mut answers).ok()?;
         if !answers.is_empty() {
             gather_small(&mut answers);

@@ -13,7 +13,6 @@ use felix_model::{BatchHeader, Offset, Record, ShardIndex, TimeMs};
 use super::shard::{CacheActor, Fate};
 use super::{CacheHandle, Caches};
 use crate::logs::log::Log;
-use crate::logs::spec::OpenShard;
 
 /// A log below it is left alone: compacting it would save nothing that counts.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;

@@ -18,11 +18,11 @@ use felix_meta::{CacheRecord, ResourceId};
 use felix_model::{CacheId, Incarnation, ShardIndex};
 use metrics::Gauge;
 
-use self::shard::CacheActor;
+use self::shard::{Cache, CacheActor};
 use super::handle::Handle;
 use super::log::{RecoveryError, Store};
 use super::registry::Registry;
-use super::spec::{OnDisk, OpenShard, Spec};
+use super::spec::{OnDisk, Spec};
 use super::standby::{Followed, Standby};
 use super::sync_mode;
 use crate::metrics::Metrics;
@@ -92,7 +92,7 @@ pub(crate) struct IndexState {
 impl Spec for CacheSpec {
     const NOUN: &'static str = "cache";
     type Id = CacheId;
-    type Shard = CacheActor;
+    type Machine = Cache;
     type PerShard = IndexState;
     type Common = ();
 

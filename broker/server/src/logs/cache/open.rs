@@ -9,7 +9,7 @@ use felix_engine::keyed::OnceBounds;
 use felix_engine::{Input, Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::{Offset, Records, ShardIndex};
 
-use super::shard::CacheActor;
+use super::shard::{Cache, CacheActor};
 use super::{CacheHandle, CacheSpec, Caches, Kind, snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::spec::Spec;
@@ -60,8 +60,7 @@ impl Caches {
         let core = Shard::new(opened.shard_options(), ProducerTable::new(0))
             .with_visible_end(opened.visible_end());
         let core = CacheShard::new(core, options, fold);
-        let actor = CacheActor::new(core, Some(opened.log.clone()), self.runtime.clone());
-        opened.log.report_to(&actor);
+        let actor = CacheActor::start(Cache::new(core), Some(opened.log.clone()), &self.timers);
         // Everything that recovery found is durable.
         actor.report(Input::Flushed { end: opened.end });
         Ok(actor)
@@ -80,7 +79,7 @@ impl Caches {
             options,
             Fold::new(options.once),
         );
-        CacheActor::new(core, None, self.runtime.clone())
+        CacheActor::start(Cache::new(core), None, &self.timers)
     }
 }
 

@@ -1,10 +1,6 @@
-//! Runs the pure core of one cache shard and carries out its effects.
-//!
-//! As with a stream's shard, whoever brings an input runs the turn, under the shard's mutex. Requests are put into a
-//! queue first, and whoever holds the mutex takes all that stand there, so that the puts of many clients become one
-//! batch. Answers leave after the mutex is let go.
+//! The state machine of a cache shard. The operations of one turn become one batch.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{
@@ -12,40 +8,25 @@ use felix_engine::cache::{
     CacheTicket, Compaction,
 };
 use felix_engine::keyed::{Entry, Key, Remembered, Sum};
-use felix_engine::{CloseReason, Effect, Input, ReaderId, Start};
+use felix_engine::{Input, Shard};
 use felix_model::forms::Keyed;
-use felix_model::{Incarnation, Offset, TimeMs};
-use felix_wire::message::LogId;
+use felix_model::{Offset, TimeMs};
+use felix_wire::error::{Failure, Retry};
+use parking_lot::Mutex;
 use slab::Slab;
-use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 
 use super::values::{Done, finish};
-use crate::clock::steady_now;
-use crate::logs::cluster::Role;
-use crate::logs::log::{Core, Log, Marks, WriteReport};
-use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
-use crate::logs::position::memory_incarnation;
-use crate::logs::spec::OpenShard;
+use crate::clock::expiry_now;
+use crate::logs::driver::{self, Driver, Io, StateMachine};
+use crate::logs::log::Log;
+use crate::logs::readers::{Readable, Readers};
+use crate::logs::timers::Due;
 
-/// A cache's shard that is being served.
-pub(crate) struct CacheActor {
-    /// The log, if it is replicated. Outside the mutex, because every read asks.
-    pub(crate) replicated: Option<Log>,
-    queue: Mutex<Vec<Request>>,
-    inner: Mutex<Inner>,
-    /// Replaces the incarnation in the positions of a shard that has no log.
-    memory_incarnation: Option<Incarnation>,
-    /// Held while the index is written down.
-    index: Mutex<()>,
-    runtime: Handle,
-}
+/// Expired entries are deleted together, this often at most.
+const EXPIRY_INTERVAL_MS: u64 = 1_000;
 
-impl std::fmt::Debug for CacheActor {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CacheActor").finish_non_exhaustive()
-    }
-}
+/// A cache shard in service.
+pub(crate) type CacheActor = Driver<Cache>;
 
 /// What becomes of a record when its log is compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,113 +51,205 @@ pub(crate) struct Answered {
     /// Of a get or a delete.
     pub(crate) key: Option<Bytes>,
     pub(crate) outcome: Result<CacheAnswer, CacheRefused>,
+    effect: Effect,
 }
 
-struct Inner {
+/// Whether an op changes the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Reads,
+    /// A put writes unless its answer says otherwise. A delete's answer does not always say.
+    Puts,
+    Deletes,
+    Adds,
+}
+
+impl Answered {
+    /// Committing a write proves leadership. Any other answer could come from a leader that was replaced.
+    fn needs_confirmation(&self) -> bool {
+        match &self.outcome {
+            Ok(CacheAnswer::Put { .. } | CacheAnswer::Deleted(Some(_))) | Err(_) => false,
+            Ok(_) => self.effect != Effect::Adds,
+        }
+    }
+
+    fn refuse(self, failure: Failure) {
+        (self.done)(Err(if self.effect == Effect::Deletes {
+            failure.with_retry(Retry::OutcomeUnknown)
+        } else {
+            failure
+        }));
+    }
+}
+
+pub(crate) struct Cache {
     core: CacheShard,
-    log: Option<Log>,
-    /// With the key of a get or a delete, whose value may have to be read.
-    asked: Slab<(Done, Option<Bytes>)>,
-    readers: Slab<Arc<Mailbox>>,
     effects: Vec<CacheEffect>,
-    answered: Vec<Answered>,
-    /// Somebody waits for everything in flight to settle.
-    closed: Vec<oneshot::Sender<()>>,
+    readers: Readers,
+    /// The ops of this turn.
+    ops: Vec<(CacheTicket, CacheOp)>,
+    /// With the key of a get or a delete, whose value may have to be read.
+    waiting: Slab<(Done, Option<Bytes>, Effect)>,
+    unconfirmed: Vec<Answered>,
+    expired_at: TimeMs,
+    /// Held while the index is written.
+    pub(super) index_lock: Arc<Mutex<()>>,
+}
+
+impl StateMachine for Cache {
+    type Request = Vec<Request>;
+    type Answer = Answered;
+
+    fn handle(&mut self, input: driver::Input<Vec<Request>>, io: &mut Io<Self>) {
+        match input {
+            driver::Input::Request(requests) => requests.into_iter().for_each(|it| self.add(it)),
+            driver::Input::Write(report) => self.handle_log(report.into(), io),
+            driver::Input::Timeout => {
+                self.expired_at = expiry_now();
+                self.decide_ops(io);
+                self.decide(CacheInput::Expire, io);
+            }
+        }
+    }
+
+    fn finish(&mut self, io: &mut Io<Self>) {
+        self.decide_ops(io);
+        if !self.unconfirmed.is_empty() {
+            let answers = std::mem::take(&mut self.unconfirmed);
+            io.confirm(|driver, confirmed| match confirmed {
+                Ok(()) => finish(&driver, answers),
+                Err(failure) => answers
+                    .into_iter()
+                    .for_each(|it| it.refuse(failure.clone())),
+            });
+        }
+    }
+
+    fn next_timeout(&self) -> Due {
+        let earliest = self.expired_at.plus(EXPIRY_INTERVAL_MS);
+        Due {
+            expiry: self.core.next_due().map(|due| due.max(earliest)),
+            ..Due::default()
+        }
+    }
+
+    fn answer(driver: &Arc<CacheActor>, answers: Vec<Answered>) {
+        finish(driver, answers);
+    }
+}
+
+impl Readable for Cache {
+    fn shard(&self) -> &Shard {
+        self.core.shard()
+    }
+
+    fn readers(&mut self) -> &mut Readers {
+        &mut self.readers
+    }
+
+    fn handle_log(&mut self, input: Input, io: &mut Io<Self>) {
+        self.decide_ops(io);
+        self.decide(CacheInput::Log(input), io);
+    }
+}
+
+impl Cache {
+    pub(super) fn new(core: CacheShard) -> Self {
+        Self {
+            core,
+            effects: Vec::new(),
+            readers: Readers::default(),
+            ops: Vec::new(),
+            waiting: Slab::new(),
+            unconfirmed: Vec::new(),
+            expired_at: TimeMs::ZERO,
+            index_lock: Arc::default(),
+        }
+    }
+
+    fn add(&mut self, Request { op, done }: Request) {
+        let (key, effect) = match &op {
+            CacheOp::Get { key } => (Some(key.clone()), Effect::Reads),
+            CacheOp::Delete { key, .. } => (Some(key.clone()), Effect::Deletes),
+            CacheOp::DeleteCounter { .. } => (None, Effect::Deletes),
+            CacheOp::Put { .. } => (None, Effect::Puts),
+            CacheOp::Add { .. } => (None, Effect::Adds),
+            CacheOp::List { .. } | CacheOp::Sum { .. } | CacheOp::ListCounters { .. } => {
+                (None, Effect::Reads)
+            }
+        };
+        let ticket = CacheTicket(self.waiting.insert((done, key, effect)) as u64);
+        self.ops.push((ticket, op));
+    }
+
+    fn decide_ops(&mut self, io: &mut Io<Self>) {
+        if self.ops.is_empty() {
+            return;
+        }
+        let ops = std::mem::take(&mut self.ops);
+        let sizes = ops.iter().filter_map(|(_, op)| added_bytes(op));
+        if let (Some(log), Some(bytes)) = (&io.log, sizes.reduce(u64::saturating_add)) {
+            let in_flight = self.core.shard().in_flight_bytes();
+            self.core.set_full(log.space.refuses(in_flight + bytes));
+        }
+        self.decide(CacheInput::Ops(ops), io);
+    }
+
+    fn decide(&mut self, input: CacheInput, io: &mut Io<Self>) {
+        self.core.handle(expiry_now(), input, &mut self.effects);
+        self.perform_effects(io);
+    }
+
+    fn perform_effects(&mut self, io: &mut Io<Self>) {
+        let is_replicated = io.log.as_ref().is_some_and(Log::is_replicated);
+        for effect in self.effects.drain(..) {
+            let (ticket, outcome) = match effect {
+                CacheEffect::Answer { ticket, outcome } => (ticket, outcome),
+                CacheEffect::Log(effect) => {
+                    // The core answers ops itself, and passes on no outcome of an append.
+                    self.readers.perform(effect, io);
+                    continue;
+                }
+            };
+            let Some((done, key, effect)) = self.waiting.try_remove(ticket.0 as usize) else {
+                continue;
+            };
+            let answered = Answered {
+                done,
+                key,
+                outcome,
+                effect,
+            };
+            if is_replicated && answered.needs_confirmation() {
+                self.unconfirmed.push(answered);
+            } else {
+                io.answer(answered);
+            }
+        }
+    }
 }
 
 impl CacheActor {
-    /// Serves `core`.
-    pub(crate) fn new(core: CacheShard, log: Option<Log>, runtime: Handle) -> Arc<Self> {
-        Arc::new(Self {
-            replicated: log.clone().filter(|log| log.role() != Role::Alone),
-            queue: Mutex::default(),
-            index: Mutex::default(),
-            memory_incarnation: log.is_none().then(memory_incarnation),
-            inner: Mutex::new(Inner {
-                core,
-                log,
-                asked: Slab::new(),
-                readers: Slab::new(),
-                effects: Vec::new(),
-                answered: Vec::new(),
-                closed: Vec::new(),
-            }),
-            runtime,
-        })
-    }
-
-    /// Asks; each is answered through its callback, at once or when what it saw is committed.
-    pub(crate) fn ask(self: &Arc<Self>, asked: impl IntoIterator<Item = Request>) {
-        queue(&self.queue).extend(asked);
-        // Whoever gets the mutex first takes what the others who wait for it brought, too.
-        self.turn(|inner, actor| inner.take_asked(actor));
-    }
-
-    /// Names this shard's log to its readers.
-    pub(crate) fn log_id(&self, incarnation: Incarnation) -> LogId {
-        LogId {
-            incarnation: self.memory_incarnation.unwrap_or(incarnation).0,
-            generation: self.lock().core.shard().generation().0,
-        }
-    }
-
-    /// Subscribes. The answer comes through the mailbox.
-    pub(crate) fn subscribe(self: &Arc<Self>, start: Start) -> (ReaderId, Arc<Mailbox>) {
-        let mailbox = Arc::new(Mailbox::default());
-        let put = Arc::clone(&mailbox);
-        let reader = self.turn(|inner, actor| {
-            let reader = ReaderId(inner.readers.insert(put) as u64);
-            inner.log_turn(actor, Input::Subscribe { reader, start });
-            reader
-        });
-        (reader, mailbox)
-    }
-
-    /// Asks for the next delivery, which comes through the mailbox.
-    pub(crate) fn pull(self: &Arc<Self>, reader: ReaderId, max_bytes: u32) {
-        self.turn(|inner, actor| inner.log_turn(actor, Input::Pull { reader, max_bytes }));
-    }
-
-    /// Ends a subscription, unless it has ended: its number may belong to another reader by now, its mailbox never does.
-    pub(crate) fn unsubscribe(self: &Arc<Self>, reader: ReaderId, mailbox: &Arc<Mailbox>) {
-        self.turn(|inner, actor| {
-            let own = key(reader.0).and_then(|key| inner.readers.get(key));
-            if own.is_some_and(|own| Arc::ptr_eq(own, mailbox)) {
-                inner.log_turn(actor, Input::Unsubscribe { reader });
-                inner.forget_reader(reader);
-            }
-        });
-    }
-
-    /// Deletes some of what expired, if anything did.
-    pub(crate) fn expire(self: &Arc<Self>) {
-        let due = self.lock().core.next_due();
-        if due.is_some_and(|due| due <= steady_now()) {
-            self.turn(|inner, actor| inner.core_turn(actor, CacheInput::Expire));
-        }
+    /// Carries out ops. Each is answered once what it saw is committed.
+    pub(crate) fn ask(self: &Arc<Self>, requests: Vec<Request>) {
+        self.request(requests);
     }
 
     /// Writes some of the checkpoints that counters need; answers where to go on.
     pub(crate) fn checkpoint(self: &Arc<Self>, below: Offset, after: Option<&Key>) -> Option<Key> {
-        self.turn(|inner, actor| {
-            let mut effects = std::mem::take(&mut inner.effects);
-            let now = steady_now();
-            let next = inner.core.checkpoint(now, below, after, &mut effects);
-            inner.perform_all(actor, effects);
+        self.with(|cache, io| {
+            cache.decide_ops(io);
+            let (now, effects) = (expiry_now(), &mut cache.effects);
+            let next = cache.core.checkpoint(now, below, after, effects);
+            cache.perform_effects(io);
             next
         })
     }
 
-    /// Something the journal reports, or a page it read.
-    pub(crate) fn report(self: &Arc<Self>, input: Input) {
-        self.turn(|inner, actor| inner.log_turn(actor, input));
-    }
-
     /// Where history begins to be whole: below it deletions may be missing, or, of a cache in memory, anything.
     pub(crate) fn history_start(&self) -> Offset {
-        let inner = self.lock();
-        let floor = inner.log.as_ref().map(Log::tombstone_floor);
-        inner.core.shard().start().max(floor.unwrap_or_default())
+        let floor = self.log().map(|log| log.tombstone_floor());
+        self.marks().start.max(floor.unwrap_or_default())
     }
 
     pub(crate) fn stats(&self) -> CacheStats {
@@ -195,31 +268,31 @@ impl CacheActor {
         after: Option<&Key>,
         limit: usize,
     ) -> Vec<(Key, Entry)> {
-        let inner = self.lock();
+        let cache = self.lock();
         let after = after.map(|key| &**key);
-        let rows = inner.core.walk(prefix, after).take(limit);
+        let rows = cache.core.walk(prefix, after).take(limit);
         rows.map(|(key, entry)| (Key::clone(key), entry)).collect()
     }
 
     /// Some of the counters, in order, those above `after`.
     pub(crate) fn counters(&self, after: Option<&Key>, limit: usize) -> Vec<(Key, Sum)> {
-        let inner = self.lock();
-        let rows = inner.core.counters(after.map(|key| &**key)).take(limit);
+        let cache = self.lock();
+        let rows = cache.core.counters(after.map(|key| &**key)).take(limit);
         rows.map(|(key, sum)| (Key::clone(key), sum)).collect()
     }
 
     /// Some of the idempotent adds at or above `from`, by offset.
     pub(crate) fn remembered(&self, from: Offset, limit: usize) -> Vec<(Key, Remembered<i64>)> {
-        let inner = self.lock();
-        let rows = inner.core.remembered(from).take(limit);
+        let cache = self.lock();
+        let rows = cache.core.remembered(from).take(limit);
         rows.map(|(key, known)| (Key::clone(key), *known)).collect()
     }
 
     /// The committed entry of a key, and its value if that is in memory.
     pub(crate) fn current(&self, key: &[u8]) -> Option<(Entry, Option<Bytes>)> {
-        let mut inner = self.lock();
-        let entry = inner.core.entry(key)?;
-        Some((entry, inner.core.value(entry.offset)))
+        let mut cache = self.lock();
+        let entry = cache.core.entry(key)?;
+        Some((entry, cache.core.value(entry.offset)))
     }
 
     /// The value set by the record at `offset`, if it is in memory.
@@ -238,15 +311,15 @@ impl CacheActor {
         pass: &mut Compaction,
         records: &[(Keyed, Offset, TimeMs)],
     ) -> Vec<Fate> {
-        let (inner, now) = (self.lock(), steady_now());
+        let (cache, now) = (self.lock(), expiry_now());
         let fate = |(form, offset, time): &(Keyed, Offset, TimeMs)| {
-            if pass.keeps(&inner.core, form, *offset, *time, now) {
+            if pass.keeps(&cache.core, form, *offset, *time, now) {
                 return Fate::Stays;
             }
             match form {
-                Keyed::Delete { key } if inner.core.entry(key).is_none() => Fate::LastDeletion,
+                Keyed::Delete { key } if cache.core.entry(key).is_none() => Fate::LastDeletion,
                 // A replica that missed it must not keep the counter.
-                Keyed::DeleteCounter { key } if !inner.core.has_counter(key) => Fate::LastDeletion,
+                Keyed::DeleteCounter { key } if !cache.core.has_counter(key) => Fate::LastDeletion,
                 Keyed::Delete { .. }
                 | Keyed::DeleteCounter { .. }
                 | Keyed::Put { .. }
@@ -256,190 +329,10 @@ impl CacheActor {
         };
         records.iter().map(fate).collect()
     }
-
-    /// Waits for the turn to write the index down.
-    pub(super) fn index_turn(&self) -> MutexGuard<'_, ()> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Runs a turn, and lets the answers go.
-    fn turn<T>(self: &Arc<Self>, work: impl FnOnce(&mut Inner, &Arc<Self>) -> T) -> T {
-        let mut inner = self.lock();
-        let done = work(&mut inner, self);
-        let answered = std::mem::take(&mut inner.answered);
-        drop(inner);
-        finish(self, answered);
-        done
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A thread that may block, for reading values that are not in memory.
-    pub(crate) fn blocking(&self, work: impl FnOnce() + Send + 'static) {
-        self.runtime.spawn_blocking(work);
-    }
-}
-
-fn queue(queue: &Mutex<Vec<Request>>) -> MutexGuard<'_, Vec<Request>> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl OpenShard for CacheActor {
-    fn log(&self) -> Option<Log> {
-        self.lock().log.clone()
-    }
-
-    fn marks(&self) -> Marks {
-        Marks::of(self.lock().core.shard())
-    }
-
-    fn close(self: &Arc<Self>, reason: CloseReason) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.turn(|inner, actor| {
-            inner.closed.push(sender);
-            inner.log_turn(actor, Input::Close { reason });
-        });
-        receiver
-    }
-}
-
-impl Core for CacheActor {
-    fn on_write(self: Arc<Self>, report: WriteReport) {
-        self.report(report.into());
-    }
-}
-
-impl Inner {
-    fn take_asked(&mut self, actor: &Arc<CacheActor>) {
-        let asked = std::mem::take(&mut *queue(&actor.queue));
-        if asked.is_empty() {
-            return;
-        }
-        let sizes = asked.iter().filter_map(|request| added_bytes(&request.op));
-        if let (Some(log), Some(bytes)) = (&self.log, sizes.reduce(u64::saturating_add)) {
-            let in_flight = self.core.shard().in_flight_bytes();
-            self.core.set_full(log.space.refuses(in_flight + bytes));
-        }
-        let ops = asked
-            .into_iter()
-            .map(|Request { op, done }| {
-                let key = match &op {
-                    CacheOp::Get { key } | CacheOp::Delete { key, .. } => Some(key.clone()),
-                    CacheOp::List { .. }
-                    | CacheOp::Put { .. }
-                    | CacheOp::Add { .. }
-                    | CacheOp::Sum { .. }
-                    | CacheOp::DeleteCounter { .. }
-                    | CacheOp::ListCounters { .. } => None,
-                };
-                (CacheTicket(self.asked.insert((done, key)) as u64), op)
-            })
-            .collect();
-        self.core_turn(actor, CacheInput::Ops(ops));
-    }
-
-    fn log_turn(&mut self, actor: &Arc<CacheActor>, input: Input) {
-        self.core_turn(actor, CacheInput::Log(input));
-    }
-
-    fn core_turn(&mut self, actor: &Arc<CacheActor>, input: CacheInput) {
-        let mut effects = std::mem::take(&mut self.effects);
-        let now = steady_now();
-        self.core.handle(now, input, &mut effects);
-        self.perform_all(actor, effects);
-    }
-
-    fn perform_all(&mut self, actor: &Arc<CacheActor>, mut effects: Vec<CacheEffect>) {
-        for effect in effects.drain(..) {
-            match effect {
-                CacheEffect::Log(effect) => self.perform(actor, effect),
-                CacheEffect::Answer { ticket, outcome } => {
-                    let asked = key(ticket.0).and_then(|key| self.asked.try_remove(key));
-                    if let Some((done, key)) = asked {
-                        self.answered.push(Answered { done, key, outcome });
-                    }
-                }
-            }
-        }
-        self.effects = effects;
-    }
-
-    fn perform(&mut self, actor: &Arc<CacheActor>, effect: Effect) {
-        match effect {
-            Effect::Write { batch, end } => {
-                if let (Some(log), Some(bytes)) = (&self.log, batch.log()) {
-                    log.write(bytes.clone(), end);
-                }
-            }
-            Effect::Subscribed {
-                reader,
-                start,
-                live,
-            } => self.say(reader, ReaderEvent::Subscribed { start, live }),
-            Effect::SubscribeRefused { reader, why } => {
-                self.say(reader, ReaderEvent::Refused(why));
-                self.forget_reader(reader);
-            }
-            Effect::Deliver {
-                reader,
-                from,
-                batches,
-                skipped_before,
-                lost,
-            } => {
-                let delivery = Delivery {
-                    from,
-                    batches,
-                    skipped_before,
-                    lost,
-                };
-                self.say(reader, ReaderEvent::Deliver(delivery));
-            }
-            Effect::Read {
-                reader,
-                from,
-                max_bytes,
-                until,
-            } => {
-                let Some(log) = self.log.clone() else { return };
-                let shard = Arc::clone(actor);
-                actor.runtime.spawn_blocking(move || {
-                    let page = log.page(from, max_bytes, until);
-                    shard.report(Input::PageRead { reader, from, page });
-                });
-            }
-            Effect::ReaderEnded { reader, why } => {
-                self.say(reader, ReaderEvent::Ended(why));
-                self.forget_reader(reader);
-            }
-            Effect::Closed => {
-                for waiting in self.closed.drain(..) {
-                    // Whoever stopped waiting does not need to know.
-                    let _ = waiting.send(());
-                }
-            }
-            // The core answers ops itself and passes no reply on.
-            Effect::Reply { .. } => {}
-        }
-    }
-
-    fn say(&self, reader: ReaderId, said: ReaderEvent) {
-        if let Some(mailbox) = key(reader.0).and_then(|key| self.readers.get(key)) {
-            mailbox.put(said);
-        }
-    }
-
-    fn forget_reader(&mut self, reader: ReaderId) {
-        if let Some(key) = key(reader.0) {
-            self.readers.try_remove(key);
-        }
-    }
 }
 
 /// The bytes of new data in an op, if it has any.
-fn added_bytes(op: &CacheOp) -> Option<u64> {
+pub(crate) fn added_bytes(op: &CacheOp) -> Option<u64> {
     match op {
         CacheOp::Put { key, value, .. } => Some((key.len() + value.len()) as u64),
         CacheOp::Add { key, .. } => Some(key.len() as u64),
@@ -452,14 +345,10 @@ fn added_bytes(op: &CacheOp) -> Option<u64> {
     }
 }
 
-fn key(id: u64) -> Option<usize> {
-    usize::try_from(id).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use felix_engine::cache::{CacheOptions, Fold};
-    use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
+    use felix_engine::{Overflow, ProducerTable, ShardOptions, Start};
 
     use super::*;
 
@@ -470,11 +359,8 @@ mod tests {
             ProducerTable::new(0),
         );
         let options = CacheOptions::default();
-        let actor = CacheActor::new(
-            CacheShard::new(shard, options, Fold::new(options.once)),
-            None,
-            Handle::current(),
-        );
+        let core = CacheShard::new(shard, options, Fold::new(options.once));
+        let actor = CacheActor::start(Cache::new(core), None, &Arc::default());
         let (refused, refused_mailbox) = actor.subscribe(Start::Offset(Offset(7)));
         let (watch, mailbox) = actor.subscribe(Start::Latest);
         assert_eq!(refused, watch);

@@ -12,7 +12,6 @@ use felix_model::Offset;
 
 use super::shard::CacheActor;
 use crate::logs::log::Log;
-use crate::logs::spec::OpenShard;
 
 /// Rows taken at once under the shard's mutex: a fraction of a millisecond.
 const ROWS_PER_CHUNK: usize = 2048;
@@ -40,7 +39,8 @@ pub(super) fn write(
     path: &Path,
 ) -> Result<(), NotWritten> {
     // One at a time, and what is covered never goes back: compaction relies on the index that it wrote.
-    let _writing = actor.index_turn();
+    let index_lock = Arc::clone(&actor.lock().index_lock);
+    let _writing = index_lock.lock();
     let covered = actor.marks().committed;
     let mut temporary = path.as_os_str().to_os_string();
     temporary.push(durable::TEMPORARY);

@@ -1,4 +1,4 @@
-//! Runs the periodic work of caches: expiry, memory budgets, index snapshots and gauges.
+//! Runs the periodic work of caches: memory budgets, index snapshots and gauges.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use super::open::index_file;
 use super::shard::CacheActor;
 use super::{CacheHandle, Caches, IndexState, snapshot};
 use crate::logs::log::Log;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 
 /// Memory for values that could as well be read from their logs, of all durable caches together.
 const VALUE_BYTES_TOTAL: u64 = 512 * 1024 * 1024;
@@ -27,14 +27,7 @@ const GROWTH_BYTES: u64 = 32 * 1024 * 1024;
 const INDEX_BYTES_PER_KEY: u64 = 64 / 4;
 
 impl Caches {
-    /// Deletes what expired. Once a second.
-    pub(crate) fn expire(&self) {
-        for (_, _, actor) in self.open_shards() {
-            actor.expire();
-        }
-    }
-
-    /// The slower chores: every other second. Blocking.
+    /// Runs every other second. Blocking.
     pub(crate) fn tend(&self) {
         let open = self.open_shards();
         let share = VALUE_BYTES_TOTAL / (open.len() as u64).max(1);

@@ -9,9 +9,8 @@ use felix_model::{Offset, Record};
 use felix_wire::error::{Code, Failure, Retry};
 
 use super::shard::{Answered, CacheActor};
-use crate::clock::steady_now;
+use crate::clock::expiry_now;
 use crate::errors::cache_refused;
-use crate::logs::spec::OpenShard;
 
 /// What came of one op. Values are there: what was not in memory was read.
 pub(crate) type Outcome = Result<CacheAnswer, Failure>;
@@ -22,7 +21,10 @@ pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
 /// Lets the answers of a turn go. Those that want values which are not in memory go when these were read.
 pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
     let mut to_read = Vec::new();
-    for Answered { done, key, outcome } in answered {
+    for Answered {
+        done, key, outcome, ..
+    } in answered
+    {
         match outcome {
             Ok(answer) if wants_values(&answer) => to_read.push((done, key, answer)),
             Ok(answer) => done(Ok(answer)),
@@ -33,7 +35,7 @@ pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
         return;
     }
     let reading = Arc::clone(actor);
-    actor.blocking(move || {
+    actor.runtime.spawn_blocking(move || {
         let log = reading.log().map(|log| log.reader());
         for (done, key, answer) in to_read {
             done(fill_values(&reading, log.as_ref(), key.as_deref(), answer));
@@ -123,7 +125,7 @@ pub(crate) fn read_current(
             return Ok(Some(found));
         }
         let current = actor.current(key);
-        let Some((entry, value)) = current.filter(|(entry, _)| entry.is_live(steady_now())) else {
+        let Some((entry, value)) = current.filter(|(entry, _)| entry.is_live(expiry_now())) else {
             return Ok(None);
         };
         found = Found {

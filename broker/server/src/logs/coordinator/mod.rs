@@ -5,8 +5,9 @@
 mod shard;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use felix_engine::CloseReason;
 use felix_engine::coordinator::{ConsumerOptions, GroupId, GroupOptions};
 use felix_engine::membership::ClassicOptions;
 use felix_journal::{RetentionPolicy, SyncMode};
@@ -15,10 +16,12 @@ use felix_model::limits::RECORD_BYTES_MAX;
 use felix_model::routing::{KAFKA_GROUP_SHARDS as SHARDS, kafka_group_shard};
 use felix_model::{Incarnation, Routing, ShardIndex, StreamId};
 use felix_wire::error::Failure;
+use parking_lot::Mutex;
 
 pub(crate) use self::shard::CoordinatorShard;
-use super::lock;
+use super::stream::shard::StreamActor;
 use super::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::errors::closed;
 
 /// The bounds of groups. Those of members are the Kafka broker's own defaults; the first round waits a little, so that
 /// members that start together share out once.
@@ -72,7 +75,7 @@ pub(crate) fn number(stream: &StreamRecord) -> u64 {
 }
 
 /// Which shard a group belongs to.
-fn shard_of(group_id: &GroupId) -> ShardIndex {
+pub(crate) fn shard_of(group_id: &GroupId) -> ShardIndex {
     kafka_group_shard(&group_id.tenant, &group_id.group)
 }
 
@@ -86,50 +89,63 @@ impl Coordinators {
         self.of_shard(streams, shard_of(group_id)).await
     }
 
-    /// The coordinator of a shard. If the shard was closed, a new one replays it.
+    /// The groups' stream.
+    pub(crate) fn handle(&self, streams: &Arc<Streams>) -> &Arc<StreamHandle> {
+        self.handle.get_or_init(|| streams.handle(spec()))
+    }
+
+    /// The coordinator of a shard, which is opened if need be.
     pub(crate) async fn of_shard(
         &self,
         streams: &Arc<Streams>,
         shard: ShardIndex,
     ) -> Result<Arc<CoordinatorShard>, Failure> {
-        let handle = self.handle.get_or_init(|| streams.handle(spec()));
-        if let Some(coordinator) = self.current(handle, shard) {
+        let admission = streams.admit(self.handle(streams), shard).await?;
+        self.of_open_shard(streams, shard, &admission.actor).await
+    }
+
+    /// The coordinator of an open shard. After each opening, a new one replays the shard.
+    pub(crate) async fn of_open_shard(
+        &self,
+        streams: &Arc<Streams>,
+        shard: ShardIndex,
+        actor: &Arc<StreamActor>,
+    ) -> Result<Arc<CoordinatorShard>, Failure> {
+        let is_same = |other: Arc<StreamActor>| Arc::ptr_eq(&other, actor);
+        let current = || {
+            let known = self.shards.lock().get(&shard).cloned();
+            known.filter(|coordinator| coordinator.stream().is_some_and(is_same))
+        };
+        if let Some(coordinator) = current() {
             return Ok(coordinator);
         }
-        // Outside the lock, so that a shard that waits for its replicas holds up no other.
-        streams.open(handle, shard).await?;
         // Two coordinators of one shard would each miss what the other writes.
         let _opening = self.opening.lock().await;
-        if let Some(coordinator) = self.current(handle, shard) {
+        if let Some(coordinator) = current() {
             return Ok(coordinator);
         }
-        let coordinator =
-            CoordinatorShard::open(streams.open(handle, shard).await?, OPTIONS).await?;
-        let replaced = lock(&self.shards).insert(shard, Arc::clone(&coordinator));
-        if let Some(replaced) = replaced {
-            replaced.close();
+        let coordinator = CoordinatorShard::open(actor, OPTIONS, &streams.timers).await?;
+        // A shard that began to close meanwhile may already have told its coordinators.
+        if !self.handle(streams).open_actor(shard).is_some_and(is_same) {
+            return Err(closed(CloseReason::Reopening));
         }
+        self.shards.lock().insert(shard, Arc::clone(&coordinator));
         Ok(coordinator)
     }
 
-    fn current(&self, handle: &StreamHandle, shard: ShardIndex) -> Option<Arc<CoordinatorShard>> {
-        let actor = handle.open_actor(shard)?;
-        lock(&self.shards)
-            .get(&shard)
-            .filter(|it| it.is_of(&actor))
-            .cloned()
-    }
-
     fn open(&self) -> Vec<Arc<CoordinatorShard>> {
-        let mut shards = lock(&self.shards);
-        shards.retain(|_, coordinator| !coordinator.is_closed());
+        let mut shards = self.shards.lock();
+        shards.retain(|_, coordinator| coordinator.stream().is_some());
         shards.values().cloned().collect()
     }
 
     /// Removes the native members that use a revoked login.
     pub(crate) fn expel(&self, login: u64) {
         for coordinator in self.open() {
-            coordinator.run(|now, core, effects| core.expel(now, login, effects));
+            coordinator.decide(
+                |now, core, effects| core.expel(now, login, effects),
+                |(), _| {},
+            );
         }
     }
 

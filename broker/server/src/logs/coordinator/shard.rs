@@ -1,8 +1,7 @@
-//! Writes the members and the Kafka positions of one shard's groups to its log, and answers once they are committed.
+//! The state machine of a coordinator. It writes its groups' changes to a stream shard, and answers once they are committed.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
 use felix_engine::coordinator::{
     Change, Coordinator, GroupAnswer, GroupEffect, GroupOptions, Replay,
@@ -12,33 +11,26 @@ use felix_engine::{Draft, Ticket};
 use felix_model::batch::{BatchBuilder, BatchOptions};
 use felix_model::{Records, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
-use tokio::sync::{Notify, mpsc, oneshot};
+use slab::Slab;
 
-use crate::clock::now;
-use crate::logs::leadership::Leadership;
-use crate::logs::lock;
-use crate::logs::spec::OpenShard;
-use crate::logs::stream::shard::StreamActor;
-use crate::logs::work_queue::timers::steady;
+use crate::clock::{now, steady};
+use crate::logs::driver::{Driver, Input, Io, StateMachine};
+use crate::logs::stream::shard::{self as stream, StreamActor};
+use crate::logs::timers::{Due, Timers};
 
 type Callback<T> = Box<dyn FnOnce(T) + Send>;
 
 /// The coordinator of one shard of `_groups`.
-pub(crate) struct CoordinatorShard {
-    actor: Arc<StreamActor>,
-    core: Mutex<Coordinator>,
-    parked: Mutex<ParkedCalls>,
-    /// The next deadline may have changed, or the shard is closed.
-    wake: Notify,
-    /// Finished writes, and whether they were committed. Unanswered calls bound their number.
-    written: mpsc::UnboundedSender<(Write, bool)>,
-}
+pub(crate) type CoordinatorShard = Driver<Coordinating>;
 
-#[derive(Default)]
-struct ParkedCalls {
-    next: u64,
-    calls: HashMap<Ticket, Callback<GroupAnswer>>,
-    closed: bool,
+pub(crate) struct Coordinating {
+    core: Coordinator,
+    stream: Arc<StreamActor>,
+    /// Calls whose answers come from a later step.
+    parked: HashMap<Ticket, Callback<GroupAnswer>>,
+    last_ticket: u64,
+    writes: Slab<Write>,
+    is_closed: bool,
 }
 
 /// Changes, and the calls that wait for them.
@@ -49,72 +41,65 @@ struct Write {
     done: Option<Callback<bool>>,
 }
 
-impl CoordinatorShard {
-    /// Replays a shard and begins to serve its groups.
-    pub(super) async fn open(
-        actor: Arc<StreamActor>,
-        options: GroupOptions,
-    ) -> Result<Arc<Self>, Failure> {
-        let closed = actor.closed();
-        let reading = Arc::clone(&actor);
-        let read = tokio::task::spawn_blocking(move || read(&reading, options));
-        let core = read
-            .await
-            .map_err(|_| Failure::new(Code::Internal, "reading the groups was interrupted"))??;
-        let (written, finished) = mpsc::unbounded_channel();
-        let coordinator = Arc::new(Self {
-            actor,
-            core: Mutex::new(core),
-            parked: Mutex::default(),
-            wake: Notify::new(),
-            written,
-        });
-        tokio::spawn(Arc::clone(&coordinator).serve(finished, closed));
-        Ok(coordinator)
-    }
+/// What the stream shard reports.
+pub(crate) enum Event {
+    Written { write: usize, is_committed: bool },
+    Closed,
+}
 
-    pub(super) fn is_of(&self, actor: &Arc<StreamActor>) -> bool {
-        Arc::ptr_eq(&self.actor, actor) && !self.is_closed()
-    }
+impl StateMachine for Coordinating {
+    type Request = Event;
+    type Answer = Box<dyn FnOnce() + Send>;
 
-    pub(super) fn is_closed(&self) -> bool {
-        lock(&self.parked).closed
-    }
-
-    /// Tells every parked call that the coordinator is gone.
-    pub(super) fn close(&self) {
-        let mut parked = lock(&self.parked);
-        parked.closed = true;
-        let calls = std::mem::take(&mut parked.calls);
-        drop(parked);
-        for done in calls.into_values() {
-            done(Err(MembershipRefused::NotCoordinator));
+    fn handle(&mut self, input: Input<Event>, io: &mut Io<Self>) {
+        match input {
+            Input::Request(Event::Written {
+                write,
+                is_committed,
+            }) => {
+                let mut write = self.writes.try_remove(write).unwrap_or_default();
+                for change in write.changes.drain(..).filter(|_| is_committed) {
+                    self.core.apply(change);
+                }
+                self.reply(write, is_committed, io);
+            }
+            Input::Request(Event::Closed) => {
+                self.is_closed = true;
+                for (_, done) in self.parked.drain() {
+                    io.answer(Box::new(|| done(Err(MembershipRefused::NotCoordinator))));
+                }
+            }
+            Input::Timeout => {
+                let mut effects = Vec::new();
+                self.core.tick(steady(), &mut effects);
+                self.perform(effects, None, io);
+            }
+            // It has no log of its own.
+            Input::Write(_) => {}
         }
-        self.wake.notify_one();
     }
 
-    pub(crate) fn leadership(&self) -> Leadership {
-        self.actor.leadership()
+    fn next_timeout(&self) -> Due {
+        Due {
+            steady: self.core.next_deadline().filter(|_| !self.is_closed),
+            ..Due::default()
+        }
     }
 
-    /// Reads the groups.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
-        look(&lock(&self.core))
+    fn answer(_: &Arc<CoordinatorShard>, answers: Vec<Self::Answer>) {
+        answers.into_iter().for_each(|answer| answer());
     }
+}
 
-    /// Runs a step of the core and writes its changes. Then `done` gets its result, and whether they were committed.
-    pub(crate) fn decide<T: Send + 'static>(
-        &self,
-        step: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> T,
-        done: impl FnOnce(T, bool) + Send + 'static,
+impl Coordinating {
+    /// Carries out the effects of a step. `done` is called when its last write has settled.
+    fn perform(
+        &mut self,
+        effects: Vec<GroupEffect>,
+        done: Option<Callback<bool>>,
+        io: &mut Io<Self>,
     ) {
-        let (mut effects, mut writes, mut at_once) = (Vec::new(), Vec::new(), Write::default());
-        let mut core = lock(&self.core);
-        let deadline = core.next_deadline();
-        let result = step(steady(), &mut core, &mut effects);
-        if core.next_deadline() != deadline {
-            self.wake.notify_one();
-        }
+        let (mut writes, mut at_once) = (Vec::new(), Write::default());
         for effect in effects {
             match effect {
                 GroupEffect::Answer { ticket, answer } => at_once.answers.push((ticket, answer)),
@@ -125,146 +110,149 @@ impl CoordinatorShard {
                 }),
             }
         }
-        writes.last_mut().unwrap_or(&mut at_once).done =
-            Some(Box::new(move |committed| done(result, committed)));
-        // Under the lock, so that the log has the order of the decisions.
+        writes.last_mut().unwrap_or(&mut at_once).done = done;
         for write in writes {
-            self.append(write);
+            self.append(write, io);
         }
-        drop(core);
-        self.answer(at_once, true);
+        self.reply(at_once, true, io);
     }
 
-    /// Runs a step that has no result.
-    pub(super) fn run(&self, step: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>)) {
-        self.decide(step, |(), _| {});
+    fn append(&mut self, write: Write, io: &mut Io<Self>) {
+        let batch = match draft(&write.changes) {
+            Ok(batch) => batch,
+            Err(why) => {
+                tracing::error!(%why, "changes of groups cannot be written");
+                return self.reply(write, false, io);
+            }
+        };
+        let write = self.writes.insert(write);
+        let link = io.link(move |outcome: Result<_, _>| {
+            if let Err(refused) = &outcome {
+                tracing::warn!(%refused, "changes of groups were not written");
+            }
+            Some(Event::Written {
+                write,
+                is_committed: outcome.is_ok(),
+            })
+        });
+        let append = stream::Request::Append {
+            batch,
+            expected: None,
+            producer: None,
+            reply: stream::Reply::Driver(link),
+        };
+        io.send_to(&self.stream, append);
+    }
+
+    fn reply(&mut self, write: Write, is_committed: bool, io: &mut Io<Self>) {
+        for (ticket, mut answer) in write.answers {
+            if !is_committed {
+                answer = Err(MembershipRefused::NotCoordinator);
+            }
+            if let Some(done) = self.parked.remove(&ticket) {
+                io.answer(Box::new(|| done(answer)));
+            }
+        }
+        if let Some(done) = write.done {
+            io.answer(Box::new(move || done(is_committed)));
+        }
+    }
+}
+
+impl CoordinatorShard {
+    /// Replays a shard and begins to serve its groups.
+    pub(super) async fn open(
+        stream: &Arc<StreamActor>,
+        options: GroupOptions,
+        timers: &Arc<Timers>,
+    ) -> Result<Arc<Self>, Failure> {
+        let reading = Arc::clone(stream);
+        let read = tokio::task::spawn_blocking(move || read(&reading, options));
+        let core = read
+            .await
+            .map_err(|_| Failure::new(Code::Internal, "reading the groups was interrupted"))??;
+        let machine = Coordinating {
+            core,
+            stream: Arc::clone(stream),
+            parked: HashMap::new(),
+            last_ticket: 0,
+            writes: Slab::new(),
+            is_closed: false,
+        };
+        let coordinator = Self::start(machine, None, timers);
+        coordinator.with(|_, io| {
+            let link = io.link(|()| Some(Event::Closed));
+            io.send_to(stream, stream::Request::OnClose(link));
+        });
+        Ok(coordinator)
+    }
+
+    /// The shard that it writes to, until that has closed.
+    pub(crate) fn stream(&self) -> Option<Arc<StreamActor>> {
+        let machine = self.lock();
+        (!machine.is_closed).then(|| Arc::clone(&machine.stream))
+    }
+
+    /// Reads the groups.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
+        look(&self.lock().core)
+    }
+
+    /// Runs a step of the core and writes its changes. Then `done` gets its result, and whether they were committed.
+    pub(crate) fn decide<T: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(TimeMs, &mut Coordinator, &mut Vec<GroupEffect>) -> T,
+        done: impl FnOnce(T, bool) + Send + 'static,
+    ) {
+        self.with(|machine, io| {
+            let mut effects = Vec::new();
+            let result = step(steady(), &mut machine.core, &mut effects);
+            let done = Box::new(move |is_committed| done(result, is_committed));
+            machine.perform(effects, Some(done), io);
+        });
     }
 
     /// Runs a step whose answer may come from a later one, under the ticket that it is given.
     pub(crate) fn park(
-        &self,
+        self: &Arc<Self>,
         step: impl FnOnce(TimeMs, &mut Coordinator, Ticket, &mut Vec<GroupEffect>),
         done: impl FnOnce(GroupAnswer) + Send + 'static,
     ) {
-        let mut parked = lock(&self.parked);
-        if parked.closed {
-            return done(Err(MembershipRefused::NotCoordinator));
-        }
-        parked.next += 1;
-        let ticket = Ticket(parked.next);
-        parked.calls.insert(ticket, Box::new(done));
-        drop(parked);
-        self.run(|now, core, effects| step(now, core, ticket, effects));
+        self.with(|machine, io| {
+            if machine.is_closed {
+                return io.answer(Box::new(|| done(Err(MembershipRefused::NotCoordinator))));
+            }
+            machine.last_ticket += 1;
+            let (ticket, mut effects) = (Ticket(machine.last_ticket), Vec::new());
+            machine.parked.insert(ticket, Box::new(done));
+            step(steady(), &mut machine.core, ticket, &mut effects);
+            machine.perform(effects, None, io);
+        });
     }
 
     /// Like [`Self::decide`], for changes that take effect only once they are committed, such as positions.
     pub(crate) fn write<T: Send + 'static>(
-        &self,
+        self: &Arc<Self>,
         done: impl FnOnce(T, bool) + Send + 'static,
         plan: impl FnOnce(&Coordinator) -> (Vec<Change>, T),
     ) {
-        self.decide(
-            |_, core, effects| {
-                let (changes, result) = plan(core);
-                if !changes.is_empty() {
-                    effects.push(GroupEffect::Write {
-                        changes,
-                        then: Vec::new(),
-                    });
-                }
-                result
-            },
-            done,
-        );
+        let step = |_, core: &mut Coordinator, effects: &mut Vec<GroupEffect>| {
+            let (changes, result) = plan(core);
+            if !changes.is_empty() {
+                let then = Vec::new();
+                effects.push(GroupEffect::Write { changes, then });
+            }
+            result
+        };
+        self.decide(step, done);
     }
 
-    pub(super) fn sweep(&self, exists: &dyn Fn(&str, u64) -> bool) {
+    pub(super) fn sweep(self: &Arc<Self>, exists: &dyn Fn(&str, u64) -> bool) {
         // Members age by the steady clock and positions by the wall clock. The earlier one deletes nothing too soon.
         self.write(
             |(), _| {},
             |core| (core.sweep(now().min(steady()), exists), ()),
         );
-    }
-
-    fn append(&self, write: Write) {
-        let draft = match draft(&write.changes) {
-            Ok(draft) => draft,
-            Err(why) => {
-                tracing::error!(%why, "changes of groups cannot be written");
-                return self.answer(write, false);
-            }
-        };
-        let written = self.written.clone();
-        self.actor.append(
-            draft,
-            None,
-            None,
-            Box::new(move |outcome, _| {
-                if let Err(refused) = &outcome {
-                    tracing::warn!(%refused, "changes of groups were not written");
-                }
-                // If the task is gone, the dropped callers report an unknown outcome.
-                let _ = written.send((write, outcome.is_ok()));
-            }),
-        );
-    }
-
-    fn finish(&self, mut write: Write, committed: bool) {
-        if committed {
-            let mut core = lock(&self.core);
-            write
-                .changes
-                .drain(..)
-                .for_each(|change| core.apply(change));
-        }
-        self.answer(write, committed);
-    }
-
-    fn answer(&self, write: Write, committed: bool) {
-        for (ticket, answer) in write.answers {
-            let done = lock(&self.parked).calls.remove(&ticket);
-            if let Some(done) = done {
-                done(if committed {
-                    answer
-                } else {
-                    Err(MembershipRefused::NotCoordinator)
-                });
-            }
-        }
-        if let Some(done) = write.done {
-            done(committed);
-        }
-    }
-
-    /// Applies finished writes in the order of the log, and expires sessions, until the shard closes.
-    async fn serve(
-        self: Arc<Self>,
-        mut finished: mpsc::UnboundedReceiver<(Write, bool)>,
-        mut closed: oneshot::Receiver<()>,
-    ) {
-        while !self.is_closed() {
-            let deadline = self.look(Coordinator::next_deadline);
-            let wait = deadline.map_or(Duration::MAX, |due| {
-                Duration::from_millis(due.since(steady()))
-            });
-            tokio::select! {
-                biased;
-                Some((write, committed)) = finished.recv() => self.finish(write, committed),
-                _ = &mut closed => self.close(),
-                () = self.wake.notified() => {}
-                () = tokio::time::sleep(wait) => self.run(|now, core, effects| core.tick(now, effects)),
-            }
-        }
-        finished.close();
-        while let Some((write, committed)) = finished.recv().await {
-            self.finish(write, committed);
-        }
-    }
-}
-
-impl std::fmt::Debug for CoordinatorShard {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CoordinatorShard").finish_non_exhaustive()
     }
 }
 

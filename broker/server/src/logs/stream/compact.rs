@@ -16,9 +16,7 @@ use super::sift::NeededByState;
 use super::{Kind, Streams};
 use crate::clock::now;
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
-use crate::logs::lock;
 use crate::logs::log::Log;
-use crate::logs::spec::OpenShard;
 
 /// Why a log was not compacted. It is tried again later.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +62,10 @@ impl Streams {
                 Err(error) => {
                     tracing::warn!(stream = %spec.id, shard, %error, "a log was not compacted");
                     self.metrics.compaction_failures.increment(1);
-                    lock(&self.common.not_compacted).insert(name, Instant::now());
+                    self.common
+                        .not_compacted
+                        .lock()
+                        .insert(name, Instant::now());
                 }
             }
         }
@@ -72,7 +73,7 @@ impl Streams {
 
     /// Whether the last try failed so lately that another would only say the same again.
     fn failed_lately(&self, name: &(StreamId, u32)) -> bool {
-        let mut failed = lock(&self.common.not_compacted);
+        let mut failed = self.common.not_compacted.lock();
         failed.retain(|_, at| at.elapsed() < COMPACTION_RETRY);
         failed.contains_key(name)
     }
@@ -108,9 +109,6 @@ impl Streams {
     }
 
     /// Compacts one log by any rule, until the broker stops; counts what it came to. Blocking.
-    ///
-    /// # Errors
-    /// See [`Log::compact`].
     pub(crate) fn compact_log(
         &self,
         log: &Log,

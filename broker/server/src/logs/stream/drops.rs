@@ -1,10 +1,10 @@
 //! Counts and logs the records that slow subscribers of in-memory streams lose.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use super::Streams;
-use crate::logs::lock;
 use crate::logs::spec::Spec as _;
 
 /// The shortest time between two warnings of one broker.
@@ -25,7 +25,7 @@ struct Unlogged {
 impl Streams {
     /// Counts the drops since the last call, including those of subscribers that never read again.
     pub(crate) fn count_drops(&self) {
-        let mut unlogged = lock(&self.common.drops.0);
+        let mut unlogged = self.common.drops.0.lock();
         for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_none()) {
             let records = actor.take_drops();
             if records > 0 {

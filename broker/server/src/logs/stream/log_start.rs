@@ -6,13 +6,13 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Mutex;
 
 use bytes::{Buf, Bytes};
 use felix_engine::Draft;
 use felix_journal::{Disk, DiskError, LogReader, durable, spare};
 use felix_model::batch::{checksum, control_batch};
 use felix_model::{BatchHeader, Offset, Records};
+use parking_lot::Mutex;
 
 use crate::clock::now;
 use crate::logs::log::{RecoveryError, replay_all};
@@ -67,7 +67,7 @@ pub(crate) fn recover_start(
 ) -> Result<Offset, DiskError> {
     let path = log_directory.with_file_name(START);
     if disk.open_read_only(&path).is_ok() {
-        let _one = crate::logs::lock(&WRITING);
+        let _one = WRITING.lock();
         for file in [START, HEADERS].map(|name| log_directory.with_file_name(name)) {
             if let Some(bytes) = read_bytes(disk, &file)?.filter(|bytes| decode(bytes).is_some()) {
                 spare::refresh(disk, &file, &bytes);
@@ -105,7 +105,7 @@ pub(super) fn store(
     start: Offset,
     headers: &[u8],
 ) -> Result<(), DiskError> {
-    let _one = crate::logs::lock(&WRITING);
+    let _one = WRITING.lock();
     let path = log_directory.with_file_name(START);
     if read(disk, &path)?.is_some_and(|(stored, _)| stored >= start) {
         return Ok(());

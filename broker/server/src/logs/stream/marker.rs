@@ -1,12 +1,13 @@
 //! Small files beside a log that say what is in it, so that only such logs are read through when they are opened.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use felix_journal::{DiskError, durable};
 use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure, Retry};
+use parking_lot::Mutex;
 
 use super::{StreamHandle, Streams};
 use crate::logs::log::Store;
@@ -78,8 +79,7 @@ impl StreamHandle {
         let Some(slot) = self.state(shard) else {
             return;
         };
-        let writing = slot.marked.writing.lock();
-        let _writing = writing.unwrap_or_else(PoisonError::into_inner);
+        let _writing = slot.marked.writing.lock();
         slot.marked.of(marker).store(false, Ordering::Release);
         let path = marker.path(&self.spec().directory(&store.root, shard));
         if let Err(error) = durable::unlink(store.disk.as_ref(), &path) {
@@ -105,8 +105,7 @@ impl Streams {
         let (shards, handle) = (Arc::clone(self), Arc::clone(handle));
         let marking = tokio::task::spawn_blocking(move || {
             let slot = handle.state(shard)?;
-            let writing = slot.marked.writing.lock();
-            let _writing = writing.unwrap_or_else(PoisonError::into_inner);
+            let _writing = slot.marked.writing.lock();
             if handle.is_marked(shard, marker) {
                 return None;
             }

@@ -7,7 +7,7 @@ use felix_model::ShardIndex;
 
 use super::log_start::recover_start;
 use super::marker::Marker;
-use super::shard::StreamActor;
+use super::shard::{Stream, StreamActor};
 use super::{Kind, StreamHandle, Streams, state_snapshot};
 use crate::logs::log::RecoveryError;
 use crate::logs::spec::Spec;
@@ -59,8 +59,7 @@ impl Streams {
         let core = Shard::new(options, producers)
             .with_visible_end(opened.visible_end())
             .with_start_records(opened.end_before_takeovers());
-        let actor = StreamActor::new(core, state, Some(log.clone()), self.runtime.clone());
-        log.report_to(&actor);
+        let actor = StreamActor::start(Stream::new(core, state), Some(log.clone()), &self.timers);
         self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {
             tracing::warn!(stream = %spec.id, shard = shard.0, %error, "append times are not recorded; the next sweep tries again");
@@ -72,6 +71,6 @@ impl Streams {
         let options = ShardOptions::memory(MEMORY_RING_BYTES, MEMORY_READER_BYTES, overflow);
         let producers = ProducerTable::new(options.limits.producers_max);
         let core = Shard::new(options, producers);
-        StreamActor::new(core, None, None, self.runtime.clone())
+        StreamActor::start(Stream::new(core, None), None, &self.timers)
     }
 }

@@ -14,10 +14,9 @@ use super::marker::Marker;
 use super::producers::rebuild;
 use super::shard::StreamActor;
 use super::{StreamHandle, Streams};
-use crate::logs::lock;
 use crate::logs::log::{RecoveryError, Store};
 use crate::logs::position::cut_below;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::logs::standby::Followed;
 
 /// A snapshot is due when about this much log would have to be replayed.
@@ -32,7 +31,11 @@ impl StreamHandle {
         log: &LogReader,
         options: &ShardOptions,
     ) -> Result<ProducerTable, RecoveryError> {
-        let mut saved = lock(&self.state(shard).ok_or("no such shard")?.producers_saved);
+        let mut saved = self
+            .state(shard)
+            .ok_or("no such shard")?
+            .producers_saved
+            .lock();
         recover(
             store,
             &self.spec().directory(&store.root, shard),
@@ -50,7 +53,7 @@ impl Streams {
             if !self.is_stopping()
                 && let (Some(files), Some(log)) = (handle.state(shard), actor.log())
             {
-                let saved = *lock(&files.producers_saved);
+                let saved = *files.producers_saved.lock();
                 if is_due(&log.reader(), saved) {
                     self.save_producers(&handle, shard, &actor);
                 }
@@ -68,7 +71,7 @@ impl Streams {
         let (Some(store), Some(files)) = (&self.store, handle.state(shard)) else {
             return;
         };
-        let mut saved = lock(&files.producers_saved);
+        let mut saved = files.producers_saved.lock();
         let is_replayed = self.cluster().is_some() || actor.has_producers();
         if !is_replayed || *saved == actor.marks().committed {
             return;

@@ -15,7 +15,7 @@ use crate::logs::cluster::Role;
 use crate::logs::leadership::Leadership;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::logs::work_queue::shard::QueueActor;
 
 /// Append times are recorded this often at least. A copy that was catching up may date records late by as much.
@@ -33,7 +33,7 @@ impl Recording {
         // Nobody waits for a change that has only append times.
         let reply = Box::new(move |answer| drop(done.send(answer)));
         groups.ask(GroupRequest::Retain(Box::new(change)), reply);
-        Self(groups.group_log(), answer)
+        Self(groups.own_log(), answer)
     }
 
     /// Waits until the change is committed and on this disk. Blocking.

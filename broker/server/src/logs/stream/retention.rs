@@ -17,7 +17,7 @@ use crate::clock::now;
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 
 /// Said of a shard whose limits are not applied. `felixctl doctor` looks for the first three words.
 pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because the shard has commits \
@@ -102,7 +102,7 @@ impl Streams {
         let (marks, spec, now) = (actor.marks(), handle.spec(), now());
         let mut policy = spec.retention().unwrap_or_default();
         if spec.has_bounds() && self.is_exempt(&spec, actor) {
-            if actor.tells_of_commits() {
+            if !std::mem::replace(&mut actor.lock().has_warned_of_commits, true) {
                 tracing::warn!(stream = %spec.id, shard = shard.0, "{}", RETENTION_SUSPENDED);
             }
             policy = RetentionPolicy::default();

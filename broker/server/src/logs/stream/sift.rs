@@ -13,10 +13,9 @@ use super::log_start::trim_record;
 use super::shard::StreamActor;
 use super::{Kind, StreamSpec, Streams};
 use crate::logs::cluster::Role;
-use crate::logs::lock;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
-use crate::logs::spec::OpenShard;
+use crate::logs::stream::shard::Reply;
 
 impl Streams {
     /// Sifts every open shard in which that frees enough. Blocking, and slow on purpose.
@@ -39,7 +38,7 @@ impl Streams {
             return Ok(());
         };
         let (reader, start) = (log.reader(), actor.marks().start);
-        let sifted = reader.bytes_below(*lock(&files.sifted_to));
+        let sifted = reader.bytes_below(*files.sifted_to.lock());
         let unsifted = reader.bytes_below(start).saturating_sub(sifted);
         if !is_worth_freeing(unsifted, reader.bytes()) {
             return Ok(());
@@ -49,11 +48,16 @@ impl Streams {
         // Followers repeat a compaction only if it reached further than the last, which one by key may prevent.
         if done.records_dropped > 0 && done.cleaned_to <= cleaned_to && log.role() != Role::Alone {
             if actor.marks().end <= cleaned_to {
-                actor.append(trim_record(start, &[])?, None, None, Box::new(|_, _| {}));
+                actor.append(
+                    trim_record(start, &[])?,
+                    None,
+                    None,
+                    Reply::Committed(Box::new(|_, _| {})),
+                );
             }
             self.compact_below(served, &log, log.flush()?.min(cleaned_to.plus(1)))?;
         }
-        *lock(&files.sifted_to) = start;
+        *files.sifted_to.lock() = start;
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 use std::io;
 use std::io::{IoSlice, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use felix_engine::keyed::{OnceBounds, snapshot};
 use felix_engine::state::{StateFold, StateOptions, StateView};
@@ -14,7 +14,7 @@ use felix_model::{BatchHeader, Offset, Records, ShardIndex};
 use super::shard::{KeptState, Saved, StreamActor};
 use super::{StreamHandle, StreamSpec, Streams};
 use crate::logs::log::{Opened, RecoveryError, Store};
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::logs::standby::Standby;
 
 /// How much of the values of one shard's state may be in memory.
@@ -138,8 +138,7 @@ impl Streams {
             return;
         };
         // One after the other: there is one temporary file.
-        let saving = slot.saving.lock();
-        let _saving = saving.unwrap_or_else(PoisonError::into_inner);
+        let _saving = slot.saving.lock();
         if actor.state_unsaved().is_none() {
             return;
         }

@@ -38,7 +38,7 @@ impl Streams {
             let Some(groups) = actor.groups() else {
                 continue;
             };
-            let group_log = groups.group_log();
+            let group_log = groups.own_log();
             let needed = groups.live_bytes().saturating_mul(COMPACT_FACTOR);
             let from = if group_log.space.is_any_full() {
                 COMPACT_WHEN_FULL_BYTES

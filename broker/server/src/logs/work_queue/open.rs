@@ -6,19 +6,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use felix_engine::CommitWhen;
-use felix_engine::groups::{GroupOptions, InDoubt, Input, Moment, Replay, ScheduleId, schedule_of};
+use felix_engine::groups::{GroupOptions, InDoubt, Replay, ScheduleId, schedule_of};
 use felix_engine::replica::StartRecord;
 use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, spare};
 use felix_model::{BatchHeader, Generation, Offset, Records, ShardIndex};
 
-use super::shard::QueueActor;
-use super::timers::steady;
-use crate::clock::now;
+use super::shard::{QueueActor, WorkQueue, moment};
 use crate::logs::cluster::Role;
 use crate::logs::log::{self, Log, LogSpec, RecoveryError, Store};
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::position::kept_by_takeover;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::readers::Readable;
+use crate::logs::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams, state_snapshot};
 
@@ -96,7 +95,7 @@ impl Streams {
                 return Err(error.into());
             }
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "the groups of a shard are not served");
-            actor.set_owes_groups(error.may_pass());
+            actor.lock().owes_groups = error.may_pass();
             if self.role(spec, shard).ok() != Some(Role::Alone) {
                 // The start record marks the end, for whichever broker opens the groups.
                 return Ok(());
@@ -114,8 +113,10 @@ impl Streams {
         for handle in self.handles() {
             for shard in 0..handle.spec().shards {
                 let shard = ShardIndex(shard);
-                let owes =
-                    |actor: &Arc<StreamActor>| actor.owes_groups() && actor.groups().is_none();
+                let owes = |actor: &Arc<StreamActor>| {
+                    let stream = actor.lock();
+                    stream.owes_groups && stream.groups.is_none()
+                };
                 if !handle.open_actor(shard).as_ref().is_some_and(owes) {
                     continue;
                 }
@@ -124,7 +125,7 @@ impl Streams {
                     if let Err(error) = shards.open_groups(&handle, shard).await {
                         tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "the groups of a shard are still not served");
                         if let Some(actor) = handle.open_actor(shard) {
-                            actor.set_owes_groups(error.may_pass());
+                            actor.lock().owes_groups = error.may_pass();
                         }
                     }
                 });
@@ -157,7 +158,7 @@ impl Streams {
         actor: &Arc<StreamActor>,
     ) -> Result<Arc<QueueActor>, OpenFailed> {
         self.recover_groups(handle, shard, actor)
-            .map_err(|error| OpenFailed::recovery(spec, shard, error))
+            .map_err(|error| OpenFailed::recovery(spec.id.to_string(), shard, error))
     }
 
     /// The group log of a durable shard.
@@ -204,15 +205,8 @@ impl Streams {
         if !doubts.is_empty() {
             wait_for_appends(actor)?;
         }
-        let marks = actor.marks();
-        let appended = look_for(&data, &doubts, marks.committed)?;
-        let moment = Moment {
-            now: steady(),
-            wall: now(),
-            start: marks.start,
-            tail: marks.committed,
-            visible_end: actor.visible_end().min(marks.committed),
-        };
+        let moment = moment(actor);
+        let appended = look_for(&data, &doubts, moment.tail)?;
         let cut_path = cut_path(&spec.directory);
         let cut = read_cut(store, &cut_path)?;
         if let Some(end) = cut {
@@ -223,13 +217,10 @@ impl Streams {
         // A second power cut must not keep the records that follow a cut and lose the cut itself.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let timers = Arc::clone(&self.common.timers);
-        let groups = QueueActor::new(core, group_log.clone(), actor, timers, self.runtime.clone());
-        group_log.report_to(&groups);
-        actor.put_groups(Arc::clone(&groups));
-        actor.set_owes_groups(false);
-        // What recovery decided is carried out, and timers are set.
-        groups.hear(Input::Timeout);
+        let machine = WorkQueue::new(core, group_log.clone(), actor);
+        let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
+        actor.lock().groups = Some(Arc::clone(&groups));
+        actor.lock().owes_groups = false;
         // Positions above a lost end were just cut back. The cut must be committed before retention can remove the
         // start record that shows it.
         group_log.wait_for_majority();
@@ -242,17 +233,22 @@ impl Streams {
     /// Recovers the groups of a shard after a write to their log failed. The shard itself stays open.
     fn reopen_groups(self: Arc<Self>, handle: Arc<StreamHandle>, shard: ShardIndex) {
         self.runtime.clone().spawn(async move {
-// The write may have failed while the shard was still opening; the lock waits for that.
-let opening = handle.opening(shard).await;
-let failed = |actor: &Arc<StreamActor>| actor.groups().is_some_and(|groups| groups.group_log().has_failed());
-let Some(actor) = handle.open_actor(shard).filter(failed) else { return };
-tracing::error!(stream = %handle.spec().id, shard = shard.0, "a write to a group log failed; the groups are reopened");
-if let Some(log) = actor.stop_groups() { log.close().await; }
-drop(opening);
-tokio::time::sleep(REOPEN_AFTER).await;
-// If this fails too, the next request and the periodic task try again.
-actor.set_owes_groups(true);
-drop(self.open_groups(&handle, shard).await); });
+            // The write may have failed while the shard was still opening; the lock waits for that.
+            let opening = handle.opening(shard).await;
+            let failed = |actor: &Arc<StreamActor>| actor.group_log().is_some_and(|log| log.has_failed());
+            let Some(actor) = handle.open_actor(shard).filter(failed) else {
+                return;
+            };
+            tracing::error!(stream = %handle.spec().id, shard = shard.0, "a write to a group log failed; the groups are reopened");
+            if let Some(log) = actor.stop_groups() {
+                log.close().await;
+            }
+            drop(opening);
+            tokio::time::sleep(REOPEN_AFTER).await;
+            // If this fails too, the next request and the periodic task try again.
+            actor.lock().owes_groups = true;
+            drop(self.open_groups(&handle, shard).await);
+        });
     }
 }
 
@@ -328,7 +324,7 @@ fn forget_cut(store: &Store, group_log: &Log, path: &Path) {
 fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
     let deadline = Instant::now() + APPENDS_WAIT;
     // What is held has no offset yet, and is let go of within seconds.
-    while actor.next_timeout().is_some() && Instant::now() < deadline {
+    while actor.lock().shard().next_timeout().is_some() && Instant::now() < deadline {
         std::thread::sleep(APPENDS_NAP);
     }
     let end = actor.marks().end;
@@ -337,7 +333,7 @@ fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
         if marks.committed >= end || marks.end < end {
             return Ok(());
         }
-        if actor.is_poisoned() || Instant::now() >= deadline {
+        if actor.lock().shard().is_poisoned() || Instant::now() >= deadline {
             let committed = marks.committed;
             return Err(format!(
                 "the stream's log is taken in up to {end} and committed up to {committed}"
@@ -376,7 +372,7 @@ fn look_for(log: &Log, doubts: &[InDoubt], end: Offset) -> Result<Vec<ScheduleId
 
 #[cfg(test)]
 mod tests {
-    use felix_engine::groups::{Effect, GroupName, GroupRequest, SeekTo, Ticket};
+    use felix_engine::groups::{Effect, GroupName, GroupRequest, Input, Moment, SeekTo, Ticket};
     use felix_engine::replica::MemberId;
     use felix_model::{TimeMs, patch};
 

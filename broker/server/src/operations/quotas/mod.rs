@@ -10,12 +10,13 @@ mod tenant;
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use felix_meta::{Catalogue, QuotaScope};
 use felix_model::TenantId;
 use felix_wire::error::{Code, Failure};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 use crate::config::PublishQuota;
@@ -139,7 +140,7 @@ impl Quotas {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<TenantId, Arc<TenantUse>>> {
-        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tenants.lock()
     }
 }
 

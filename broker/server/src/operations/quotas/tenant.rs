@@ -1,12 +1,13 @@
 //! What one tenant uses, altogether, in its namespaces, and by its principals.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use felix_meta::{QuotaLimits, QuotaScope};
 use felix_model::TenantId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::scope::Scope;
 use super::{Exceeded, ListedTenant};
@@ -103,9 +104,6 @@ impl TenantUse {
     }
 
     /// Counts a write against every rate that bounds its author.
-    ///
-    /// # Errors
-    /// [`Exceeded`]; nothing was counted.
     pub(crate) fn write(&self, by: User<'_>, bytes: u64, records: u64) -> Result<(), Exceeded> {
         if !self.rated.load(Ordering::Relaxed) {
             return Ok(());
@@ -120,9 +118,6 @@ impl TenantUse {
 
     /// Counts a write of somebody who waits afterwards: he may be ahead of his rate by [`AHEAD_MS_MAX`]. Gives how long he
     /// has to wait until he is not, in milliseconds.
-    ///
-    /// # Errors
-    /// [`Exceeded`]; nothing was counted.
     pub(crate) fn write_ahead(
         &self,
         by: User<'_>,
@@ -146,9 +141,6 @@ impl TenantUse {
     }
 
     /// Counts a write to a cache against every rate, and what it may add against what caches may hold.
-    ///
-    /// # Errors
-    /// [`Exceeded`]; nothing was counted.
     pub(crate) fn write_to_cache(
         &self,
         by: User<'_>,
@@ -170,9 +162,6 @@ impl TenantUse {
     }
 
     /// Takes a place for a subscription or a watch.
-    ///
-    /// # Errors
-    /// [`Exceeded`].
     pub(crate) fn open_reader(self: &Arc<Self>, by: User<'_>) -> Result<OpenReader, Exceeded> {
         let now = self.now();
         self.judge(|inner| {
@@ -198,9 +187,6 @@ impl TenantUse {
     }
 
     /// Counts a connection of the tenant.
-    ///
-    /// # Errors
-    /// [`Exceeded`].
     pub(crate) fn enter(self: &Arc<Self>) -> Result<Present, Exceeded> {
         self.judge(|inner| {
             inner.all.room_for_connection(&QuotaScope::Tenant)?;
@@ -268,7 +254,7 @@ impl TenantUse {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -406,9 +392,6 @@ impl Present {
     }
 
     /// Counts it for a principal too, once.
-    ///
-    /// # Errors
-    /// [`Exceeded`].
     pub(crate) fn speaks_for(&mut self, principal: &Arc<str>) -> Result<(), Exceeded> {
         if self.principals.contains(principal) {
             return Ok(());

@@ -4,36 +4,29 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Found, LIST_MAX, Tell};
-use felix_model::{Offset, ShardIndex};
+use felix_model::{CacheId, Offset};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
-    Ask, CacheDeleted, CacheGetMany, CacheGot, CacheGotMany, CacheList, CacheListed, CacheStored,
-    Condition as Demanded, CounterList, CounterListed, CounterListing, CounterValue, Entry, List,
-    Listed, Reply, Slot, Text,
+    Ask, CacheDeleted, CacheGetMany, CacheGot, CacheGotMany, CacheListed, CacheStored,
+    Condition as Demanded, CounterListed, CounterListing, CounterValue, Entry, List, Listed, Reply,
+    Slot, Text,
 };
 
 use super::calls::{Caller, Turn};
 use crate::logs::cache::CacheHandle;
 use crate::logs::cache::shard::Request;
-use crate::logs::cache::values::Outcome;
+use crate::logs::cache::values::Done;
 use crate::operations::cache;
-use crate::operations::cache::{Of, Router, shard_of};
+use crate::operations::cache::{Of, shard_of};
+use crate::operations::client::Client;
 use crate::operations::permissions::check_cache;
-use crate::protocol::stream::StreamState;
 
 /// Bytes of values in one page of a list or of many keys: well below a frame.
 const PAGE_BYTES: u64 = 8 * 1024 * 1024;
 
 /// What the values of many keys may take before it is known that they fit a page.
 const AHEAD_BYTES: u64 = 16 * 1024 * 1024;
-
-/// A call that waits for its outcome.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    caller: Caller,
-    asked: Kind,
-}
 
 /// What was asked, as far as the answer must know.
 #[derive(Debug)]
@@ -49,134 +42,96 @@ enum Kind {
     ListCounters,
 }
 
+/// A call as the cache takes it.
+enum Call {
+    One(CacheOp, Kind),
+    /// With its shard, unless it spans all.
+    List(CacheOp, Kind, Option<u32>),
+    GetMany(CacheGetMany),
+}
+
 /// Carries out a turn's calls on one cache.
-pub(crate) async fn turn(state: &mut StreamState, turn: Turn) {
-    let Turn { names, requests } = turn;
-    let id = match state.cache_id(names.tenant(), names.namespace(), names.stream()) {
-        Ok(id) => id,
-        Err(failure) => return refuse_all(requests, &failure),
-    };
-    let requests = allowed(state, &id, requests);
-    if requests.is_empty() {
-        return;
-    }
-    match state.cache(&id).await {
-        Ok(handle) => carry_out(state, &handle, requests).await,
-        Err(failure) => refuse_all(requests, &failure),
-    }
-}
-
-/// The calls that the principal may make; the others are answered.
-fn allowed(
-    state: &StreamState,
-    id: &felix_model::CacheId,
-    requests: Vec<(Ask, Caller)>,
-) -> Vec<(Ask, Caller)> {
-    let mut allowed = Vec::with_capacity(requests.len());
+pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
+    let id = client.cache_id(names.tenant(), names.namespace(), names.stream());
+    // Looked up for the first call that is allowed, so that others do not learn whether it exists.
+    let mut found = None;
+    let mut batch = Vec::with_capacity(requests.len());
     for (ask, caller) in requests {
-        let may = |op: &CacheOp| check_cache(&state.principal, id, op);
-        let checked = if let Ask::CacheGetMany(many) = &ask {
-            let mut keys = many.keys.iter();
-            keys.try_for_each(|key| {
-                may(&CacheOp::Get {
-                    key: text_bytes(&key),
-                })
-            })
-        } else {
-            op(&ask).map_or(Ok(()), |(op, _)| may(&op))
-        };
-        match checked {
-            Ok(()) => allowed.push((ask, caller)),
-            Err(failure) => caller.fail(failure),
-        }
-    }
-    allowed
-}
-
-async fn carry_out(state: &StreamState, handle: &Arc<CacheHandle>, requests: Vec<(Ask, Caller)>) {
-    let router = &state.cache_router();
-    let shards = handle.spec().shards;
-    let mut asked = Vec::with_capacity(requests.len());
-    for (ask, caller) in requests {
-        if let Ask::CacheGetMany(many) = ask {
-            let (router, handle) = (router.clone(), Arc::clone(handle));
-            state.conn.tasks.spawn(async move {
-                caller.answer(get_many(&router, &handle, many).await);
-            });
-            continue;
-        }
-        let Some((op, kind)) = op(&ask) else {
-            caller.fail(Failure::new(Code::InvalidRequest, "not a call of a cache"));
-            continue;
-        };
-        if let Err(failure) = state.admit_to_cache(&handle.spec().id, &op) {
-            caller.fail(failure);
-            continue;
-        }
-        let waiting = Waiting {
-            caller,
-            asked: kind,
-        };
-        match shard(&ask, &op, shards) {
-            Ok(To::Shard(shard)) => {
-                let done = Box::new(|outcome| waiting.answer(outcome));
-                asked.push((shard, Request { op, done }));
+        let allowed = id.as_ref().map_err(Failure::clone);
+        let (id, call) = match allowed.and_then(|id| Ok((id, allow(client, id, decode(ask)?)?))) {
+            Ok(allowed) => allowed,
+            Err(failure) => {
+                caller.fail(failure);
+                continue;
             }
-            Ok(To::List(of)) => {
-                let done = Box::new(move |outcome| waiting.answer(outcome));
-                cache::list(router, handle, (of, op), done).await;
+        };
+        let handle = match &found {
+            Some(found) => found,
+            None => found.insert(client.cache(id).await),
+        };
+        match (handle, call) {
+            (Err(failure), _) => caller.fail(failure.clone()),
+            (Ok(handle), Call::One(op, kind)) => match cache::charge(client, id, &op) {
+                Ok(()) => {
+                    let (shard, done) = (shard_of(&op, handle.spec().shards), done(caller, kind));
+                    batch.push((shard, Request { op, done }));
+                }
+                Err(failure) => caller.fail(failure),
+            },
+            (Ok(handle), Call::List(op, kind, shard)) => {
+                match shard.map_or(Ok(Of::All), |shard| handle.index(shard).map(Of::One)) {
+                    Ok(of) => {
+                        Box::pin(cache::list(client, handle, (of, op), done(caller, kind))).await
+                    }
+                    Err(failure) => caller.fail(failure),
+                }
             }
-            Err(failure) => waiting.answer(Err(failure)),
+            (Ok(handle), Call::GetMany(many)) => {
+                let (client, handle) = (Arc::clone(client), Arc::clone(handle));
+                tokio::spawn(async move { caller.answer(get_many(&client, &handle, many).await) });
+            }
         }
     }
-    cache::ask(router, handle, asked).await;
-}
-
-/// Where an op goes.
-enum To {
-    Shard(ShardIndex),
-    /// A list.
-    List(Of),
-}
-
-fn shard(ask: &Ask, op: &CacheOp, shards: u32) -> Result<To, Failure> {
-    let (Ask::CacheList(CacheList { shard, .. }) | Ask::CounterList(CounterList { shard, .. })) =
-        ask
-    else {
-        return Ok(To::Shard(shard_of(op, shards)));
-    };
-    match *shard {
-        Some(shard) if shard >= shards => Err(Failure::new(
-            Code::InvalidRequest,
-            format!("shard {shard} is out of range: the cache has {shards} shards"),
-        )),
-        Some(shard) => Ok(To::List(Of::One(ShardIndex(shard)))),
-        None => Ok(To::List(Of::All)),
+    if let Some(Ok(handle)) = &found {
+        cache::ask(client, handle, batch).await;
     }
 }
 
-/// The op of a call; `None` when it is no call of a cache, or one of many keys.
+fn allow(client: &Client, id: &CacheId, call: Call) -> Result<Call, Failure> {
+    let check = |op: &CacheOp| check_cache(&client.principal, id, op);
+    match &call {
+        Call::One(op, _) | Call::List(op, ..) => check(op)?,
+        Call::GetMany(many) => {
+            for key in many.keys.iter().map(|key| text_bytes(&key)) {
+                check(&CacheOp::Get { key })?;
+            }
+        }
+    }
+    Ok(call)
+}
+
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "whatever else there is belongs to other parts of the broker"
+    reason = "calls of other families are never handed over here"
 )]
-fn op(ask: &Ask) -> Option<(CacheOp, Kind)> {
-    Some(match ask {
+fn decode(ask: Ask) -> Result<Call, Failure> {
+    Ok(match ask {
         Ask::CacheGet(get) => {
             let key = text_bytes(&get.key);
-            (CacheOp::Get { key }, Kind::Get)
+            Call::One(CacheOp::Get { key }, Kind::Get)
         }
+        Ask::CacheGetMany(many) => Call::GetMany(many),
         Ask::CachePut(put) => {
             let op = CacheOp::Put {
                 key: text_bytes(&put.key),
-                value: put.value.clone(),
+                value: put.value,
                 ttl_ms: put.ttl_ms,
                 condition: put.condition.map(|condition| match condition {
                     Demanded::Absent => Condition::Absent,
                     Demanded::Version(version) => Condition::Version(Offset(version)),
                 }),
             };
-            (op, Kind::Put(put.key.clone()))
+            Call::One(op, Kind::Put(put.key))
         }
         Ask::CacheDelete(delete) => {
             let tell = if delete.want_value {
@@ -189,7 +144,7 @@ fn op(ask: &Ask) -> Option<(CacheOp, Kind)> {
                 version: delete.version.map(Offset),
                 tell,
             };
-            (op, Kind::Delete(delete.key.clone()))
+            Call::One(op, Kind::Delete(delete.key))
         }
         Ask::CacheList(list) => {
             let op = CacheOp::List {
@@ -198,23 +153,23 @@ fn op(ask: &Ask) -> Option<(CacheOp, Kind)> {
                 limit: page_limit(list.limit),
                 value_bytes: if list.want_values { PAGE_BYTES } else { 0 },
             };
-            (op, Kind::List)
+            Call::List(op, Kind::List, list.shard)
         }
         Ask::CounterAdd(add) => {
             let op = CacheOp::Add {
                 key: text_bytes(&add.key),
                 delta: add.delta,
-                id: add.once.clone(),
+                id: add.once,
             };
-            (op, Kind::Add)
+            Call::One(op, Kind::Add)
         }
         Ask::CounterGet(get) => {
             let key = text_bytes(&get.key);
-            (CacheOp::Sum { key }, Kind::Sum)
+            Call::One(CacheOp::Sum { key }, Kind::Sum)
         }
         Ask::CounterDelete(delete) => {
             let key = text_bytes(&delete.key);
-            (CacheOp::DeleteCounter { key }, Kind::DeleteCounter)
+            Call::One(CacheOp::DeleteCounter { key }, Kind::DeleteCounter)
         }
         Ask::CounterList(list) => {
             let op = CacheOp::ListCounters {
@@ -222,9 +177,9 @@ fn op(ask: &Ask) -> Option<(CacheOp, Kind)> {
                 after: list.after.as_ref().map(text_bytes),
                 limit: page_limit(list.limit),
             };
-            (op, Kind::ListCounters)
+            Call::List(op, Kind::ListCounters, list.shard)
         }
-        _ => return None,
+        _ => return Err(Failure::new(Code::InvalidRequest, "not a call of a cache")),
     })
 }
 
@@ -233,15 +188,11 @@ fn page_limit(asked: u32) -> u32 {
     if asked == 0 { LIST_MAX } else { asked }
 }
 
-impl Waiting {
-    /// Answers the call.
-    pub(crate) fn answer(self, outcome: Outcome) {
-        let Self { caller, asked } = self;
-        caller.answer(match outcome {
-            Ok(answer) => reply(&asked, answer),
-            Err(failure) => Err(failure.into()),
-        });
-    }
+fn done(caller: Caller, asked: Kind) -> Done {
+    Box::new(move |outcome| {
+        let outcome = outcome.map_err(Refused::from);
+        caller.answer(outcome.and_then(|answer| reply(&asked, answer)));
+    })
 }
 
 fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
@@ -314,7 +265,7 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
 
 /// The values of many keys, a few at a time, so that a page of large values is not read many times over.
 async fn get_many(
-    router: &Router,
+    client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
     many: CacheGetMany,
 ) -> Result<Reply, Refused> {
@@ -324,7 +275,7 @@ async fn get_many(
     let mut bytes = 0;
     let mut keys = many.keys.iter().peekable();
     while keys.peek().is_some() {
-        for found in get_some(router, handle, keys.by_ref().take(at_once)).await? {
+        for found in get_some(client, handle, keys.by_ref().take(at_once)).await? {
             let entry = found.map(entry);
             bytes += entry.as_ref().map_or(0, |entry| entry.value.len() as u64);
             if bytes > PAGE_BYTES && !slots.is_empty() {
@@ -337,7 +288,7 @@ async fn get_many(
 }
 
 async fn get_some(
-    router: &Router,
+    client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
     keys: impl Iterator<Item = Text>,
 ) -> Result<Vec<Option<Found>>, Refused> {
@@ -352,7 +303,7 @@ async fn get_some(
         let done = Box::new(|outcome| drop(sender.send(outcome)));
         asked.push((shard, Request { op, done }));
     }
-    cache::ask(router, handle, asked).await;
+    cache::ask(client, handle, asked).await;
     let mut found = Vec::with_capacity(waiting.len());
     for outcome in waiting {
         let lost = |_| Failure::new(Code::Internal, "the outcome was lost");
@@ -388,12 +339,6 @@ fn entry(found: Found) -> Entry {
         version: found.version.0,
         expires_at_ms: found.expires.map_or(0, |at| at.0),
         value: found.value.unwrap_or_default(),
-    }
-}
-
-fn refuse_all(requests: Vec<(Ask, Caller)>, failure: &Failure) {
-    for (_, caller) in requests {
-        caller.fail(failure.clone());
     }
 }
 

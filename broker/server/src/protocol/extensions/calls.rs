@@ -12,9 +12,7 @@ use felix_wire::extension::requests::{Ask, Call, Reply};
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
-use super::{caches, commits, groups, kafka_groups, members, raw};
 use crate::protocol::answers::Answers;
-use crate::protocol::stream::StreamState;
 
 /// Where the answer to one call goes. A caller that is dropped tells the client that the outcome is unknown.
 #[derive(Debug)]
@@ -131,7 +129,7 @@ pub(crate) struct Turn {
 
 /// Which part of the broker carries a call out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Family {
+pub(crate) enum Family {
     Caches,
     Commits,
     Groups,
@@ -207,7 +205,7 @@ impl Family {
 
 /// The calls that a stream has read in one turn.
 #[derive(Debug, Default)]
-pub(crate) struct Gathered(Vec<(Family, Turn)>);
+pub(crate) struct Gathered(pub(crate) Vec<(Family, Turn)>);
 
 impl Gathered {
     /// Adds a call behind those that came before it.
@@ -232,20 +230,6 @@ impl Gathered {
     /// Whether there is nothing to hand over.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-/// Hands over what was gathered. Returns when it is on its way, not when it is answered.
-pub(crate) async fn hand_over(state: &mut StreamState, gathered: Gathered) {
-    for (family, turn) in gathered.0 {
-        match family {
-            Family::Caches => caches::turn(state, turn).await,
-            Family::Groups => groups::calls(state, turn).await,
-            Family::Commits => commits::turn(state, turn).await,
-            Family::Members => members::turn(state, turn),
-            Family::Raw => raw::turn(state, turn).await,
-            Family::KafkaGroups => kafka_groups::calls(state, turn).await,
-        }
     }
 }
 

@@ -12,16 +12,16 @@ use felix_wire::extension::requests::{
 };
 
 use super::calls::{Caller, Turn};
-use crate::operations::commit::{Answer, Op, Refused, Value, call, submit};
-use crate::protocol::stream::StreamState;
+use crate::operations::client::Client;
+use crate::operations::commit::{self, Answer, Op, Refused, Value, call};
 
 /// Carries out the calls on one stream that came in one turn. Commits are on their way when it returns, in their order.
-pub(crate) async fn turn(state: &StreamState, turn: Turn) {
+pub(crate) async fn turn(client: &Arc<Client>, turn: Turn) {
     let Turn { names, requests } = turn;
-    let id = state.name(names.tenant(), names.namespace(), names.stream());
+    let id = client.stream_id(names.tenant(), names.namespace(), names.stream());
     for (ask, caller) in requests {
         match &id {
-            Ok(id) => one(state, id, ask, caller).await,
+            Ok(id) => one(client, id, ask, caller).await,
             Err(failure) => caller.fail(failure.clone()),
         }
     }
@@ -31,16 +31,16 @@ pub(crate) async fn turn(state: &StreamState, turn: Turn) {
     clippy::wildcard_enum_match_arm,
     reason = "calls of other families are never handed over here"
 )]
-async fn one(state: &StreamState, id: &StreamId, ask: Ask, caller: Caller) {
+async fn one(client: &Arc<Client>, id: &StreamId, ask: Ask, caller: Caller) {
     match ask {
-        Ask::Commit(ask) => commit(state, id, ask, caller).await,
+        Ask::Commit(ask) => commit(client, id, ask, caller).await,
         Ask::StateGet(ask) => {
             let op = Op::Get {
                 entity: ask.entity,
                 key: ask.key.bytes().clone(),
                 shard: ask.shard,
             };
-            read(state, id, op, caller);
+            read(client, id, op, caller);
         }
         Ask::StateList(ask) => {
             let op = Op::List {
@@ -50,7 +50,7 @@ async fn one(state: &StreamState, id: &StreamId, ask: Ask, caller: Caller) {
                 limit: ask.limit as usize,
                 shard: ask.shard,
             };
-            read(state, id, op, caller);
+            read(client, id, op, caller);
         }
         _ => caller.fail(Failure::new(
             Code::Internal,
@@ -59,7 +59,7 @@ async fn one(state: &StreamState, id: &StreamId, ask: Ask, caller: Caller) {
     }
 }
 
-async fn commit(state: &StreamState, id: &StreamId, ask: Commit, caller: Caller) {
+async fn commit(client: &Arc<Client>, id: &StreamId, ask: Commit, caller: Caller) {
     let shard = ask.shard;
     let op = match op(ask) {
         Ok(op) => op,
@@ -71,35 +71,11 @@ async fn commit(state: &StreamState, id: &StreamId, ask: Commit, caller: Caller)
         .iter()
         .map(|condition| condition.key.clone())
         .collect();
-    // The refusal of a hand-over and the outcome of the commit exclude each other.
-    let place = Arc::new(std::sync::Mutex::new(Some(caller)));
-    let take = |place: &std::sync::Mutex<Option<Caller>>| {
-        place
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .take()
+    let done = move |outcome: Result<felix_engine::state::Committed, Refused>| {
+        let outcome = outcome.map_err(|refused| refusal(refused, &keys));
+        caller.answer(outcome.and_then(|committed| reply(Answer::Committed(committed))));
     };
-    let outcome = Arc::clone(&place);
-    let done = Box::new(move |committed: Result<_, Refused>| {
-        if let Some(caller) = take(&outcome) {
-            caller.answer(
-                committed
-                    .map(|committed: felix_engine::state::Committed| {
-                        Reply::Commit(Committed {
-                            offset: committed.offset.0,
-                            repeated: committed.repeated,
-                        })
-                    })
-                    .map_err(|refused| refusal(refused, &keys)),
-            );
-        }
-    });
-    let shared = &state.conn.shared;
-    if let Err(failure) = submit(shared, &state.principal, id, (op, shard), done).await
-        && let Some(caller) = take(&place)
-    {
-        caller.fail(failure);
-    }
+    commit::commit(client, id, (op, shard), done).await;
 }
 
 fn op(ask: Commit) -> Result<CommitOp, Failure> {
@@ -139,11 +115,10 @@ fn op(ask: Commit) -> Result<CommitOp, Failure> {
 }
 
 /// Reads may have to go to the disk, so they do not hold up the calls behind them.
-fn read(state: &StreamState, id: &StreamId, op: Op, caller: Caller) {
-    let (shared, principal) = (Arc::clone(&state.conn.shared), Arc::clone(&state.principal));
-    let id = id.clone();
-    state.conn.tasks.spawn(async move {
-        let answer = call(&shared, &principal, &id, op).await;
+fn read(client: &Arc<Client>, id: &StreamId, op: Op, caller: Caller) {
+    let (client, id) = (Arc::clone(client), id.clone());
+    tokio::spawn(async move {
+        let answer = call(&client, &id, op).await;
         let reply = answer
             .map_err(|refused| refusal(refused, &[]))
             .and_then(reply);

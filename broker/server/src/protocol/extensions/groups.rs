@@ -5,27 +5,27 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use felix_engine::groups::{
-    Cron, GroupName, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo, Settle, ShardSettings,
-    Verb, Which,
+    Answer, Cron, GroupName, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo, Settle,
+    ShardSettings, Verb, Which,
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
-    Ask as Wire, Call, Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancel,
-    ScheduleCancelled, Text,
+    Ask as Wire, Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
 };
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::Start;
-use felix_wire::publish::Names;
+use tokio::sync::oneshot;
 
 use super::calls::{Caller, Turn};
 use super::group_replies::{Form, Moves, Settles, reply};
 use crate::clock::now;
+use crate::logs::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
+use crate::operations::client::Client;
+use crate::operations::group::{self, holder};
 use crate::operations::permissions::check_group;
-use crate::protocol::forward::{Destination, route};
-use crate::protocol::published::groups::holder;
 use crate::protocol::stream::StreamState;
 
 /// The largest record that fits a frame beside its fields.
@@ -42,10 +42,13 @@ struct Question {
 }
 
 /// Carries out calls on the groups and schedules of one stream.
-pub(crate) async fn calls(state: &mut StreamState, turn: Turn) {
+pub(crate) async fn calls(state: &StreamState, turn: Turn) {
     let Turn { names, requests } = turn;
-    let handle = match state.name(names.tenant(), names.namespace(), names.stream()) {
-        Ok(id) => state.conn.shared.stream(&id, &state.principal).await,
+    let handle = match state
+        .client
+        .stream_id(names.tenant(), names.namespace(), names.stream())
+    {
+        Ok(id) => state.conn.shared.stream(&id, &state.client.principal).await,
         Err(failure) => Err(failure),
     };
     let handle = match handle {
@@ -62,80 +65,69 @@ pub(crate) async fn calls(state: &mut StreamState, turn: Turn) {
     }
 }
 
-async fn one(state: &mut StreamState, handle: &Arc<StreamHandle>, ask: Wire, caller: Caller) {
+async fn one(state: &StreamState, handle: &Arc<StreamHandle>, ask: Wire, caller: Caller) {
     if let Wire::ScheduleCancel(cancel) = &ask
         && cancel.shard.is_none()
     {
-        return cancel_anywhere(state, handle, &cancel.id, caller).await;
+        return match cancel_anywhere(&state.client, handle, &cancel.id).await {
+            Ok(answers) => drop(tokio::spawn(answer_cancel(answers, caller))),
+            Err(failure) => caller.fail(failure),
+        };
     }
-    let question = match read(state, &handle.spec(), ask) {
-        Ok(question) => question,
-        Err(failure) => return caller.fail(failure),
-    };
-    let Question { shard, ask, form } = question;
-    let mut caller = Some(caller);
-    let asked = state.call_group(handle, shard, ask, |leadership| {
-        let caller = caller.take();
-        Box::new(move |answer| {
-            if let Some(caller) = caller {
-                let reply = reply(answer, form).map_err(|failure| leadership.explain(failure));
-                caller.answer(reply.map_err(Refused::from));
-            }
-        })
+    let admitted = read(state, &handle.spec(), ask).and_then(|Question { shard, ask, form }| {
+        Ok((group::admit(&state.client, handle, shard, ask)?, form))
     });
-    let asked = asked.await;
-    if let (Err(failure), Some(caller)) = (asked, caller) {
-        caller.fail(failure);
+    match admitted {
+        Ok((admitted, form)) => {
+            let done = move |outcome| caller.answer(encode(outcome, form).map_err(Refused::from));
+            admitted.submit(&state.client, handle, done).await;
+        }
+        Err(failure) => caller.fail(failure),
     }
 }
 
-/// Takes a scheduled record back wherever it is.
+fn encode(outcome: Result<(Answer, Leadership), Failure>, form: Form) -> Result<Reply, Failure> {
+    let (answer, leadership) = outcome?;
+    reply(answer, form).map_err(|failure| leadership.explain(failure))
+}
+
+/// Cancels a scheduled record in every shard that may have it. Returns the answers of the shards.
 async fn cancel_anywhere(
-    state: &mut StreamState,
+    client: &Arc<Client>,
     handle: &Arc<StreamHandle>,
-    text: &Text,
-    caller: Caller,
-) {
-    let id = match schedule_id(text) {
-        Ok(id) => id,
-        Err(failure) => return caller.fail(failure),
-    };
-    let ask = GroupRequest::Cancel { id: id.clone() };
-    if let Err(failure) = check_group(&state.principal, &handle.spec().id, &ask) {
-        return caller.fail(failure);
-    }
-    // Who never scheduled anything gets no group log from being asked.
-    let (shards, of) = (Arc::clone(&state.conn.shared.shards), Arc::clone(handle));
-    let looking = tokio::task::spawn_blocking(move || shards.with_group_log(&of));
-    let Ok(shards) = looking.await else {
-        let message = "looking for the schedules was interrupted";
-        return caller.fail(Failure::new(Code::Internal, message).with_retry(Retry::Retry));
-    };
-    let mut existed = false;
+    id: &Text,
+) -> Result<Vec<oneshot::Receiver<Result<Reply, Failure>>>, Failure> {
+    let id = schedule_id(id)?;
+    let ask = || GroupRequest::Cancel { id: id.clone() };
+    check_group(&client.principal, &handle.spec().id, &ask())?;
+    // A held request may be about to create a group log. A cancellation alone creates none.
+    client.router.settle().await;
+    let (streams, of) = (Arc::clone(&client.shared.shards), Arc::clone(handle));
+    let shards = tokio::task::spawn_blocking(move || streams.with_group_log(&of)).await;
+    let message = "looking for the schedules was interrupted";
+    let shards =
+        shards.map_err(|_| Failure::new(Code::Internal, message).with_retry(Retry::Retry))?;
+    let mut answers = Vec::new();
     for shard in shards {
-        match cancel_elsewhere(state, handle, shard, text).await {
-            Ok(None) => {}
-            Ok(Some(found)) => {
-                existed |= found;
-                continue;
-            }
-            Err(failure) => return caller.fail(failure),
-        }
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let ask = GroupRequest::Cancel { id: id.clone() };
-        let asked = state.call_group(handle, shard, ask, |leadership| {
-            Box::new(move |answer| {
-                let reply = reply(answer, Form::Cancelled);
-                let _ = sender.send(reply.map_err(|failure| leadership.explain(failure)));
-            })
-        });
-        if let Err(failure) = asked.await {
-            return caller.fail(failure);
-        }
-        match receiver.await {
-            Ok(Ok(Reply::ScheduleCancel(cancelled))) => existed |= cancelled.existed,
-            Ok(Ok(_)) | Err(_) => {}
+        let (sender, answer) = oneshot::channel();
+        let mut admitted = group::admit(client, handle, shard, ask())?;
+        admitted.may_forward = true;
+        let done = |outcome| drop(sender.send(encode(outcome, Form::Cancelled)));
+        admitted.submit(client, handle, done).await;
+        answers.push(answer);
+    }
+    Ok(answers)
+}
+
+/// Answers a cancellation once all its shards have.
+async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, caller: Caller) {
+    let mut existed = false;
+    for answer in answers {
+        match answer.await {
+            Ok(Ok(reply)) => existed |= matches!(reply, Reply::ScheduleCancel(it) if it.existed),
             Ok(Err(failure)) => return caller.fail(failure),
+            // Dropping the caller says that the outcome is unknown.
+            Err(_) => return,
         }
     }
     caller.answer(Ok(Reply::ScheduleCancel(ScheduleCancelled { existed })));
@@ -411,7 +403,11 @@ fn name(group: &Text) -> Result<GroupName, Failure> {
 }
 
 fn who(state: &StreamState, consumer: Option<&Text>) -> Result<Holder, Failure> {
-    holder(consumer.map(Text::as_str), state.conn.id, &state.principal)
+    holder(
+        consumer.map(Text::as_str),
+        state.conn.id,
+        &state.client.principal,
+    )
 }
 
 fn which(offsets: Option<&List<u64>>) -> Which {
@@ -522,44 +518,5 @@ fn place(cursor: &Bytes) -> Result<(u32, Option<(TimeMs, u64)>), Failure> {
             Code::InvalidRequest,
             "the cursor is none of this broker's",
         )),
-    }
-}
-
-/// Cancels a schedule on a shard that another broker leads, and returns whether it existed. `None` for a local shard.
-async fn cancel_elsewhere(
-    state: &StreamState,
-    handle: &Arc<StreamHandle>,
-    shard: u32,
-    id: &Text,
-) -> Result<Option<bool>, Failure> {
-    let routed = route(
-        state.forwarder.as_deref(),
-        &state.conn.shared.shards,
-        handle,
-        ShardIndex(shard),
-    );
-    let Destination::Leader(tunnel, _) = routed.await? else {
-        return Ok(None);
-    };
-    let stream = &handle.spec().id;
-    let names = Names::new(
-        stream.tenant.as_str(),
-        stream.namespace.as_str(),
-        stream.stream.as_str(),
-    );
-    let names = names.map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
-    let ask = ScheduleCancel {
-        id: id.clone(),
-        shard: Some(shard),
-    }
-    .into();
-    let (sender, reply) = tokio::sync::oneshot::channel();
-    tunnel
-        .call(Call { names, ask }, |reply| drop(sender.send(reply)))
-        .await;
-    match reply.await {
-        Ok(Ok(Reply::ScheduleCancel(cancelled))) => Ok(Some(cancelled.existed)),
-        Ok(Err(refused)) => Err(refused.failure),
-        _ => Err(crate::protocol::forward::unreadable()),
     }
 }

@@ -18,8 +18,13 @@ use crate::protocol::stream::StreamState;
 /// Carries out the calls on a task of their own, so that a coordinator's failover delays no polls or acks.
 pub(crate) fn turn(state: &StreamState, turn: Turn) {
     let Turn { names, requests } = turn;
-    let id = state.name(names.tenant(), names.namespace(), names.stream());
-    let (shared, principal) = (Arc::clone(&state.conn.shared), Arc::clone(&state.principal));
+    let id = state
+        .client
+        .stream_id(names.tenant(), names.namespace(), names.stream());
+    let (shared, principal) = (
+        Arc::clone(&state.conn.shared),
+        Arc::clone(&state.client.principal),
+    );
     let origin = Origin {
         connection: state.conn.id,
         login: state.login.id,

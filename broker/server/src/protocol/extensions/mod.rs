@@ -1,11 +1,11 @@
 //! Serves Felix's own extensions of the published protocol.
 
-mod caches;
+pub(super) mod caches;
 pub(crate) mod calls;
-mod commits;
+pub(super) mod commits;
 mod group_replies;
-mod groups;
+pub(super) mod groups;
 pub(crate) mod kafka_groups;
-mod members;
-mod raw;
+pub(super) mod members;
+pub(super) mod raw;
 pub(crate) mod reauth;

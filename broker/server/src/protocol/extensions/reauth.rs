@@ -1,11 +1,11 @@
 //! A fresh token in place of one that runs out: the `reauth` extension.
 
-use felix_auth::Principal;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::{Refused, Renew, Renewed};
 
 use crate::clock::now;
 use crate::protocol::authenticate;
+use crate::protocol::login::is_same;
 use crate::protocol::stream::StreamState;
 
 /// Takes the next token for an identity, and answers.
@@ -35,7 +35,7 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
     let login = conn.login(ask.identity).ok_or_else(gone)?;
     let before = login.holder().principal;
     // Of whom it is, only its own principal is told.
-    if !is_same(&before, &state.principal) {
+    if !is_same(&before, &state.client.principal) {
         return Err(gone());
     }
     let tenant = before.tenant.as_str();
@@ -61,9 +61,4 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
     Ok(Renewed {
         left_ms: login.left_ms(now()),
     })
-}
-
-/// Whether two tokens speak for the same principal through the same actor.
-pub(crate) fn is_same(one: &Principal, other: &Principal) -> bool {
-    one.tenant == other.tenant && one.subject == other.subject && one.actor == other.actor
 }

@@ -21,15 +21,16 @@ type Names<'a> = (&'a str, &'a str, &'a str);
 
 /// Carries one op out and waits for its outcome, which keeps the answers of a stream in the order of its requests.
 async fn one(
-    state: &mut StreamState,
+    state: &StreamState,
     (tenant, namespace, cache): Names<'_>,
     op: CacheOp,
 ) -> Result<CacheAnswer, Failure> {
-    let id = state.cache_id(tenant, namespace, cache)?;
-    check_cache(&state.principal, &id, &op)?;
-    let handle = state.cache(&id).await?;
-    state.admit_to_cache(&id, &op)?;
-    cache::one(&state.cache_router(), &handle, op).await
+    let client = &state.client;
+    let id = client.cache_id(tenant, namespace, cache)?;
+    check_cache(&client.principal, &id, &op)?;
+    let handle = client.cache(&id).await?;
+    cache::charge(client, &id, &op)?;
+    cache::one(client, &handle, op).await
 }
 
 /// An answer that belongs to another op.
@@ -41,7 +42,7 @@ fn bytes(text: String) -> Bytes {
     Bytes::from(text.into_bytes())
 }
 
-pub(super) async fn put(state: &mut StreamState, ask: CachePut) -> Answered {
+pub(super) async fn put(state: &StreamState, ask: CachePut) -> Answered {
     let op = CacheOp::Put {
         key: bytes(ask.key),
         value: ask.value,
@@ -53,7 +54,7 @@ pub(super) async fn put(state: &mut StreamState, ask: CachePut) -> Answered {
     Ok(CacheOk { request_id }.into())
 }
 
-pub(super) async fn get(state: &mut StreamState, ask: CacheGet) -> Answered {
+pub(super) async fn get(state: &StreamState, ask: CacheGet) -> Answered {
     let op = CacheOp::Get {
         key: Bytes::copy_from_slice(ask.key.as_bytes()),
     };
@@ -75,7 +76,7 @@ pub(super) async fn get(state: &mut StreamState, ask: CacheGet) -> Answered {
     .into())
 }
 
-pub(super) async fn delete(state: &mut StreamState, ask: CacheDelete) -> Answered {
+pub(super) async fn delete(state: &StreamState, ask: CacheDelete) -> Answered {
     let op = CacheOp::Delete {
         key: Bytes::copy_from_slice(ask.key.as_bytes()),
         version: None,
@@ -101,7 +102,7 @@ fn value(found: Option<Found>) -> Option<Bytes> {
     found.and_then(|found| found.value)
 }
 
-pub(super) async fn put_if(state: &mut StreamState, ask: CachePutIf) -> Answered {
+pub(super) async fn put_if(state: &StreamState, ask: CachePutIf) -> Answered {
     let condition = match ask.condition {
         CacheCondition::Absent => Condition::Absent,
         CacheCondition::Version(version) => Condition::Version(Offset(version)),
@@ -116,7 +117,7 @@ pub(super) async fn put_if(state: &mut StreamState, ask: CachePutIf) -> Answered
     conditional(&one(state, names, op).await?, ask.request_id)
 }
 
-pub(super) async fn delete_if(state: &mut StreamState, ask: CacheDeleteIf) -> Answered {
+pub(super) async fn delete_if(state: &StreamState, ask: CacheDeleteIf) -> Answered {
     let op = CacheOp::Delete {
         key: bytes(ask.key),
         version: Some(Offset(ask.version)),
@@ -146,7 +147,7 @@ fn conditional(answer: &CacheAnswer, request_id: u64) -> Answered {
     .into())
 }
 
-pub(super) async fn counter_add(state: &mut StreamState, ask: CounterAdd) -> Answered {
+pub(super) async fn counter_add(state: &StreamState, ask: CounterAdd) -> Answered {
     let op = CacheOp::Add {
         key: bytes(ask.key),
         delta: ask.delta,
@@ -156,7 +157,7 @@ pub(super) async fn counter_add(state: &mut StreamState, ask: CounterAdd) -> Ans
     sum(&one(state, names, op).await?, ask.request_id)
 }
 
-pub(super) async fn counter_get(state: &mut StreamState, ask: CounterGet) -> Answered {
+pub(super) async fn counter_get(state: &StreamState, ask: CounterGet) -> Answered {
     let op = CacheOp::Sum {
         key: bytes(ask.key),
     };

@@ -15,7 +15,9 @@ use crate::protocol::stream::StreamState;
 
 /// Answers `commit`.
 pub(crate) async fn commit(state: &StreamState, ask: Commit) -> Result<Message, Failure> {
-    let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let id = state
+        .client
+        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let changes = ask.changes.into_iter().map(|change| match change {
         message::Change::Put { key, value } => Change::Put {
             key: Bytes::from(key),
@@ -40,7 +42,7 @@ pub(crate) async fn commit(state: &StreamState, ask: Commit) -> Result<Message, 
         shard: ask.shard,
     };
     let request_id = ask.request_id;
-    match call(&state.conn.shared, &state.principal, &id, op).await {
+    match call(&state.client, &id, op).await {
         Ok(Answer::Committed(committed)) => Ok(CommitOk {
             request_id,
             offset: committed.offset.0,
@@ -58,13 +60,15 @@ pub(crate) async fn commit(state: &StreamState, ask: Commit) -> Result<Message, 
 
 /// Answers `state_get`.
 pub(crate) async fn state_get(state: &StreamState, ask: StateGet) -> Result<Message, Failure> {
-    let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let id = state
+        .client
+        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let op = Op::Get {
         entity: ask.entity_key,
         key: Bytes::from(ask.key),
         shard: ask.shard,
     };
-    match call(&state.conn.shared, &state.principal, &id, op).await {
+    match call(&state.client, &id, op).await {
         Ok(Answer::Value { value, as_of }) => {
             let (version, value) = value.map(|value| (value.version.0, value.value)).unzip();
             Ok(StateValue {

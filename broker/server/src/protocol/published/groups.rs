@@ -1,11 +1,8 @@
 //! The published messages of consumer groups: from JSON to what is asked of a shard's groups, and back.
 
-use std::sync::Arc;
-
 use felix_auth::Principal;
 use felix_engine::groups::{
-    Answer, Delivery, GroupName, GroupRequest, Holder, Item, Outcome, Poll, SeekTo, Settle, Verb,
-    Which,
+    Answer, Delivery, GroupName, GroupRequest, Item, Outcome, Poll, SeekTo, Settle, Verb, Which,
 };
 use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
@@ -17,6 +14,7 @@ use felix_wire::message::{
 use felix_wire::negotiate::{Features, Peer};
 
 use crate::logs::leadership::Leadership;
+use crate::operations::group::{self, holder};
 use crate::protocol::events::micros;
 use crate::protocol::group_errors::{refused, unsettled};
 use crate::protocol::stream::StreamState;
@@ -53,32 +51,27 @@ macro_rules! target {
 }
 
 /// Carries out a group message; its answer leaves through the stream's answers when there is one.
-///
-/// # Errors
-/// Nothing was asked.
-pub(crate) async fn answer(state: &mut StreamState, message: Message) -> Result<(), Failure> {
-    let (target, ask) = read(message, state.conn.id, &state.principal)?;
-    let id = state.name(&target.tenant_id, &target.namespace, &target.stream)?;
-    let (answers, peer, runtime) = (
-        Arc::clone(&state.answers),
-        state.peer,
-        state.conn.shared.shards.runtime.clone(),
-    );
+pub(crate) async fn answer(state: &StreamState, message: Message) -> Result<(), Failure> {
+    let (target, ask) = read(message, state.conn.id, &state.client.principal)?;
+    let id = state
+        .client
+        .stream_id(&target.tenant_id, &target.namespace, &target.stream)?;
+    let (peer, runtime) = (state.peer, state.conn.shared.shards.runtime.clone());
     let request_id = target.request_id;
-    let reply = move |leadership: Leadership| -> crate::logs::work_queue::shard::Reply {
-        let place = answers.reserve();
-        Box::new(move |answer| {
-            if is_large(&answer) {
-                runtime.spawn_blocking(move || {
-                    place.fill(encode(answer, request_id, &peer, &leadership))
-                });
-            } else {
-                place.fill(encode(answer, request_id, &peer, &leadership));
-            }
-        })
+    let client = &state.client;
+    let handle = client.shared.stream(&id, &client.principal).await?;
+    let admitted = group::admit(client, &handle, target.shard, ask)?;
+    let slot = state.answers.reserve();
+    let done = move |outcome: Result<(Answer, Leadership), Failure>| match outcome {
+        Ok((answer, leadership)) if is_large(&answer) => {
+            runtime
+                .spawn_blocking(move || slot.fill(encode(answer, request_id, &peer, &leadership)));
+        }
+        Ok((answer, leadership)) => slot.fill(encode(answer, request_id, &peer, &leadership)),
+        Err(failure) => slot.fill(peer.error(failure).encode()),
     };
-    let handle = state.conn.shared.stream(&id, &state.principal).await?;
-    state.call_group(&handle, target.shard, ask, reply).await
+    admitted.submit(client, &handle, done).await;
+    Ok(())
 }
 
 fn name(group: &str) -> Result<GroupName, Failure> {
@@ -189,32 +182,6 @@ fn settle(group: GroupName, verb: Verb, (offset, attempts): (u64, u32)) -> Group
         items: vec![Item { offset, attempts }],
         holder: None,
     })
-}
-
-/// Who takes records on a connection. A member is a consumer's name under one principal.
-///
-/// # Errors
-/// The consumer's name is none.
-pub(crate) fn holder(
-    consumer: Option<&str>,
-    connection: u64,
-    principal: &Principal,
-) -> Result<Holder, Failure> {
-    let member = consumer
-        .map(|consumer| {
-            GroupName::new(consumer).map_err(|error| {
-                let message = format!("the consumer's name: {error}");
-                Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
-            })?;
-            let subject: &str = &principal.subject;
-            Ok::<_, Failure>(
-                [consumer.as_bytes(), b"\0", subject.as_bytes()]
-                    .concat()
-                    .into(),
-            )
-        })
-        .transpose()?;
-    Ok(Holder { connection, member })
 }
 
 fn is_large(answer: &Answer) -> bool {

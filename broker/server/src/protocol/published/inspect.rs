@@ -15,14 +15,18 @@ use felix_wire::message::{
 use crate::logs::cluster::{Cluster, ShardKey};
 use crate::logs::handle::Handle;
 use crate::logs::registry::Registry;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::protocol::stream::StreamState;
 
 /// Rows of one page when the caller names no number, and at most.
 const PAGE: (u32, u32) = (100, 1000);
 
 fn check(state: &StreamState) -> Result<(), Failure> {
-    if state.principal.allows(Action::NodeView, &Resource::Cluster) {
+    if state
+        .client
+        .principal
+        .allows(Action::NodeView, &Resource::Cluster)
+    {
         Ok(())
     } else {
         Err(Failure::new(
@@ -62,14 +66,14 @@ pub(crate) async fn shard(state: &StreamState, ask: ShardInspect) -> Result<Mess
     match ask.kind {
         ObjectKind::Stream => {
             if let Ok(id) = StreamId::new(tenant, namespace, name)
-                && let Ok(handle) = shared.stream(&id, &state.principal).await
+                && let Ok(handle) = shared.stream(&id, &state.client.principal).await
             {
                 describe(&shared.shards, &handle, shard, &mut view).await;
             }
         }
         ObjectKind::Cache => {
             if let Ok(id) = CacheId::new(tenant, namespace, name)
-                && let Ok(handle) = shared.cache(&id, &state.principal).await
+                && let Ok(handle) = shared.cache(&id, &state.client.principal).await
             {
                 describe(&shared.caches, &handle, shard, &mut view).await;
             }

@@ -2,7 +2,7 @@
 
 mod caches;
 mod commits;
-pub(crate) mod groups;
+mod groups;
 mod inspect;
 mod reads;
 mod subscribe;
@@ -22,18 +22,19 @@ use felix_wire::message::{
 };
 use felix_wire::publish::Producer;
 
-use super::publish::{Reply, Request, json_reply, publish};
-use super::stream::{Route, StreamState};
+use super::publish::{Reply, json_reply, publish};
+use super::stream::StreamState;
 use crate::logs::cluster::{Cluster, ShardKey};
 use crate::logs::open_failed::OpenFailed;
-use crate::operations::publish::Content;
+use crate::operations::client::StreamName;
+use crate::operations::records::{Content, Publish, producer_id};
 
-/// Carries a request out. `true` when the stream ends after its answers.
+/// Carries out a request.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "whatever else there is on the wire is refused alike, also what is added to it"
 )]
-pub(crate) async fn answer(state: &mut StreamState, message: Message) -> bool {
+pub(crate) async fn answer(state: &mut StreamState, message: Message) {
     let publishes = matches!(
         message,
         Message::Publish(_) | Message::PublishBatch(_) | Message::PublishIdempotent(_)
@@ -41,7 +42,11 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) -> bool {
     // These are answered in a form of their own.
     if !publishes && let Some(failure) = state.refusal() {
         state.answers.push(state.peer.error(failure).encode());
-        return false;
+        return;
+    }
+    if !publishes {
+        // These requests see the publishes that were sent before them.
+        state.client.router.settle().await;
     }
     let answered = match message {
         Message::Publish(one) => publish_one(state, one).await,
@@ -49,7 +54,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) -> bool {
         Message::PublishIdempotent(batch) => publish_idempotent(state, batch).await,
         Message::PublishIf(batch) => publish_if(state, batch).await,
         Message::PublishWidth(width) => {
-            state.declare_width(width);
+            state.width = Some(width);
             Ok(None)
         }
         Message::ProducerInit(init) => producer_id().map(|producer_id| {
@@ -131,7 +136,6 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) -> bool {
         Ok(None) => {}
         Err(failure) => state.answers.push(state.peer.error(failure).encode()),
     }
-    false
 }
 
 type Answered = Result<Option<Message>, Failure>;
@@ -155,11 +159,12 @@ async fn publish_one(state: &mut StreamState, one: PublishOne) -> Answered {
     let reply = json_reply(one.ack, one.request_id)?;
     let payloads = felix_model::Payloads::build([one.payload.as_ref()])
         .map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
-    let request = json(payloads, one.key, one.shard, reply);
+    let request = json(payloads, one.key, one.shard);
     publish(
         state,
-        Route::Text(&one.tenant_id, &one.namespace, &one.stream),
+        StreamName::Text(&one.tenant_id, &one.namespace, &one.stream),
         request,
+        reply,
     )
     .await;
     Ok(None)
@@ -167,11 +172,12 @@ async fn publish_one(state: &mut StreamState, one: PublishOne) -> Answered {
 
 async fn publish_batch(state: &mut StreamState, batch: PublishBatch) -> Answered {
     let reply = json_reply(batch.ack, batch.request_id)?;
-    let request = json(batch.payloads, batch.key, batch.shard, reply);
+    let request = json(batch.payloads, batch.key, batch.shard);
     publish(
         state,
-        Route::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
+        StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
         request,
+        reply,
     )
     .await;
     Ok(None)
@@ -181,15 +187,16 @@ async fn publish_idempotent(state: &mut StreamState, batch: PublishIdempotent) -
     let reply = Some(Reply::Json {
         request_id: batch.request_id,
     });
-    let mut request = json(batch.payloads, batch.key, batch.shard, reply);
+    let mut request = json(batch.payloads, batch.key, batch.shard);
     request.producer = Some(Producer {
         id: batch.producer_id,
         sequence: batch.sequence,
     });
     publish(
         state,
-        Route::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
+        StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
         request,
+        reply,
     )
     .await;
     Ok(None)
@@ -199,7 +206,7 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
     let reply = Some(Reply::Json {
         request_id: batch.request_id,
     });
-    let mut request = json(batch.payloads, batch.key, batch.shard, reply);
+    let mut request = json(batch.payloads, batch.key, batch.shard);
     request.expected = Some(batch.expected_offset);
     let spec = named(state, &batch.tenant_id, &batch.namespace, &batch.stream).await?;
     if matches!(spec.kind, crate::logs::stream::Kind::Memory { .. }) {
@@ -211,7 +218,8 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
     }
     // Conditional publishes are redirected, not forwarded.
     let handle = state
-        .route_publish(Route::Text(
+        .client
+        .stream_to_publish(StreamName::Text(
             &batch.tenant_id,
             &batch.namespace,
             &batch.stream,
@@ -230,34 +238,22 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
     }
     publish(
         state,
-        Route::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
+        StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
         request,
+        reply,
     )
     .await;
     Ok(None)
 }
 
-fn json(
-    payloads: felix_model::Payloads,
-    key: Option<bytes::Bytes>,
-    shard: Option<u32>,
-    reply: Option<Reply>,
-) -> Request {
-    Request {
+fn json(payloads: felix_model::Payloads, key: Option<bytes::Bytes>, shard: Option<u32>) -> Publish {
+    Publish {
         key,
         shard,
         content: Content::Payloads(payloads),
         producer: None,
         expected: None,
-        reply,
     }
-}
-
-/// A producer id: random, so that brokers need not agree on a counter, and 63 bits wide.
-pub(crate) fn producer_id() -> Result<u64, Failure> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
-    Ok((u64::from_be_bytes(bytes) >> 1).max(1))
 }
 
 fn topology(state: &StreamState) -> Message {
@@ -291,11 +287,11 @@ async fn named(
     namespace: &str,
     stream: &str,
 ) -> Result<Arc<crate::logs::stream::StreamSpec>, Failure> {
-    let id = state.name(tenant, namespace, stream)?;
+    let id = state.client.stream_id(tenant, namespace, stream)?;
     Ok(state
         .conn
         .shared
-        .stream(&id, &state.principal)
+        .stream(&id, &state.client.principal)
         .await?
         .spec())
 }
@@ -321,7 +317,7 @@ async fn cache_shards(
         tenant,
         namespace,
         stream,
-    } = state.name(tenant, namespace, cache)?;
+    } = state.client.stream_id(tenant, namespace, cache)?;
     let found = state
         .conn
         .shared

@@ -16,7 +16,6 @@ use super::subscribe::open_shard;
 use crate::errors::unreadable_at;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
 use crate::logs::log::Log;
-use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::permissions::check_stream;
 use crate::protocol::events::{NotDeliverable, micros};
@@ -27,7 +26,9 @@ pub(crate) async fn offset_for_time(
     state: &StreamState,
     ask: OffsetForTime,
 ) -> Result<Message, Failure> {
-    let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let id = state
+        .client
+        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let (actor, log) = durable_shard(state, &id, ask.shard).await?;
     let marks = actor.marks();
     // A record counts from the millisecond it was appended in.
@@ -47,7 +48,9 @@ pub(crate) async fn offset_for_time(
 
 /// Answers `stream_read`.
 pub(crate) async fn stream_read(state: &StreamState, ask: StreamRead) -> Result<Message, Failure> {
-    let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let id = state
+        .client
+        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let mut answer = read_page(state, &id, &ask).await?;
     if let Message::SubscribeCursorError(error) = &mut answer {
         super::trim::explain(state, &id, ask.shard, error).await;
@@ -185,7 +188,7 @@ async fn durable_shard(
     id: &StreamId,
     shard: u32,
 ) -> Result<(Arc<StreamActor>, Log), Failure> {
-    check_stream(&state.principal, Action::StreamSubscribe, id)?;
+    check_stream(&state.client.principal, Action::StreamSubscribe, id)?;
     let (_, actor) = open_shard(state, id, shard).await?;
     let log = actor.log().ok_or_else(|| {
         Failure::new(

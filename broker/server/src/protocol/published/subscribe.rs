@@ -43,7 +43,10 @@ pub(crate) async fn subscribe(state: &StreamState, ask: Subscribe) {
             state.conn.tasks.spawn(subscription.egress.run());
         }
         Err(NotSubscribed::Cursor(mut error)) => {
-            if let Ok(id) = state.name(&ask.tenant_id, &ask.namespace, &ask.stream) {
+            if let Ok(id) = state
+                .client
+                .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)
+            {
                 super::trim::explain(state, &id, ask.shard.unwrap_or(0), &mut error).await;
             }
             state.answers.push(Message::from(error).encode());
@@ -77,18 +80,21 @@ pub(crate) async fn open_shard(
     shard: u32,
 ) -> Result<(Arc<StreamSpec>, Arc<StreamActor>), Failure> {
     let shared = &state.conn.shared;
-    let handle = shared.stream(id, &state.principal).await?;
+    let handle = shared.stream(id, &state.client.principal).await?;
     let actor = shared.shards.open(&handle, handle.index(shard)?).await?;
     Ok((handle.spec(), actor))
 }
 
 async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, NotSubscribed> {
     let conn = &state.conn;
-    let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    check_stream(&state.principal, Action::StreamSubscribe, &id)?;
+    let id = state
+        .client
+        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    check_stream(&state.client.principal, Action::StreamSubscribe, &id)?;
     let shard = ask.shard.unwrap_or(0);
     let (spec, actor) = open_shard(state, &id, shard).await?;
-    let open = conn.open_subscription(&state.used, state.user(id.namespace.as_str()))?;
+    let open =
+        conn.open_subscription(&state.client.used, state.client.user(id.namespace.as_str()))?;
     let mut start = match ask.start.unwrap_or(message::Start::Latest) {
         message::Start::Latest => Start::Latest,
         message::Start::Earliest => Start::Earliest,
@@ -98,7 +104,7 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
     let log = positions.then(|| actor.log_id(spec.incarnation));
     let mut reset = None;
     if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
-        reset = position::check(&*actor, log, (known, offset)).await?;
+        reset = position::check((actor.log(), actor.marks()), log, (known, offset)).await?;
         start = match reset {
             // The start of a busy stream moves on.
             Some(LogReset {
@@ -138,7 +144,7 @@ async fn begin(state: &StreamState, ask: &Subscribe) -> Result<Subscription, Not
     let listing = Listing::add(
         &conn.shared,
         (conn.id, conn.remote),
-        &state.principal,
+        &state.client.principal,
         (&spec, shard),
         &reader.actor,
         (reader.id, start),

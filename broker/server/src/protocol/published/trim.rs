@@ -12,8 +12,10 @@ use crate::operations::trim::{Trim, headers};
 use crate::protocol::stream::StreamState;
 
 pub(super) async fn trim_before(state: &StreamState, ask: TrimBefore) -> Result<Message, Failure> {
-    let id = state.name(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let trim = Trim::admit(&state.conn.shared, &state.principal, &id, ask.shard).await?;
+    let id = state
+        .client
+        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let trim = Trim::admit(&state.conn.shared, &state.client.principal, &id, ask.shard).await?;
     let (before, expected, request_id) = (
         Offset(ask.before),
         Offset(ask.expected_offset),

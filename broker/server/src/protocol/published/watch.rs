@@ -25,7 +25,7 @@ use felix_wire::negotiate::{Ending, Peer};
 use quinn::SendStream;
 
 use super::watch_events::{Filter, event, events};
-use crate::clock::steady_now;
+use crate::clock::expiry_now;
 use crate::errors::{cache_closed, unreadable_at};
 use crate::limits::PULL_BYTES;
 use crate::logs::cache::shard::CacheActor;
@@ -34,7 +34,7 @@ use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::cluster::ShardKey;
 use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::operations::cache::shard_of_key;
 use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
 use crate::protocol::connection::{Conn, OpenSubscription};
@@ -128,9 +128,11 @@ fn shard(spec: &CacheSpec, filter: &Filter, asked: Option<u32>) -> Result<ShardI
 
 async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egress), NotWatched> {
     let filter = filter(&ask)?;
-    let id = state.cache_id(&ask.tenant_id, &ask.namespace, &ask.cache)?;
-    check(&state.principal, &id, &filter)?;
-    let handle = state.cache(&id).await?;
+    let id = state
+        .client
+        .cache_id(&ask.tenant_id, &ask.namespace, &ask.cache)?;
+    check(&state.client.principal, &id, &filter)?;
+    let handle = state.client.cache(&id).await?;
     let shard = shard(&handle.spec(), &filter, ask.shard)?;
     let actor = state
         .conn
@@ -140,13 +142,14 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         .await
         .map_err(Failure::from)?;
     let conn = &state.conn;
-    let open = conn.open_subscription(&state.used, state.user(id.namespace.as_str()))?;
+    let open =
+        conn.open_subscription(&state.client.used, state.client.user(id.namespace.as_str()))?;
     let positions = state.peer.extensions.contains(Extension::Positions);
     let log = positions.then(|| actor.log_id(handle.spec().incarnation));
     let from = ask.from_offset.map(Offset);
     let (mut reset, mut is_stale) = (None, false);
     if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
-        reset = position::check(&*actor, log, (known, from)).await?;
+        reset = position::check((actor.log(), actor.marks()), log, (known, from)).await?;
         // Compaction may have removed the records that would show a cut.
         let is_compacted = actor
             .log()
@@ -312,7 +315,7 @@ fn list(actor: &CacheActor, filter: &Filter, until: Offset) -> Result<Vec<(Key, 
     let mut found: Vec<(Key, Entry)> = Vec::new();
     if let Filter::Key(key) = filter {
         let entry = actor.current(key).map(|(entry, _)| entry);
-        let entry = entry.filter(|entry| entry.is_live(steady_now()) && entry.offset < until);
+        let entry = entry.filter(|entry| entry.is_live(expiry_now()) && entry.offset < until);
         return Ok(entry
             .map(|entry| (Key::from(key.as_ref()), entry))
             .into_iter()
@@ -323,7 +326,7 @@ fn list(actor: &CacheActor, filter: &Filter, until: Offset) -> Result<Vec<(Key, 
         let rows = actor.walk(filter.prefix(), after.as_ref(), ROWS_PER_STEP);
         let Some((last, _)) = rows.last() else { break };
         after = Some(Key::clone(last));
-        let now = steady_now();
+        let now = expiry_now();
         found.extend(
             rows.into_iter()
                 .filter(|(_, entry)| entry.is_live(now) && entry.offset < until),
@@ -461,7 +464,7 @@ impl Egress {
         delivery: &Delivery,
         chunks: &mut Vec<Bytes>,
     ) -> Result<(), felix_model::BatchRefused> {
-        let now = steady_now();
+        let now = expiry_now();
         for batch in delivery.batches.iter() {
             events(batch, delivery.from, &self.filter, now, chunks)?;
         }
@@ -573,7 +576,7 @@ fn retained_frames(actor: &CacheActor, rows: Vec<(Key, Entry)>) -> Result<Vec<By
         let found = read_current(actor, log.as_ref(), &key, found)?;
         let version = found.as_ref().map_or(entry.offset, |found| found.version);
         let value = found.and_then(|found| Some((found.value?, found.expires)));
-        frames.push(event(&key, value, version, steady_now()));
+        frames.push(event(&key, value, version, expiry_now()));
     }
     Ok(frames)
 }

@@ -13,7 +13,7 @@ use felix_journal::ReadRefused;
 use felix_model::Offset;
 use felix_model::forms::Commit;
 
-use super::{Inner, Settle, StreamActor};
+use super::{Reply, StreamActor};
 use crate::logs::log::Log;
 
 /// Hears what became of a commit, on whatever thread finished it. It must not block.
@@ -65,10 +65,22 @@ pub(crate) type Row = (Bytes, StateFound);
 impl StreamActor {
     /// Judges and appends a commit. The marker that says that this shard has commits must be on disk.
     pub(crate) fn commit(self: &Arc<Self>, op: CommitOp, options: StateOptions, done: Done) {
-        self.with(|inner| {
-            let ticket = Ticket(inner.waiting.insert(Settle::Commit(done)) as u64);
-            inner.check_space(op.size());
-            inner.commit(self, (ticket, op), options);
+        self.with(|stream, io| {
+            let ticket = Ticket(stream.waiting.insert(Reply::Commit(done)) as u64);
+            stream.check_space(op.size(), io);
+            let now = stream.now();
+            let view = stream.view.get_or_insert_with(|| {
+                // This is the first commit, or opening the shard would have found the marker. The next opening reads the
+                // whole log.
+                stream.saved = Saved {
+                    covered: Offset::ZERO,
+                    bytes_since: io.log.as_ref().map_or(0, |log| log.reader().bytes()),
+                };
+                Box::new(StateView::new(options, StateFold::new(options.once)))
+            });
+            let (effects, answers) = (&mut stream.effects, &mut stream.state_answers);
+            view.commit(now, &mut stream.core, (ticket, op), effects, answers);
+            stream.perform_effects(io);
         });
     }
 
@@ -110,20 +122,20 @@ impl StreamActor {
 
     /// Whether the log of this shard has commits, or is about to. One that was refused leaves none.
     pub(crate) fn has_commits(&self) -> bool {
-        let inner = self.lock();
-        inner.view.as_ref().is_some_and(|view| view.has_commits())
+        let stream = self.lock();
+        stream.view.as_ref().is_some_and(|view| view.has_commits())
     }
 
     /// Whether any entity holds a value.
     pub(crate) fn has_state(&self) -> bool {
-        let inner = self.lock();
-        inner.view.as_ref().is_some_and(|view| !view.is_empty())
+        let stream = self.lock();
+        stream.view.as_ref().is_some_and(|view| !view.is_empty())
     }
 
     /// Whether the state needs a commit below the start; see [`Sieve::keeps`].
     pub(crate) fn sift(&self, sieve: &mut Sieve, offset: Offset, commit: &Commit) -> bool {
-        let inner = self.lock();
-        let view = inner.view.as_ref();
+        let stream = self.lock();
+        let view = stream.view.as_ref();
         view.is_none_or(|view| sieve.keeps(view, offset, commit))
     }
 
@@ -139,15 +151,15 @@ impl StreamActor {
         self.trimmed(retained.start);
         if !retained.keys.is_empty() {
             let empty = || Box::new(StateView::new(options, StateFold::new(options.once)));
-            let mut inner = self.lock();
-            inner.view.get_or_insert_with(empty).recall_keys(retained);
+            let mut stream = self.lock();
+            stream.view.get_or_insert_with(empty).recall_keys(retained);
         }
     }
 
     /// Whether the record of a commit is still needed for the state; see [`StateView::keeps`].
     pub(crate) fn state_keeps(&self, offset: Offset, commit: &Commit) -> bool {
-        let inner = self.lock();
-        inner
+        let stream = self.lock();
+        stream
             .view
             .as_ref()
             .is_some_and(|view| view.keeps(offset, commit))
@@ -156,19 +168,19 @@ impl StreamActor {
     /// Bytes of log that the state on disk does not have; `None` when it has everything that is committed, or there is
     /// no state.
     pub(crate) fn state_unsaved(&self) -> Option<u64> {
-        let inner = self.lock();
-        let view = inner.view.as_ref()?;
-        let is_behind = view.has_commits() && inner.saved.covered < inner.core.committed();
-        is_behind.then_some(inner.saved.bytes_since)
+        let stream = self.lock();
+        let view = stream.view.as_ref()?;
+        let is_behind = view.has_commits() && stream.saved.covered < stream.core.committed();
+        is_behind.then_some(stream.saved.bytes_since)
     }
 
     /// Begins a snapshot of the state: its front, what gives the rest, and what is then to be said to
     /// [`StreamActor::state_saved`].
     pub(crate) fn state_snapshot(&self) -> Option<(Vec<u8>, StateSnapshot, Saved)> {
-        let inner = self.lock();
-        let covered = inner.core.committed();
-        let (front, snapshot) = inner.view.as_ref()?.begin_snapshot(covered);
-        let bytes_since = inner.saved.bytes_since;
+        let stream = self.lock();
+        let covered = stream.core.committed();
+        let (front, snapshot) = stream.view.as_ref()?.begin_snapshot(covered);
+        let bytes_since = stream.saved.bytes_since;
         let saved = Saved {
             covered,
             bytes_since,
@@ -186,38 +198,6 @@ impl StreamActor {
     /// The next piece of a snapshot. Commits go on between two pieces.
     pub(crate) fn state_piece(&self, snapshot: &mut StateSnapshot) -> Option<Vec<u8>> {
         snapshot.next(self.lock().view.as_ref()?)
-    }
-}
-
-impl Inner {
-    fn commit(
-        &mut self,
-        actor: &Arc<StreamActor>,
-        asked: (Ticket, CommitOp),
-        options: StateOptions,
-    ) {
-        let mut effects = std::mem::take(&mut self.effects);
-        let now = self.now();
-        let view = self.view.get_or_insert_with(|| {
-            // There never was a commit, or opening the shard would have found the marker. Whoever opens it from here
-            // on reads all of the log.
-            self.saved = Saved {
-                covered: Offset::ZERO,
-                bytes_since: self.log.as_ref().map_or(0, |log| log.reader().bytes()),
-            };
-            Box::new(StateView::new(options, StateFold::new(options.once)))
-        });
-        view.commit(now, &mut self.core, asked, &mut effects, &mut self.answers);
-        self.perform_all(actor, effects);
-    }
-
-    pub(super) fn answer_commits(&mut self) {
-        for answer in self.answers.drain(..) {
-            let found = super::key(answer.ticket.0).and_then(|key| self.waiting.try_remove(key));
-            if let Some(Settle::Commit(done)) = found {
-                done(answer.outcome);
-            }
-        }
     }
 }
 

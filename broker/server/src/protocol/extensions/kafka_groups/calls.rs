@@ -2,25 +2,27 @@
 
 use std::sync::Arc;
 
-use felix_auth::{Action, Resource};
+use felix_auth::Action;
 use felix_engine::coordinator::{Assignor, Beat, GroupId, Partition, TopicName};
 use felix_engine::membership::{
-    ClassicInput, ClassicJoin, ClassicSync, Client, MembershipRefused, Protocol, Who,
+    ClassicInput, ClassicJoin, ClassicSync, Client as MemberClient, MembershipRefused, Protocol,
+    Who,
 };
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError};
 use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
 
+use super::access::{Group, NAME_BYTES_MAX, allow, no_coordinator};
 use super::answers::{Parked, held, not_held, refuse_join};
 use super::topics::Topics;
 use super::{describe, offsets};
-use crate::logs::coordinator::{CoordinatorShard, OPTIONS};
+use crate::logs::coordinator::{OPTIONS, shard_of};
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::{StreamSpec, Streams};
+use crate::operations::client::Client;
+use crate::operations::shared::Shared;
+use crate::operations::submit::{Request, Target, submit};
 use crate::protocol::extensions::calls::{Caller, Turn};
-use crate::protocol::extensions::raw::{failure, own_tenant};
-use crate::protocol::stream::StreamState;
-
-/// Longest name of a group, a member or an instance, as Kafka has them in its logs.
-const NAME_BYTES_MAX: usize = 255;
 
 /// Most streams that one member of a KIP-848 group reads. All that a member said is written again with every step it takes.
 const READS_MAX: usize = 1_000;
@@ -28,69 +30,132 @@ const READS_MAX: usize = 1_000;
 /// Most protocols in one join. Clients offer a handful, and the coordinator compares them in quadratic time.
 const PROTOCOLS_MAX: usize = 100;
 
-/// Groups that one stream of a client was seen to have a right to.
-const ALLOWED_MAX: usize = 1_024;
-
-/// Carries out the calls of one turn, in their order.
-pub(crate) async fn calls(state: &mut StreamState, turn: Turn) {
-    let tenant = own_tenant(state, turn.names.tenant());
+/// Submits the calls of one turn. Those for one group keep their order.
+pub(crate) async fn calls(client: &Arc<Client>, turn: Turn) {
     for (ask, caller) in turn.requests {
-        match &tenant {
-            Ok(()) => {
-                if let Err((caller, failure)) = one(state, ask, caller).await {
-                    caller.fail(failure);
-                }
+        if let Err(failure) = client.check_tenant(turn.names.tenant()) {
+            caller.fail(failure);
+            continue;
+        }
+        match group_of(&ask).map(|(group, action)| allow(client, group, action)) {
+            Some(Ok(id)) => {
+                let handle = client.shared.coordinators.handle(&client.shared.shards);
+                let shard = shard_of(&id);
+                submit(
+                    Target {
+                        client,
+                        handle,
+                        shard,
+                    },
+                    Call { id, ask, caller },
+                )
+                .await;
             }
-            Err(failure) => caller.fail(failure.clone()),
+            Some(Err(failure)) => caller.fail(failure),
+            None => drop(tokio::spawn(across_groups(Arc::clone(client), ask, caller))),
         }
     }
 }
 
-pub(super) type Unanswered = (Caller, Failure);
+/// The group of a call that has exactly one, and the permission that it needs.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "other calls name no single group"
+)]
+fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
+    let group = match ask {
+        Ask::KafkaForget(ask) => return Some((&ask.group, Action::GroupManage)),
+        Ask::KafkaJoin(ask) => &ask.group,
+        Ask::KafkaSync(ask) => &ask.group,
+        Ask::KafkaHeartbeat(ask) => &ask.group,
+        Ask::KafkaLeave(ask) => &ask.group,
+        Ask::KafkaCommit(ask) => &ask.group,
+        Ask::KafkaOffsets(ask) => &ask.group,
+        Ask::ConsumerHeartbeat(ask) => &ask.group,
+        _ => return None,
+    };
+    Some((group, Action::GroupConsume))
+}
 
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "calls of other families are never handed over here"
 )]
-async fn one(state: &mut StreamState, ask: Ask, caller: Caller) -> Result<(), Unanswered> {
+async fn across_groups(client: Arc<Client>, ask: Ask, caller: Caller) {
     match ask {
-        Ask::KafkaJoin(ask) => join(state, &ask, caller).await,
-        Ask::KafkaSync(ask) => sync(state, &ask, caller).await,
-        Ask::KafkaHeartbeat(ask) => {
-            let who = who(&ask.member, ask.instance.as_ref());
-            let generation = generation(ask.generation);
-            classic(state, &ask.group, Parked::Beat, caller, |ticket| {
-                ClassicInput::Beat {
+        Ask::KafkaDelete(ask) => offsets::delete(&client, &ask.groups, caller).await,
+        Ask::KafkaDescribe(ask) => describe::describe(&client, &ask.groups, caller).await,
+        Ask::KafkaList(ask) => describe::list_groups(&client, &ask, caller).await,
+        Ask::ConsumerDescribe(ask) => {
+            describe::describe_consumers(&client, &ask.groups, caller).await
+        }
+        _ => caller.fail(Failure::new(Code::Internal, "the call is another family's")),
+    }
+}
+
+/// A call for one group.
+struct Call {
+    id: GroupId,
+    ask: Ask,
+    caller: Caller,
+}
+
+impl Request for Call {
+    type Spec = StreamSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Streams> {
+        &shared.shards
+    }
+
+    /// The call keeps its frame, whose size is not known here.
+    fn bytes(&self) -> usize {
+        64 * 1024
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`group_of` lets no other call through"
+    )]
+    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let (client, shared, caller) = (to.client, &to.client.shared, self.caller);
+        let group = match shared
+            .coordinators
+            .of_open_shard(&shared.shards, to.shard, actor)
+            .await
+        {
+            Ok(coordinator) => (self.id, coordinator),
+            Err(failure) => return caller.fail(no_coordinator(failure)),
+        };
+        match self.ask {
+            Ask::KafkaJoin(ask) => join(client, &group, &ask, caller),
+            Ask::KafkaSync(ask) => sync(client, &group, &ask, caller),
+            Ask::KafkaHeartbeat(ask) => {
+                let who = who(&ask.member, ask.instance.as_ref());
+                let generation = generation(ask.generation);
+                let input = |ticket| ClassicInput::Beat {
                     ticket,
                     who,
                     generation,
-                }
-            })
-            .await
+                };
+                classic(client, &group, Parked::Beat, caller, input);
+            }
+            Ask::KafkaLeave(ask) => {
+                let members = ask.members.iter();
+                let members = members.map(|it| who(&it.member, it.instance.as_ref()));
+                let members = members.collect();
+                let input = |ticket| ClassicInput::Leave { ticket, members };
+                classic(client, &group, Parked::Leave, caller, input);
+            }
+            Ask::KafkaCommit(ask) => offsets::commit(client, group, &ask, caller).await,
+            Ask::KafkaOffsets(ask) => offsets::fetch(client, group, &ask, caller).await,
+            Ask::KafkaForget(ask) => offsets::forget(client, group, &ask, caller).await,
+            Ask::ConsumerHeartbeat(ask) => heartbeat(client, group, &ask, caller),
+            _ => caller.fail(Failure::new(Code::Internal, "the call names no group")),
         }
-        Ask::KafkaLeave(ask) => {
-            let members = ask.members.iter();
-            let members = members.map(|it| who(&it.member, it.instance.as_ref()));
-            let members = members.collect();
-            classic(state, &ask.group, Parked::Leave, caller, |ticket| {
-                ClassicInput::Leave { ticket, members }
-            })
-            .await
-        }
-        Ask::KafkaCommit(ask) => offsets::commit(state, &ask, caller).await,
-        Ask::KafkaOffsets(ask) => offsets::fetch(state, &ask, caller).await,
-        Ask::KafkaForget(ask) => offsets::forget(state, &ask, caller).await,
-        Ask::KafkaDelete(ask) => offsets::delete(state, &ask.groups, caller).await,
-        Ask::KafkaDescribe(ask) => describe::describe(state, &ask.groups, caller).await,
-        Ask::KafkaList(ask) => describe::list_groups(state, &ask, caller).await,
-        Ask::ConsumerHeartbeat(ask) => heartbeat(state, ask, caller).await,
-        Ask::ConsumerDescribe(ask) => {
-            describe::describe_consumers(state, &ask.groups, caller).await
-        }
-        _ => Err((
-            caller,
-            Failure::new(Code::Internal, "the call is another family's"),
-        )),
+    }
+
+    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
+        self.caller.fail(no_coordinator(failure));
     }
 }
 
@@ -106,100 +171,14 @@ fn generation(asked: i64) -> u32 {
     u32::try_from(asked).unwrap_or(u32::MAX)
 }
 
-/// The coordinator of a group, once the caller may act on the group.
-pub(super) async fn coordinator(
-    state: &mut StreamState,
-    group: &Text,
-    action: Action,
-) -> Result<(GroupId, Arc<CoordinatorShard>), Failure> {
-    let group = group.as_str();
-    if group.is_empty() || group.len() > NAME_BYTES_MAX {
-        return Err(failure(
-            Code::InvalidRequest,
-            RawError::InvalidGroupId,
-            format!("a group's name has 1 to {NAME_BYTES_MAX} bytes"),
-        ));
-    }
-    if !may(state, group, action) {
-        return Err(failure(
-            Code::Forbidden,
-            RawError::GroupAuthorizationFailed,
-            format!(
-                "the token does not allow {} of group {group} on any stream",
-                action.name()
-            ),
-        ));
-    }
-    let group_id = GroupId {
-        tenant: state.principal.tenant.as_str().to_owned(),
-        group: group.to_owned(),
-    };
-    let shared = &state.conn.shared;
-    let group_shard = shared
-        .coordinators
-        .of_group(&shared.shards, &group_id)
-        .await;
-    let group_shard = group_shard.map_err(|error| {
-        if error.code() == Some(Code::NotLeader) {
-            return error.with_reason(RawError::NotCoordinator.word());
-        }
-        let why = error.to_string();
-        failure(
-            Code::ShardUnavailable,
-            RawError::CoordinatorNotAvailable,
-            why,
-        )
-    })?;
-    Ok((group_id, group_shard))
-}
-
-/// Whether the caller may act on a group. A Kafka group is not one stream's; who may act on a group of this name on some
-/// stream of the tenant may act on it.
-pub(super) fn may(state: &mut StreamState, group: &str, action: Action) -> bool {
-    let key = (action, group.to_owned());
-    if state.allowed_kafka_groups.contains(&key) {
-        return true;
-    }
-    let catalogue = state.conn.shared.names.catalogue();
-    let tenant = state.principal.tenant.as_str();
-    let Some(entry) = catalogue.tenant(tenant) else {
-        return false;
-    };
-    let allowed = entry.namespaces.iter().any(|(namespace, it)| {
-        it.streams.keys().any(|stream| {
-            state.principal.allows(
-                action,
-                &Resource::Group {
-                    tenant,
-                    namespace: namespace.as_ref(),
-                    stream: stream.as_ref(),
-                    group,
-                },
-            )
-        })
-    });
-    if allowed {
-        if state.allowed_kafka_groups.len() >= ALLOWED_MAX {
-            state.allowed_kafka_groups.clear();
-        }
-        state.allowed_kafka_groups.insert(key);
-    }
-    allowed
-}
-
-async fn classic(
-    state: &mut StreamState,
-    group: &Text,
+fn classic(
+    client: &Client,
+    (group_id, group_shard): &Group,
     parked: Parked,
     caller: Caller,
     input: impl FnOnce(felix_engine::Ticket) -> ClassicInput,
-) -> Result<(), Unanswered> {
-    let found = coordinator(state, group, Action::GroupConsume).await;
-    let (group_id, group_shard) = match found {
-        Ok(found) => found,
-        Err(failure) => return Err((caller, failure)),
-    };
-    let topics = Topics::of(state);
+) {
+    let topics = Topics::of(client);
     let find = |topic: &str| {
         topics
             .named(topic)
@@ -207,14 +186,13 @@ async fn classic(
     };
     group_shard.park(
         |now, core, ticket, effects| {
-            core.classic(now, &group_id, input(ticket), &find, effects);
+            core.classic(now, group_id, input(ticket), &find, effects);
         },
         move |answer| caller.answer(Ok(parked.answer(answer))),
     );
-    Ok(())
 }
 
-async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Result<(), Unanswered> {
+fn join(client: &Client, group: &Group, ask: &KafkaJoin, caller: Caller) {
     let long = [Some(&ask.member), ask.instance.as_ref()];
     let long = long.into_iter().flatten();
     if ask.protocols.len() > PROTOCOLS_MAX
@@ -224,11 +202,11 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
     {
         let joined = refuse_join(RawError::InvalidRequest, ask.member.clone());
         caller.answer(Ok(WireReply::KafkaJoin(joined)));
-        return Ok(());
+        return;
     }
     let fresh = match fresh_member(&ask.client) {
         Ok(fresh) => fresh,
-        Err(failure) => return Err((caller, failure)),
+        Err(failure) => return caller.fail(failure),
     };
     let protocols = ask.protocols.iter().map(|protocol| Protocol {
         name: protocol.name.as_str().into(),
@@ -237,7 +215,7 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
     });
     let join = ClassicJoin {
         who: who(&ask.member, ask.instance.as_ref()),
-        client: Client {
+        client: MemberClient {
             id: cut(&ask.client),
             host: cut(&ask.host),
         },
@@ -248,10 +226,9 @@ async fn join(state: &mut StreamState, ask: &KafkaJoin, caller: Caller) -> Resul
         protocol_type: ask.protocol_type.as_str().into(),
         protocols: protocols.collect(),
     };
-    classic(state, &ask.group, Parked::Join, caller, |ticket| {
+    classic(client, group, Parked::Join, caller, |ticket| {
         ClassicInput::Join { ticket, join }
-    })
-    .await
+    });
 }
 
 /// An id for a new member: its program's name, cut, and a number nobody else has.
@@ -263,7 +240,7 @@ fn fresh_member(client: &Text) -> Result<String, Failure> {
     Ok(format!("{name}-{:032x}", u128::from_be_bytes(random)))
 }
 
-async fn sync(state: &mut StreamState, ask: &KafkaSync, caller: Caller) -> Result<(), Unanswered> {
+fn sync(client: &Client, group: &Group, ask: &KafkaSync, caller: Caller) {
     let shares = ask.shares.iter().map(|share| {
         let assignment = bytes::Bytes::copy_from_slice(&share.assignment);
         (share.member.as_str().into(), assignment)
@@ -276,10 +253,9 @@ async fn sync(state: &mut StreamState, ask: &KafkaSync, caller: Caller) -> Resul
         protocol: ask.protocol.as_ref().map(name),
         assignments: shares.collect(),
     };
-    classic(state, &ask.group, Parked::Sync, caller, |ticket| {
+    classic(client, group, Parked::Sync, caller, |ticket| {
         ClassicInput::Sync { ticket, sync }
-    })
-    .await
+    });
 }
 
 /// Why a member is not one that can be remembered, if so.
@@ -306,19 +282,16 @@ fn cut(text: &Text) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-async fn heartbeat(
-    state: &mut StreamState,
-    ask: ConsumerHeartbeat,
+fn heartbeat(
+    client: &Client,
+    (group_id, group_shard): Group,
+    ask: &ConsumerHeartbeat,
     caller: Caller,
-) -> Result<(), Unanswered> {
-    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupConsume).await {
-        Ok(found) => found,
-        Err(failure) => return Err((caller, failure)),
-    };
+) {
     let reply = |held| WireReply::ConsumerHeartbeat(held);
-    if let Some(why) = too_much(&ask) {
+    if let Some(why) = too_much(ask) {
         caller.answer(Ok(reply(not_held(RawError::InvalidRequest, &why))));
-        return Ok(());
+        return;
     }
     let assignor = match &ask.assignor {
         None => None,
@@ -327,7 +300,7 @@ async fn heartbeat(
             None => {
                 let why = "the broker shares out by `uniform` and `range`";
                 caller.answer(Ok(reply(not_held(RawError::UnsupportedAssignor, why))));
-                return Ok(());
+                return;
             }
         },
     };
@@ -355,7 +328,7 @@ async fn heartbeat(
         client: cut(&ask.client),
         host: cut(&ask.host),
     };
-    let topics = Topics::of(state);
+    let topics = Topics::of(client);
     group_shard.decide(
         |now, core, effects| {
             // Other members keep their partitions, whatever the caller may read.
@@ -371,5 +344,4 @@ async fn heartbeat(
             caller.answer(Ok(reply(held(answer, OPTIONS.consumer.heartbeat_ms))));
         },
     );
-    Ok(())
 }

@@ -14,10 +14,10 @@ use felix_wire::extension::raw::{
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
+use super::access::{coordinator, may};
 use super::answers::{instance, list, text, topics};
-use super::calls::{Unanswered, coordinator, may};
+use crate::operations::client::Client;
 use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::StreamState;
 
 fn state_name(state: GroupState) -> &'static str {
     match state {
@@ -35,11 +35,7 @@ fn state_name(state: GroupState) -> &'static str {
 }
 
 /// Whoever names a group twice is told of it once: an answer is no larger than what there is to tell.
-pub(super) async fn describe(
-    state: &mut StreamState,
-    groups: &List<Text>,
-    caller: Caller,
-) -> Result<(), Unanswered> {
+pub(super) async fn describe(client: &Client, groups: &List<Text>, caller: Caller) {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
     for group in groups.iter() {
@@ -47,7 +43,7 @@ pub(super) async fn describe(
             described.push(no_group(group, RawError::InvalidRequest));
             continue;
         }
-        let found = coordinator(state, &group, Action::GroupConsume).await;
+        let found = coordinator(client, &group, Action::GroupConsume).await;
         described.push(match found {
             Ok((group_id, group_shard)) => {
                 group_shard.look(|core| classic(&group_id, core.view(&group_id).as_ref()))
@@ -57,7 +53,6 @@ pub(super) async fn describe(
     }
     let groups = list(described);
     caller.answer(Ok(WireReply::KafkaDescribe(KafkaDescribed { groups })));
-    Ok(())
 }
 
 fn no_group(group: Text, error: RawError) -> KafkaGroup {
@@ -100,11 +95,7 @@ fn classic(group_id: &GroupId, view: Option<&(&str, GroupView<'_>)>) -> KafkaGro
     }
 }
 
-pub(super) async fn describe_consumers(
-    state: &mut StreamState,
-    groups: &List<Text>,
-    caller: Caller,
-) -> Result<(), Unanswered> {
+pub(super) async fn describe_consumers(client: &Client, groups: &List<Text>, caller: Caller) {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
     for group in groups.iter() {
@@ -112,10 +103,10 @@ pub(super) async fn describe_consumers(
             described.push(no_consumers(group, RawError::InvalidRequest));
             continue;
         }
-        let found = coordinator(state, &group, Action::GroupConsume).await;
+        let found = coordinator(client, &group, Action::GroupConsume).await;
         described.push(match found {
             Ok((group_id, group_shard)) => {
-                let principal = &state.principal;
+                let principal = &client.principal;
                 // Of a member that reads more than the caller may, the rest is not named.
                 let may_see = |name: &TopicName| {
                     principal.allows(
@@ -138,7 +129,6 @@ pub(super) async fn describe_consumers(
     caller.answer(Ok(WireReply::ConsumerDescribe(ConsumerDescribed {
         groups,
     })));
-    Ok(())
 }
 
 fn no_consumers(group: Text, error: RawError) -> ConsumerGroup {
@@ -193,13 +183,9 @@ fn consumer(
     }
 }
 
-pub(super) async fn list_groups(
-    state: &mut StreamState,
-    ask: &KafkaList,
-    caller: Caller,
-) -> Result<(), Unanswered> {
-    let shared = Arc::clone(&state.conn.shared);
-    let tenant = state.principal.tenant.as_str().to_owned();
+pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller) {
+    let shared = Arc::clone(&client.shared);
+    let tenant = client.principal.tenant.as_str().to_owned();
     let asked = |wanted: &List<Text>, is: &str| {
         let mut names = wanted.iter();
         wanted.is_empty() || names.any(|name| name.as_str().eq_ignore_ascii_case(is))
@@ -214,7 +200,7 @@ pub(super) async fn list_groups(
             Ok(group_shard) => group_shard,
             // The caller asks the other coordinators too.
             Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,
-            Err(failure) => return Err((caller, failure)),
+            Err(failure) => return caller.fail(failure),
         };
         group_shard.look(|core| {
             for (group, protocol_type, view) in core.groups(&tenant) {
@@ -235,10 +221,9 @@ pub(super) async fn list_groups(
             }
         });
     }
-    found.retain(|group, _| may(state, group, Action::GroupConsume));
+    found.retain(|group, _| may(client, group, Action::GroupConsume));
     caller.answer(Ok(WireReply::KafkaList(KafkaListed {
         error: 0,
         groups: list(found.into_values()),
     })));
-    Ok(())
 }

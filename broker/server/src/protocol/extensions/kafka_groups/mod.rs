@@ -1,5 +1,6 @@
 //! Translates the calls of Kafka groups for the [coordinator](crate::logs::coordinator).
 
+mod access;
 mod answers;
 mod calls;
 mod describe;

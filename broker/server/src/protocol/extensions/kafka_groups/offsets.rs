@@ -1,6 +1,7 @@
 //! Committing, asking for and forgetting positions, and deleting groups.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
 use felix_engine::coordinator::{
@@ -14,16 +15,16 @@ use felix_wire::extension::raw::{
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
+use super::access::{Group, coordinator};
 use super::answers::{Reply, list, not_committed, text};
-use super::calls::{Unanswered, coordinator};
 use crate::clock::now;
 use crate::logs::coordinator::{CoordinatorShard, number};
+use crate::operations::client::Client;
 use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::StreamState;
 
 /// The number and the width of a stream in which a group has positions, once the caller may have them.
 async fn numbered(
-    state: &StreamState,
+    client: &Client,
     group_id: &GroupId,
     namespace: &Text,
     stream: &Text,
@@ -36,10 +37,10 @@ async fn numbered(
         stream: stream.as_str(),
         group: &group_id.group,
     };
-    if !state.principal.allows(Action::GroupConsume, &resource) {
+    if !client.principal.allows(Action::GroupConsume, &resource) {
         return Err(RawError::TopicAuthorizationFailed);
     }
-    let found = state.conn.shared.find(&id).await;
+    let found = client.shared.find(&id).await;
     let handle = found.ok_or(RawError::UnknownTopicOrPartition)?;
     let spec = handle.spec();
     let number = spec.incarnation.number(namespace.as_str(), stream.as_str());
@@ -47,18 +48,15 @@ async fn numbered(
 }
 
 pub(super) async fn commit(
-    state: &mut StreamState,
+    client: &Client,
+    (group_id, group_shard): Group,
     ask: &KafkaCommit,
     caller: Caller,
-) -> Result<(), Unanswered> {
-    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupConsume).await {
-        Ok(found) => found,
-        Err(failure) => return Err((caller, failure)),
-    };
+) {
     let committed_at = now();
     let (mut errors, mut positions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(state, &group_id, &stream.namespace, &stream.stream).await;
+        let found = numbered(client, &group_id, &stream.namespace, &stream.stream).await;
         for at in stream.shards.iter() {
             let metadata = at.metadata.as_ref().map_or("", Text::as_str);
             let checked = found.and_then(|(number, width)| {
@@ -102,18 +100,14 @@ pub(super) async fn commit(
             }
         }
     });
-    Ok(())
 }
 
 pub(super) async fn fetch(
-    state: &mut StreamState,
+    client: &Client,
+    (group_id, group_shard): Group,
     ask: &KafkaOffsets,
     caller: Caller,
-) -> Result<(), Unanswered> {
-    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupConsume).await {
-        Ok(found) => found,
-        Err(failure) => return Err((caller, failure)),
-    };
+) {
     let who = Who {
         member: ask.member.as_ref().map_or("", Text::as_str).into(),
         instance: None,
@@ -125,13 +119,13 @@ pub(super) async fn fetch(
             error,
             streams,
         })));
-        return Ok(());
+        return;
     }
     let streams = match &ask.streams {
         Some(named) => {
             let mut streams = Vec::with_capacity(named.len());
             for of in named.iter() {
-                let found = numbered(state, &group_id, &of.namespace, &of.stream).await;
+                let found = numbered(client, &group_id, &of.namespace, &of.stream).await;
                 streams.push(
                     group_shard.look(|core| committed(&of, found, core.positions(&group_id))),
                 );
@@ -140,20 +134,23 @@ pub(super) async fn fetch(
         }
         None => {
             let held = group_shard.look(|core| core.positions(&group_id).cloned());
-            everything(state, &group_id, &held.unwrap_or_default())
+            everything(client, &group_id, &held.unwrap_or_default())
         }
     };
     // A deposed coordinator would give out old offsets. A task waits for its replicas, so that other calls go on.
-    let leadership = group_shard.leadership();
-    state.conn.tasks.spawn(async move {
-        let (error, streams) = match leadership.confirm().await {
-            Ok(()) => (0, list(streams)),
-            Err(_) => (RawError::CoordinatorNotAvailable.number(), List::default()),
+    let log = group_shard.stream().and_then(|stream| stream.log());
+    let confirmed = log.map(|log| log.confirm());
+    tokio::spawn(async move {
+        let (error, streams) = if let Some(confirmed) = confirmed
+            && confirmed.await.is_ok()
+        {
+            (0, list(streams))
+        } else {
+            (RawError::CoordinatorNotAvailable.number(), List::default())
         };
         let committed = KafkaCommitted { error, streams };
         caller.answer(Ok(WireReply::KafkaOffsets(committed)));
     });
-    Ok(())
 }
 
 type Positions = std::collections::BTreeMap<Partition, Position>;
@@ -193,12 +190,8 @@ fn shown(shard: u32, error: i16, position: Option<&Position>) -> CommittedShard 
 }
 
 /// Every position of a group in a stream that is there and that the caller may have.
-fn everything(
-    state: &StreamState,
-    group_id: &GroupId,
-    positions: &Positions,
-) -> Vec<CommittedStream> {
-    let catalogue = state.conn.shared.names.catalogue();
+fn everything(client: &Client, group_id: &GroupId, positions: &Positions) -> Vec<CommittedStream> {
+    let catalogue = client.shared.names.catalogue();
     let Some(entry) = catalogue.tenant(&group_id.tenant) else {
         return Vec::new();
     };
@@ -217,7 +210,7 @@ fn everything(
                 stream: record.stream.as_str(),
                 group: &group_id.group,
             };
-            let allowed = state.principal.allows(Action::GroupConsume, &resource);
+            let allowed = client.principal.allows(Action::GroupConsume, &resource);
             allowed.then(|| CommittedStream {
                 namespace: record.namespace.as_str().into(),
                 stream: record.stream.as_str().into(),
@@ -228,18 +221,15 @@ fn everything(
 }
 
 pub(super) async fn forget(
-    state: &mut StreamState,
+    client: &Client,
+    (group_id, group_shard): Group,
     ask: &KafkaForget,
     caller: Caller,
-) -> Result<(), Unanswered> {
-    let (group_id, group_shard) = match coordinator(state, &ask.group, Action::GroupManage).await {
-        Ok(found) => found,
-        Err(failure) => return Err((caller, failure)),
-    };
+) {
     let read = group_shard.look(|core| subscribed(core.view(&group_id).as_ref()));
     let (mut errors, mut partitions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(state, &group_id, &stream.namespace, &stream.stream).await;
+        let found = numbered(client, &group_id, &stream.namespace, &stream.stream).await;
         let found = found.and_then(|(number, _)| {
             let is_read = read.reads(number, stream.namespace.as_str(), stream.stream.as_str());
             if is_read {
@@ -265,7 +255,6 @@ pub(super) async fn forget(
             }
         }
     });
-    Ok(())
 }
 
 /// What the members of a group read.
@@ -333,18 +322,14 @@ fn topics_in(metadata: &[u8]) -> Vec<String> {
     names
 }
 
-pub(super) async fn delete(
-    state: &mut StreamState,
-    groups: &List<Text>,
-    caller: Caller,
-) -> Result<(), Unanswered> {
+pub(super) async fn delete(client: &Client, groups: &List<Text>, caller: Caller) {
     let mut errors = Vec::with_capacity(groups.len());
     for group in groups.iter() {
-        let found = coordinator(state, &group, Action::GroupManage).await;
+        let found = coordinator(client, &group, Action::GroupManage).await;
         errors.push(match found {
             Err(failure) => RawError::of(&failure.into()).number(),
             Ok((group_id, group_shard)) => {
-                let foreign = foreign(state, &group_id);
+                let foreign = foreign(client, &group_id);
                 delete_group(&group_shard, &group_id, &foreign).await
             }
         });
@@ -352,12 +337,11 @@ pub(super) async fn delete(
     caller.answer(Ok(WireReply::KafkaDelete(KafkaDeleted {
         errors: list(errors),
     })));
-    Ok(())
 }
 
 /// Deletes a group that has no members and no positions in `foreign` streams. Returns an error number, or 0.
 async fn delete_group(
-    coordinator: &CoordinatorShard,
+    coordinator: &Arc<CoordinatorShard>,
     group_id: &GroupId,
     foreign: &HashSet<u64>,
 ) -> i16 {
@@ -392,8 +376,8 @@ fn answer(caller: Caller) -> impl FnOnce(Reply, bool) {
 
 /// The numbers of all streams of a group's tenant that are there and in which the caller may not delete the group: nobody deletes
 /// positions in what is not his.
-fn foreign(state: &StreamState, group_id: &GroupId) -> HashSet<u64> {
-    let catalogue = state.conn.shared.names.catalogue();
+fn foreign(client: &Client, group_id: &GroupId) -> HashSet<u64> {
+    let catalogue = client.shared.names.catalogue();
     let Some(entry) = catalogue.tenant(&group_id.tenant) else {
         return HashSet::new();
     };
@@ -406,7 +390,7 @@ fn foreign(state: &StreamState, group_id: &GroupId) -> HashSet<u64> {
                 stream: record.stream.as_str(),
                 group: &group_id.group,
             };
-            !state.principal.allows(Action::GroupManage, &resource)
+            !client.principal.allows(Action::GroupManage, &resource)
         })
         .map(|record| number(record))
         .collect()

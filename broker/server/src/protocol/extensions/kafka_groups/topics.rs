@@ -7,7 +7,7 @@ use felix_engine::coordinator::{Topic, TopicName};
 use felix_meta::Catalogue;
 
 use crate::logs::coordinator::number;
-use crate::protocol::stream::StreamState;
+use crate::operations::client::Client;
 
 /// The namespace whose streams Kafka clients know by their plain names.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -19,10 +19,10 @@ pub(super) struct Topics {
 }
 
 impl Topics {
-    pub(super) fn of(state: &StreamState) -> Self {
+    pub(super) fn of(client: &Client) -> Self {
         Self {
-            catalogue: state.conn.shared.names.catalogue(),
-            principal: Arc::clone(&state.principal),
+            catalogue: client.shared.names.catalogue(),
+            principal: Arc::clone(&client.principal),
         }
     }
 

@@ -1,130 +1,128 @@
 //! Appending a batch as it came: judged, given its offsets, and written without being opened again.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use felix_engine::{Appended, Draft};
 use felix_meta::{Cleanup, Timestamps};
 use felix_model::{
-    BatchHeader, BatchRefused, Offset, Records, ShardIndex, TimestampType, verify_from_client,
+    BatchHeader, BatchRefused, Records, ShardIndex, TimestampType, verify_from_client,
 };
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawAppend, RawAppended, RawError};
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
-use super::{failure, no_such_shard, same_generation};
+use super::shards::{failure, no_such_shard};
 use crate::clock::now;
 use crate::errors::append_failure;
-use crate::logs::handle::Admission;
-use crate::logs::spec::OpenShard;
 use crate::logs::stream::{Kind, StreamSpec};
-use crate::operations::publish;
-use crate::operations::publish::{Admitted, Size};
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::{Route, StreamState};
+use crate::operations::client::{Client, StreamName};
+use crate::operations::publish::{self, Ack, KafkaBatch, Outcome};
+use crate::operations::records::Size;
+use crate::operations::submit::Target;
+use crate::protocol::extensions::calls::{self, Caller};
 
-pub(super) async fn append(state: &mut StreamState, names: &Names, ask: RawAppend, caller: Caller) {
-    let caller = Arc::new(Mutex::new(Some(caller)));
-    let early = ask.early;
-    match try_append(state, names, ask, &caller).await {
-        Ok(start) if early => {
-            // Unless its outcome is known already.
-            if let Some(caller) = take(&caller) {
-                caller.answer(Ok(Reply::RawAppend(RawAppended {
-                    base_offset: None,
-                    append_time_ms: -1,
-                    start: start.0,
-                    throttle_ms: 0,
-                    repeated: false,
-                })));
-            }
+pub(super) async fn append(client: &Arc<Client>, names: &Names, ask: RawAppend, caller: Caller) {
+    let (started, shard) = (Instant::now(), ShardIndex(ask.shard));
+    let ack = if ask.early {
+        Ack::Queued
+    } else {
+        Ack::Committed
+    };
+    let handle = publish::stream(client, StreamName::Binary(names)).await;
+    match handle.and_then(|handle| Ok((admit(client, &handle.spec(), ask)?, handle))) {
+        Ok(((batch, times), handle)) => {
+            let handle = &handle;
+            let reply = move |outcome| caller.answer(encode(outcome, times));
+            publish::append(
+                Target {
+                    client,
+                    handle,
+                    shard,
+                },
+                (batch, ack),
+                started,
+                reply,
+            )
+            .await;
         }
-        // Whoever learns the outcome answers.
-        Ok(_) => {}
-        Err(failure) => {
-            state.conn.shared.metrics.publish_refused.increment(1);
-            if let Some(caller) = take(&caller) {
-                caller.fail(failure);
-            }
-        }
+        Err(failure) => caller.answer(encode(publish::failed(client, failure), Times::NONE)),
     }
 }
 
-fn take(caller: &Mutex<Option<Caller>>) -> Option<Caller> {
-    caller.lock().unwrap_or_else(PoisonError::into_inner).take()
+/// What an answer says about time.
+#[derive(Clone, Copy)]
+struct Times {
+    /// The time of all records; -1 if they keep their own.
+    append_ms: i64,
+    throttle_ms: u64,
 }
 
-/// Hands a batch to its shard, and answers where the shard begins.
-async fn try_append(
-    state: &mut StreamState,
-    names: &Names,
+impl Times {
+    const NONE: Self = Self {
+        append_ms: -1,
+        throttle_ms: 0,
+    };
+}
+
+/// Checks a batch and charges it.
+fn admit(
+    client: &Client,
+    spec: &StreamSpec,
     ask: RawAppend,
-    caller: &Arc<Mutex<Option<Caller>>>,
-) -> Result<Offset, Failure> {
-    let started = Instant::now();
-    let shared = Arc::clone(&state.conn.shared);
-    if shared.draining() {
-        return Err(crate::errors::closed(felix_engine::CloseReason::Stopping));
+) -> Result<(KafkaBatch, Times), Failure> {
+    let (raw, generation) = (ask.batch, ask.generation);
+    let judged = judge(&raw, spec)?;
+    let (bytes, records) = (raw.len() as u64, judged.header.records());
+    let times = Times {
+        append_ms: judged.append_time_ms,
+        throttle_ms: client.charge_ahead(spec.id.namespace.as_str(), bytes, records.into())?,
+    };
+    if ask.shard >= spec.shards {
+        return Err(no_such_shard(ask.shard));
     }
-    let handle = state.route_publish(Route::Names(names)).await?;
-    let spec = handle.spec();
-    let Judged {
-        draft,
-        header,
-        append_time_ms,
-    } = judge(&ask.batch, &spec)?;
-    let bytes = ask.batch.len() as u64;
-    drop(ask.batch);
-    let records = header.records();
-    let namespace = spec.id.namespace.as_str();
-    let throttle_ms = state.writes_ahead(namespace, bytes, records.into())?;
-    let index = ShardIndex(ask.shard);
-    if index.0 >= spec.shards {
-        return Err(no_such_shard(index.0));
-    }
-    let Admission { actor, token } = shared.shards.admit(&handle, index).await?;
-    same_generation(ask.generation, &actor).map_err(|error| {
-        let message = format!("the shard's generation is {}", actor.generation().0);
-        failure(Code::NotLeader, error, message)
-    })?;
-    let batch = Admitted {
-        shard: index,
-        actor: Arc::clone(&actor),
-        draft,
+    let batch = KafkaBatch {
+        draft: judged.draft,
         size: Size {
             records,
             payload_bytes: bytes,
             bytes,
         },
-        expected: None,
-        producer: None,
-        idempotent: header.producer().is_some(),
-        started,
+        is_idempotent: judged.header.producer().is_some(),
+        generation,
     };
-    let (caller, leadership) = (Arc::clone(caller), actor.leadership());
-    publish::append(&shared, &handle, batch, move |outcome, start| {
-        let Some(caller) = take(&caller) else {
-            return false;
-        };
-        let repeated = matches!(outcome, Ok(Appended::Duplicate { .. }));
-        caller.answer(match outcome {
-            Ok(appended) => Ok(Reply::RawAppend(RawAppended {
-                base_offset: appended.base().map(|base| base.0),
-                // The log holds the time of the first attempt.
-                append_time_ms: if repeated { -1 } else { append_time_ms },
-                start: start.0,
-                throttle_ms,
-                repeated,
-            })),
-            Err(refused) => Err(leadership.explain(append_failure(refused)).into()),
-        });
-        true
-    })
-    .await?;
-    drop(token);
-    Ok(actor.marks().start)
+    Ok((batch, times))
+}
+
+fn encode(outcome: Outcome, times: Times) -> calls::Outcome {
+    let (appended, start) = match outcome {
+        Outcome::Appended {
+            appended, start, ..
+        } => (appended, start),
+        Outcome::Refused(refused, leadership) => {
+            return Err(leadership.explain(append_failure(refused)).into());
+        }
+        Outcome::Failed(failure) => return Err(failure.into()),
+        Outcome::Forwarded(_, owner) => return Err(Failure::not_leader(owner).into()),
+    };
+    let times = match appended {
+        Appended::Committed { .. } => times,
+        // The log holds the time of the first attempt.
+        Appended::Duplicate { .. } => Times {
+            append_ms: -1,
+            ..times
+        },
+        Appended::Accepted => Times::NONE,
+    };
+    Ok(Reply::RawAppend(RawAppended {
+        base_offset: appended.base().map(|base| base.0),
+        append_time_ms: times.append_ms,
+        start: start.0,
+        throttle_ms: times.throttle_ms,
+        repeated: matches!(appended, Appended::Duplicate { .. }),
+    }))
 }
 
 /// Whether a batch may be appended, by its header, its checksum and its records.

@@ -12,10 +12,10 @@ use felix_wire::extension::requests::{List, Reply};
 use felix_wire::publish::Names;
 
 use super::lookup::{actor, list};
-use super::{Shard, answer, own_tenant};
+use super::shards::{Shard, answer};
 use crate::logs::cluster::NotServed;
 use crate::logs::open_failed::OpenFailed;
-use crate::logs::spec::{OpenShard, Spec};
+use crate::logs::spec::Spec;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::may;
 use crate::operations::shared::Shared;
@@ -26,12 +26,12 @@ use crate::protocol::stream::StreamState;
 const DESCRIBED_MAX: usize = 20_000;
 
 pub(super) async fn describe(
-    state: &mut StreamState,
+    state: &StreamState,
     names: &Names,
     ask: &RawDescribe,
     caller: Caller,
 ) {
-    if let Err(failure) = own_tenant(state, names.tenant()) {
+    if let Err(failure) = state.client.check_tenant(names.tenant()) {
         return caller.fail(failure);
     }
     let specs = match &ask.streams {
@@ -46,7 +46,10 @@ pub(super) async fn describe(
         }
         None => visible(state),
     };
-    let (shared, principal) = (Arc::clone(&state.conn.shared), Arc::clone(&state.principal));
+    let (shared, principal) = (
+        Arc::clone(&state.conn.shared),
+        Arc::clone(&state.client.principal),
+    );
     let want_shards = ask.want_shards;
     state.conn.tasks.spawn(async move {
         let mut streams = Vec::with_capacity(specs.len());
@@ -91,10 +94,10 @@ type Name = (
 
 /// A stream by name. Whether one exists that the caller may do nothing to is not told.
 async fn find(state: &StreamState, namespace: &str, stream: &str) -> Result<StreamSpec, RawError> {
-    let tenant = state.principal.tenant.as_str();
+    let tenant = state.client.principal.tenant.as_str();
     let id = StreamId::new(tenant, namespace, stream);
     let id = id.map_err(|_| RawError::UnknownTopicOrPartition)?;
-    if !is_visible(&state.principal, &id) {
+    if !is_visible(&state.client.principal, &id) {
         return Err(RawError::TopicAuthorizationFailed);
     }
     let found = state.conn.shared.find(&id).await;
@@ -104,7 +107,7 @@ async fn find(state: &StreamState, namespace: &str, stream: &str) -> Result<Stre
 
 fn visible(state: &StreamState) -> Vec<(Name, Result<StreamSpec, RawError>)> {
     let catalogue = state.conn.shared.names.catalogue();
-    let Some(entry) = catalogue.tenant(state.principal.tenant.as_str()) else {
+    let Some(entry) = catalogue.tenant(state.client.principal.tenant.as_str()) else {
         return Vec::new();
     };
     let streams = entry
@@ -113,7 +116,7 @@ fn visible(state: &StreamState) -> Vec<(Name, Result<StreamSpec, RawError>)> {
         .flat_map(|namespace| namespace.streams.values());
     streams
         .map(|record| crate::operations::catalogue::spec(record, &catalogue))
-        .filter(|spec| is_visible(&state.principal, &spec.id))
+        .filter(|spec| is_visible(&state.client.principal, &spec.id))
         .take(DESCRIBED_MAX)
         .map(|spec| {
             let name = (

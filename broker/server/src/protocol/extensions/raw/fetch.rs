@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_engine::Batch;
-use felix_journal::ReadRefused;
+use felix_engine::{Batch, Page};
 use felix_model::forms::shown;
 use felix_model::{BatchHeader, Incarnation, Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
@@ -19,11 +18,11 @@ use felix_wire::publish::Names;
 use tokio::time::Instant;
 
 use super::lookup::{blocking, end_of};
+use super::shards::Shard;
 use super::watch::Watch;
-use super::{Shard, own_tenant, same_generation};
+use crate::errors::check_generation;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_SHARDS_MAX, FETCH_WAIT_MAX, FETCHED_UNREAD_BYTES};
 use crate::logs::log::Marks;
-use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::events::log;
@@ -66,7 +65,7 @@ struct Found {
     batches: Vec<Bytes>,
 }
 
-pub(super) async fn fetch(state: &mut StreamState, names: &Names, ask: RawFetch, caller: Caller) {
+pub(super) async fn fetch(state: &StreamState, names: &Names, ask: RawFetch, caller: Caller) {
     let deadline =
         Instant::now() + Duration::from_millis(ask.max_wait_ms.into()).min(FETCH_WAIT_MAX);
     let fetch = match prepare(state, names, &ask).await {
@@ -95,8 +94,8 @@ pub(super) async fn fetch(state: &mut StreamState, names: &Names, ask: RawFetch,
 }
 
 /// Looks the names up. What is wrong with one of them is its own answer.
-async fn prepare(state: &mut StreamState, names: &Names, ask: &RawFetch) -> Result<Fetch, Failure> {
-    own_tenant(state, names.tenant())?;
+async fn prepare(state: &StreamState, names: &Names, ask: &RawFetch) -> Result<Fetch, Failure> {
+    state.client.check_tenant(names.tenant())?;
     let shards: usize = ask.streams.iter().map(|stream| stream.shards.len()).sum();
     if shards > FETCH_SHARDS_MAX {
         let message = format!("{shards} shards in one fetch, the limit is {FETCH_SHARDS_MAX}");
@@ -105,7 +104,8 @@ async fn prepare(state: &mut StreamState, names: &Names, ask: &RawFetch) -> Resu
     let mut targets = Vec::with_capacity(shards);
     for stream in ask.streams.iter() {
         let routed = state
-            .route_fetch(stream.namespace.as_str(), stream.stream.as_str())
+            .client
+            .stream_to_fetch(stream.namespace.as_str(), stream.stream.as_str())
             .await;
         let handle = routed.map_err(|failure| RawError::of(&Refused::from(failure)));
         let handle = handle.and_then(|handle| {
@@ -322,7 +322,7 @@ async fn parting(actor: &Arc<StreamActor>, ask: &FetchShard) -> Result<Option<Ep
 
 /// What is in memory of a shard; `None` when the log has to be read.
 fn look(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Option<Result<Found, RawError>> {
-    if let Err(error) = same_generation(ask.generation, actor) {
+    if let Err(error) = check_generation(ask.generation, actor.generation()) {
         return Some(Err(error));
     }
     let from = Offset(ask.offset);
@@ -381,25 +381,15 @@ async fn read(actor: &Arc<StreamActor>, ask: &FetchShard, room: Room) -> Result<
         return Err(RawError::OffsetOutOfRange);
     };
     let actor = Arc::clone(actor);
-    let from = Offset(ask.offset);
+    let (from, max_bytes) = (Offset(ask.offset), room.bytes as u32);
     let reading = tokio::task::spawn_blocking(move || {
-        let until = actor.marks().committed;
-        let page = match log.reader().read(from, room.bytes, until) {
-            Ok(page) => page,
-            Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => {
-                return Err(RawError::OffsetOutOfRange);
+        match log.page(from, max_bytes, actor.marks().committed) {
+            Page::Batches(batches) | Page::Sparse { batches, .. } => {
+                found(actor.marks(), &batches, room)
             }
-            Err(error @ (ReadRefused::Io(_) | ReadRefused::Damaged(_))) => {
-                tracing::error!(%error, offset = from.0, "a fetch cannot be served from the log");
-                return Err(RawError::StorageError);
-            }
-        };
-        let batches = page.batches.into_iter();
-        let batches = batches.map(|log| Batch::from_log(log).map(Arc::new));
-        let batches: Vec<_> = batches
-            .collect::<Result<_, _>>()
-            .map_err(|_| RawError::CorruptMessage)?;
-        found(actor.marks(), &batches, room)
+            Page::BelowStart { .. } => Err(RawError::OffsetOutOfRange),
+            Page::Unreadable => Err(RawError::StorageError),
+        }
     });
     reading.await.unwrap_or(Err(RawError::StorageError))
 }

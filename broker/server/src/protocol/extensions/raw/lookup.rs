@@ -13,9 +13,9 @@ use felix_wire::extension::raw::{
 use felix_wire::extension::requests::{List, Reply};
 use felix_wire::publish::Names;
 
-use super::{Shard, answer, own_tenant, same_generation, signed};
+use super::shards::{Shard, answer, signed};
+use crate::errors::check_generation;
 use crate::logs::position::kept_by_takeover;
-use crate::logs::spec::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::extensions::calls::Caller;
@@ -29,12 +29,7 @@ mod place {
     pub(super) const EARLIEST_LOCAL: i64 = -4;
 }
 
-pub(super) async fn offsets(
-    state: &mut StreamState,
-    names: &Names,
-    ask: &RawOffsets,
-    caller: Caller,
-) {
+pub(super) async fn offsets(state: &StreamState, names: &Names, ask: &RawOffsets, caller: Caller) {
     let Some((shards, caller)) = shards(
         state,
         names,
@@ -67,7 +62,7 @@ pub(super) async fn offsets(
 }
 
 pub(super) async fn epoch_end(
-    state: &mut StreamState,
+    state: &StreamState,
     names: &Names,
     ask: &RawEpochEnd,
     caller: Caller,
@@ -112,13 +107,18 @@ pub(super) fn list<T: felix_wire::extension::requests::Item>(
 
 /// The shards that a call names, once the caller may read the stream. A call that goes wrong as a whole is answered.
 async fn shards<T>(
-    state: &mut StreamState,
+    state: &StreamState,
     names: &Names,
     asks: impl Iterator<Item = (u32, T)>,
     caller: Caller,
 ) -> Option<(Vec<(Shard, T)>, Caller)> {
-    let routed = match own_tenant(state, names.tenant()) {
-        Ok(()) => state.route_fetch(names.namespace(), names.stream()).await,
+    let routed = match state.client.check_tenant(names.tenant()) {
+        Ok(()) => {
+            state
+                .client
+                .stream_to_fetch(names.namespace(), names.stream())
+                .await
+        }
         Err(failure) => Err(failure),
     };
     match routed {
@@ -164,7 +164,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<OffsetFound, RawError> {
     let actor = actor(shared, shard).await?;
-    same_generation(ask.generation, &actor)?;
+    check_generation(ask.generation, actor.generation())?;
     let marks = actor.marks();
     let at = |offset: Offset| OffsetFound {
         error: 0,
@@ -310,7 +310,7 @@ const NO_END: EpochEnd = EpochEnd {
 
 async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd, RawError> {
     let actor = actor(shared, shard).await?;
-    same_generation(ask.generation, &actor)?;
+    check_generation(ask.generation, actor.generation())?;
     let (marks, current) = (actor.marks(), u64::from(actor.generation().0));
     let of = ask.of;
     if of == current {

@@ -7,78 +7,39 @@ mod append;
 mod describe;
 mod fetch;
 mod lookup;
+pub(super) mod shards;
 mod trim;
 mod watch;
 
-use std::sync::Arc;
-
-use felix_model::{Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::raw::{RawError, RawProducerGiven, RawProducerId};
+use felix_wire::extension::raw::{RawProducerGiven, RawProducerId};
 use felix_wire::extension::requests::{Ask, Reply};
 
-use super::calls::{Caller, Turn};
-use crate::logs::stream::StreamHandle;
-use crate::logs::stream::shard::StreamActor;
-use crate::operations::shared::Shared;
+use super::calls::Turn;
 use crate::protocol::stream::StreamState;
 
 /// Carries out the calls of one turn that name the same stream, in their order.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "what is left is told apart behind it"
-)]
-pub(crate) async fn turn(state: &mut StreamState, turn: Turn) {
-    let Turn { names, requests } = turn;
-    for (ask, caller) in requests {
-        match ask {
-            Ask::RawAppend(ask) => append::append(state, &names, ask, caller).await,
-            Ask::RawFetch(ask) => fetch::fetch(state, &names, ask, caller).await,
-            other => one(state, &names, other, caller).await,
-        }
-    }
-}
-
-#[expect(
-    clippy::wildcard_enum_match_arm,
     reason = "calls of other families are never handed over here"
 )]
-async fn one(
-    state: &mut StreamState,
-    names: &felix_wire::publish::Names,
-    ask: Ask,
-    caller: Caller,
-) {
-    match ask {
-        Ask::RawProducerId(ask) => {
-            let given = own_tenant(state, names.tenant()).and_then(|()| producer_id(&ask));
-            answer(caller, given.map(Reply::RawProducerId));
+pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
+    for (ask, caller) in requests {
+        match ask {
+            Ask::RawAppend(ask) => append::append(&state.client, &names, ask, caller).await,
+            Ask::RawFetch(ask) => fetch::fetch(state, &names, ask, caller).await,
+            Ask::RawProducerId(ask) => {
+                let given = state.client.check_tenant(names.tenant());
+                let given = given.and_then(|()| producer_id(&ask));
+                shards::answer(caller, given.map(Reply::RawProducerId));
+            }
+            Ask::RawDescribe(ask) => describe::describe(state, &names, &ask, caller).await,
+            Ask::RawOffsets(ask) => lookup::offsets(state, &names, &ask, caller).await,
+            Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
+            Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller),
+            _ => caller.fail(Failure::new(Code::Internal, "the call is another family's")),
         }
-        Ask::RawDescribe(ask) => describe::describe(state, names, &ask, caller).await,
-        Ask::RawOffsets(ask) => lookup::offsets(state, names, &ask, caller).await,
-        Ask::RawEpochEnd(ask) => lookup::epoch_end(state, names, &ask, caller).await,
-        Ask::RawDeleteRecords(ask) => trim::delete_records(state, names, &ask, caller).await,
-        _ => caller.fail(Failure::new(Code::Internal, "the call is another family's")),
     }
-}
-
-fn answer(caller: Caller, outcome: Result<Reply, Failure>) {
-    caller.answer(outcome.map_err(Into::into));
-}
-
-/// A failure that reads as this error.
-pub(crate) fn failure(code: Code, error: RawError, message: impl Into<String>) -> Failure {
-    Failure::new(code, message).with_reason(error.word())
-}
-
-pub(crate) fn own_tenant(state: &StreamState, tenant: &str) -> Result<(), Failure> {
-    if tenant == state.principal.tenant.as_str() {
-        return Ok(());
-    }
-    Err(Failure::new(
-        Code::Forbidden,
-        "the request names another tenant than the token",
-    ))
 }
 
 /// A new producer id of 63 random bits, or the next epoch of the given one. Ids are not secret; see docs/SECURITY.md.
@@ -90,48 +51,8 @@ fn producer_id(ask: &RawProducerId) -> Result<RawProducerGiven, Failure> {
             epoch: ask.epoch + 1,
         }),
         Some(_) | None => Ok(RawProducerGiven {
-            id: crate::protocol::published::producer_id()?,
+            id: crate::operations::records::producer_id()?,
             epoch: 0,
         }),
     }
-}
-
-/// A shard that is being read, with what it was found under.
-#[derive(Clone, Debug)]
-pub(crate) struct Shard {
-    pub(crate) handle: Arc<StreamHandle>,
-    pub(crate) index: ShardIndex,
-}
-
-impl Shard {
-    /// The shard, opened if need be.
-    pub(crate) async fn actor(&self, shared: &Shared) -> Result<Arc<StreamActor>, Failure> {
-        if self.index.0 >= self.handle.spec().shards {
-            return Err(no_such_shard(self.index.0));
-        }
-        Ok(shared.shards.open(&self.handle, self.index).await?)
-    }
-}
-
-pub(crate) fn no_such_shard(shard: u32) -> Failure {
-    failure(
-        Code::InvalidRequest,
-        RawError::UnknownTopicOrPartition,
-        format!("the stream has no shard {shard}"),
-    )
-}
-
-/// Whether the caller's generation is the shard's.
-pub(crate) fn same_generation(asked: Option<u64>, actor: &StreamActor) -> Result<(), RawError> {
-    let generation = u64::from(actor.generation().0);
-    match asked {
-        Some(asked) if asked < generation => Err(RawError::FencedLeaderEpoch),
-        Some(asked) if asked > generation => Err(RawError::UnknownLeaderEpoch),
-        Some(_) | None => Ok(()),
-    }
-}
-
-/// An offset as Kafka has it.
-pub(crate) fn signed(offset: Offset) -> i64 {
-    i64::try_from(offset.0).unwrap_or(i64::MAX)
 }

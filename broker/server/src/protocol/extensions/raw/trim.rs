@@ -1,42 +1,42 @@
 //! Answers requests to delete records below an offset.
 
+use std::sync::Arc;
+
 use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawDeleteRecords, RawError, RawRecordsDeleted};
 use felix_wire::extension::requests::Reply;
 use felix_wire::publish::Names;
 
-use super::{answer, failure, own_tenant};
+use super::shards::{answer, failure};
+use crate::operations::client::Client;
 use crate::operations::trim::Trim;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-pub(super) async fn delete_records(
-    state: &mut StreamState,
-    names: &Names,
-    ask: &RawDeleteRecords,
-    caller: Caller,
-) {
-    let outcome = delete(state, names, ask).await;
-    answer(
-        caller,
-        outcome.map(|start| Reply::RawDeleteRecords(RawRecordsDeleted { start: start.0 })),
-    );
-}
-
-async fn delete(
+/// Waits for the shard on a task of its own, so that other calls go on.
+pub(super) fn delete_records(
     state: &StreamState,
     names: &Names,
-    ask: &RawDeleteRecords,
-) -> Result<Offset, Failure> {
-    own_tenant(state, names.tenant())?;
-    let id = state.name(names.tenant(), names.namespace(), names.stream())?;
-    let trim = Trim::admit(&state.conn.shared, &state.principal, &id, ask.shard).await;
+    ask: RawDeleteRecords,
+    caller: Caller,
+) {
+    let (client, names) = (Arc::clone(&state.client), names.clone());
+    state.conn.tasks.spawn(async move {
+        let start = delete(&client, &names, &ask).await;
+        let deleted = start.map(|start| RawRecordsDeleted { start: start.0 });
+        answer(caller, deleted.map(Reply::RawDeleteRecords));
+    });
+}
+
+async fn delete(client: &Client, names: &Names, ask: &RawDeleteRecords) -> Result<Offset, Failure> {
+    let id = client.stream_id(names.tenant(), names.namespace(), names.stream())?;
+    let trim = Trim::admit(&client.shared, &client.principal, &id, ask.shard).await;
     let trim = trim.map_err(|refused| match (refused.code(), refused.reason()) {
         (_, Some("not_durable" | "compacted")) => {
             refused.with_reason(RawError::PolicyViolation.word())
         }
-        (Some(Code::InvalidRequest), _) => super::no_such_shard(ask.shard),
+        (Some(Code::InvalidRequest), _) => super::shards::no_such_shard(ask.shard),
         _ => refused,
     })?;
     let marks = trim.marks();

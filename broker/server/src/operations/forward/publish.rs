@@ -10,26 +10,24 @@ use felix_wire::frame::Incoming;
 use felix_wire::message::{AckMode, Message, PublishBatch, PublishIdempotent, RefusedReason};
 use felix_wire::publish::{BinaryAck, Outgoing, PublishTooLong};
 
-use super::forward::{extension_answer, unreachable, unreadable};
-use super::publish::Request;
+use super::{extension_answer, unreachable, unreadable};
 use crate::errors::NotPublished;
-use crate::operations::publish::Content;
+use crate::operations::records::{Content, Publish};
 
 /// Always asks for an acknowledgement, so that the leader's window also bounds publishes that want none.
-pub(super) fn encode(
-    request: Request,
+pub(crate) fn encode(
+    publish: Publish,
     to: &StreamId,
     id: u64,
     into: &mut BytesMut,
 ) -> Result<(), PublishTooLong> {
-    let Request {
+    let Publish {
         key,
         shard,
         content,
         producer,
         expected,
-        ..
-    } = request;
+    } = publish;
     let (tenant, namespace, stream) = (
         to.tenant.as_str(),
         to.namespace.as_str(),
@@ -100,7 +98,7 @@ pub(super) fn encode(
     Ok(())
 }
 
-pub(super) fn decode(answer: Result<Incoming, Failure>) -> Result<Option<Offset>, NotPublished> {
+pub(crate) fn decode(answer: Result<Incoming, Failure>) -> Result<Option<Offset>, NotPublished> {
     let offset = match answer? {
         Incoming::Published(frame) if matches!(frame.layout(), Ok(Layout::Ack)) => {
             Ack::decode(frame.flags, frame.payload)

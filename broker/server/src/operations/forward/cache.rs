@@ -1,63 +1,19 @@
 //! Translates cache operations into calls to another broker, and its replies back.
 
-use std::pin::Pin;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Found, Tell};
 use felix_engine::keyed::Key;
 use felix_model::{Offset, ShardIndex, TimeMs};
-use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
-    Ask, CacheDelete, CacheGet, CacheList, CachePut, Call, Condition as WireCondition, CounterAdd,
+    Ask, CacheDelete, CacheGet, CacheList, CachePut, Condition as WireCondition, CounterAdd,
     CounterDelete, CounterGet, CounterList, Entry, Reply, Text,
 };
 use felix_wire::extension::{Refused, VERSION_MISMATCH};
-use felix_wire::publish::Names;
 
-use super::forward::{Destination, Forwarder, route, unreadable};
-use crate::logs::cache::shard::Request;
+use super::unreadable;
 use crate::logs::cache::values::Outcome;
-use crate::logs::cache::{CacheHandle, Caches};
-use crate::operations::cache::{Forward, refuse, serve};
 
-impl Forward for Forwarder {
-    fn forward<'a>(
-        &'a self,
-        caches: &'a Arc<Caches>,
-        handle: &'a Arc<CacheHandle>,
-        shard: ShardIndex,
-        requests: Vec<Request>,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-        Box::pin(async move {
-            let tunnel = match route(Some(self), caches, handle, shard).await {
-                Ok(Destination::Leader(tunnel, _)) => tunnel,
-                Ok(Destination::Here(admission)) => return serve(&admission.actor, requests).await,
-                Err(failure) => return refuse(requests, &failure),
-            };
-            let id = &handle.spec().id;
-            let names =
-                match Names::new(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str()) {
-                    Ok(names) => names,
-                    Err(error) => {
-                        return refuse(
-                            requests,
-                            &Failure::new(Code::InvalidRequest, error.to_string()),
-                        );
-                    }
-                };
-            for Request { op, done } in requests {
-                let call = Call {
-                    names: names.clone(),
-                    ask: encode(op, shard),
-                };
-                tunnel.call(call, |reply| done(decode(reply))).await;
-            }
-        })
-    }
-}
-
-fn encode(op: CacheOp, shard: ShardIndex) -> Ask {
+pub(crate) fn encode(op: CacheOp, shard: ShardIndex) -> Ask {
     // Every protocol delivers keys as text.
     let text = |key: Bytes| Text::from(String::from_utf8_lossy(&key).as_ref());
     match op {
@@ -118,7 +74,7 @@ fn encode(op: CacheOp, shard: ShardIndex) -> Ask {
     }
 }
 
-fn decode(reply: Result<Reply, Refused>) -> Outcome {
+pub(crate) fn decode(reply: Result<Reply, Refused>) -> Outcome {
     Ok(match reply {
         Ok(Reply::CacheGet(got)) => CacheAnswer::Value(got.entry.map(found)),
         Ok(Reply::CachePut(stored)) => CacheAnswer::Put {

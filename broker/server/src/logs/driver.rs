@@ -1,0 +1,274 @@
+//! Runs a state machine on a log. Streams, caches, work queues and coordinators all use it.
+//!
+//! The driver has no task. The thread that brings an input takes the lock and runs a turn, which also handles every input
+//! that arrived meanwhile. There is one rule: decide under the lock, and answer after releasing it. Under the lock, a machine
+//! may only fill queues: its log's, a reader's, or another driver's inbox.
+
+use std::sync::{Arc, Weak};
+
+use felix_model::Incarnation;
+use felix_wire::error::Failure;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use tokio::runtime::Handle;
+
+use super::leadership::Leadership;
+use super::log::{Core, Log, WriteReport};
+use super::position::memory_incarnation;
+use super::timers::{Due, Timeout, Timers};
+
+/// Translates between a pure core and a [`Driver`]. No method may block.
+pub(crate) trait StateMachine: Send + Sized + 'static {
+    type Request: Send;
+    /// An outcome, together with the reply that waits for it.
+    type Answer: Send;
+    /// Whether the core can go on after the disk was full. Any other failure needs recovery.
+    const SURVIVES_FULL_DISK: bool = true;
+
+    fn handle(&mut self, input: Input<Self::Request>, io: &mut Io<Self>);
+    /// Ends a turn. A machine that batches its inputs decides them here.
+    fn finish(&mut self, _io: &mut Io<Self>) {}
+    fn next_timeout(&self) -> Due;
+    /// Delivers the answers of a turn. The lock is not held.
+    fn answer(driver: &Arc<Driver<Self>>, answers: Vec<Self::Answer>);
+}
+
+/// What happens to a state machine.
+pub(crate) enum Input<R> {
+    Request(R),
+    Write(WriteReport),
+    Timeout,
+}
+
+/// Passes values to another driver's inbox, and returns that driver. See [`Io::send`].
+pub(crate) type Link<T> = Box<dyn FnMut(T) -> Option<Arc<dyn Run>> + Send>;
+
+/// A driver of any kind.
+pub(crate) trait Run: Send + Sync {
+    /// Runs one turn, and adds the drivers that it sent something to.
+    fn run(self: Arc<Self>, woken: &mut Vec<Arc<dyn Run>>);
+}
+
+/// What a state machine may do during a turn.
+pub(crate) struct Io<M: StateMachine> {
+    pub(super) log: Option<Log>,
+    driver: Weak<Driver<M>>,
+    runtime: Handle,
+    answers: Vec<M::Answer>,
+    woken: Vec<Arc<dyn Run>>,
+}
+
+impl<M: StateMachine> Io<M> {
+    /// Queues an answer for the end of the turn.
+    pub(super) fn answer(&mut self, answer: M::Answer) {
+        self.answers.push(answer);
+    }
+
+    /// Sends a value to another driver, which runs after this turn. Values arrive in the order in which they are sent.
+    pub(super) fn send<T>(&mut self, link: &mut Link<T>, value: T) {
+        if let Some(driver) = link(value) {
+            self.wake(driver);
+        }
+    }
+
+    /// Like [`Io::send`], for a driver that is at hand.
+    pub(super) fn send_to<N: StateMachine>(
+        &mut self,
+        driver: &Arc<Driver<N>>,
+        request: N::Request,
+    ) {
+        driver.inbox.lock().push(Input::Request(request));
+        self.wake(Arc::clone(driver) as _);
+    }
+
+    fn wake(&mut self, driver: Arc<dyn Run>) {
+        let is_woken = |last| Arc::ptr_eq(last, &driver);
+        if !self.woken.last().is_some_and(is_woken) {
+            self.woken.push(driver);
+        }
+    }
+
+    /// Makes a link back to this machine.
+    pub(super) fn link<T>(
+        &self,
+        mut request: impl FnMut(T) -> Option<M::Request> + Send + 'static,
+    ) -> Link<T> {
+        let driver = Weak::clone(&self.driver);
+        Box::new(move |value| {
+            let (request, driver) = (request(value)?, driver.upgrade()?);
+            driver.inbox.lock().push(Input::Request(request));
+            Some(driver)
+        })
+    }
+
+    /// Runs `work` on a thread that may block.
+    pub(super) fn spawn_blocking(&self, work: impl FnOnce(Arc<Driver<M>>) + Send + 'static) {
+        if let Some(driver) = self.driver.upgrade() {
+            self.runtime.spawn_blocking(move || work(driver));
+        }
+    }
+
+    /// Calls `then` once a majority has confirmed that this broker still leads, which makes this turn's reads linearizable.
+    pub(super) fn confirm(
+        &self,
+        then: impl FnOnce(Arc<Driver<M>>, Result<(), Failure>) + Send + 'static,
+    ) {
+        if let Some((driver, log)) = self.driver.upgrade().zip(self.log.as_ref()) {
+            let confirmed = log.confirm();
+            self.runtime
+                .spawn(async move { then(driver, confirmed.await) });
+        }
+    }
+}
+
+/// A state machine in service.
+pub(crate) struct Driver<M: StateMachine> {
+    inbox: Mutex<Vec<Input<M::Request>>>,
+    state: Mutex<State<M>>,
+    log: Option<Log>,
+    /// Replaces the incarnation in the positions of a shard that has no log.
+    pub(super) memory_incarnation: Option<Incarnation>,
+    pub(super) runtime: Handle,
+    timers: Arc<Timers>,
+}
+
+struct State<M: StateMachine> {
+    machine: M,
+    io: Io<M>,
+    /// The timeouts that [`Timers`] has.
+    due: Due,
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Puts a machine in service and runs its first turn.
+    pub(super) fn start(machine: M, log: Option<Log>, timers: &Arc<Timers>) -> Arc<Self> {
+        let runtime = Handle::current();
+        let driver = Arc::new_cyclic(|driver| Self {
+            inbox: Mutex::default(),
+            state: Mutex::new(State {
+                machine,
+                io: Io {
+                    log: log.clone(),
+                    driver: Weak::clone(driver),
+                    runtime: runtime.clone(),
+                    answers: Vec::new(),
+                    woken: Vec::new(),
+                },
+                due: Due::default(),
+            }),
+            memory_incarnation: log.is_none().then(memory_incarnation),
+            log,
+            runtime,
+            timers: Arc::clone(timers),
+        });
+        if let Some(log) = &driver.log {
+            log.report_to(&driver);
+        }
+        driver.with(|_, _| {});
+        driver
+    }
+
+    /// The log of a durable machine.
+    pub(crate) fn log(&self) -> Option<Log> {
+        self.log.clone()
+    }
+
+    pub(crate) fn leadership(&self) -> Leadership {
+        self.log.as_ref().map(Log::leadership).unwrap_or_default()
+    }
+
+    /// Has the machine handle a request before this returns.
+    pub(super) fn request(self: &Arc<Self>, request: M::Request) {
+        self.input(Input::Request(request));
+    }
+
+    fn input(self: &Arc<Self>, input: Input<M::Request>) {
+        if !self.state.is_locked() {
+            return self.with(|machine, io| machine.handle(input, io));
+        }
+        // The next thread that gets the lock handles the inputs of all who wait for it, as one batch.
+        self.inbox.lock().push(input);
+        self.with(|_, _| {});
+    }
+
+    /// Runs a turn that ends with `act`, and then the turns of the drivers that it woke.
+    pub(super) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut M, &mut Io<M>) -> T) -> T {
+        let mut woken = Vec::new();
+        let result = self.turn(act, &mut woken);
+        while let Some(driver) = woken.pop() {
+            driver.run(&mut woken);
+        }
+        result
+    }
+
+    /// Locks the machine between turns, for work that has no effects.
+    pub(super) fn lock(&self) -> MappedMutexGuard<'_, M> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.machine)
+    }
+
+    fn turn<T>(
+        self: &Arc<Self>,
+        act: impl FnOnce(&mut M, &mut Io<M>) -> T,
+        woken: &mut Vec<Arc<dyn Run>>,
+    ) -> T {
+        let mut state = self.state.lock();
+        let State { machine, io, due } = &mut *state;
+        let mut has_timed_out = false;
+        let inputs = std::mem::take(&mut *self.inbox.lock());
+        for input in inputs {
+            has_timed_out |= matches!(input, Input::Timeout);
+            machine.handle(input, io);
+        }
+        let result = act(machine, io);
+        machine.finish(io);
+        // A timer that fired is gone. Its timeout can still be the next one if a clock was set back.
+        let next = machine.next_timeout();
+        if has_timed_out || next != *due {
+            let driver = Weak::clone(&io.driver) as _;
+            self.timers.set(&driver, std::mem::replace(due, next), next);
+        }
+        let answers = std::mem::take(&mut io.answers);
+        woken.append(&mut io.woken);
+        drop(state);
+        if !answers.is_empty() {
+            M::answer(self, answers);
+        }
+        result
+    }
+}
+
+impl<M: StateMachine> Run for Driver<M> {
+    fn run(self: Arc<Self>, woken: &mut Vec<Arc<dyn Run>>) {
+        self.turn(|_, _| {}, woken);
+    }
+}
+
+impl<M: StateMachine> Timeout for Driver<M> {
+    fn timeout(self: Arc<Self>) {
+        self.inbox.lock().push(Input::Timeout);
+        self.with(|_, _| {});
+    }
+}
+
+impl<M: StateMachine> Core for Driver<M> {
+    fn on_write(self: Arc<Self>, report: WriteReport) {
+        self.input(Input::Write(report));
+    }
+
+    fn survives_full_disk(&self) -> bool {
+        M::SURVIVES_FULL_DISK
+    }
+}
+
+impl<M: StateMachine> Drop for Driver<M> {
+    fn drop(&mut self) {
+        let State { io, due, .. } = self.state.get_mut();
+        let driver = Weak::clone(&io.driver) as _;
+        self.timers.set(&driver, *due, Due::default());
+    }
+}
+
+impl<M: StateMachine> std::fmt::Debug for Driver<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Driver").finish_non_exhaustive()
+    }
+}

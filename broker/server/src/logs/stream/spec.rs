@@ -1,0 +1,154 @@
+//! Tells the registry how to find, open and follow the shards of a stream.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use felix_engine::keyed::OnceBounds;
+use felix_engine::state::StateFold;
+use felix_journal::{DiskError, SyncMode, data_dir};
+use felix_meta::ResourceId;
+use felix_model::{Incarnation, Offset, ShardIndex, StreamId};
+use metrics::Gauge;
+use parking_lot::Mutex;
+
+use super::marker::{Marked, Marker};
+use super::retention::{RETENTION_SUSPENDED, has_uncovered_commits};
+use super::shard::{Stream, StreamActor};
+use super::{Kind, StreamHandle, StreamSpec, Streams, drops, producer_snapshot, state_snapshot};
+use crate::logs::log::{LogSpec, RecoveryError, Store};
+use crate::logs::open_failed::OpenFailed;
+use crate::logs::spec::{OnDisk, Spec};
+use crate::logs::standby::{Followed, Standby};
+use crate::metrics::Metrics;
+
+impl Spec for StreamSpec {
+    const NOUN: &'static str = "stream";
+    type Id = StreamId;
+    type Machine = Stream;
+    type PerShard = SideFiles;
+    type Common = Background;
+
+    fn id(&self) -> &StreamId {
+        &self.id
+    }
+
+    fn resource(&self) -> ResourceId {
+        ResourceId::Stream(self.id.clone())
+    }
+
+    fn logs(streams: &Streams, spec: &Self, shard: ShardIndex) -> Result<Vec<LogSpec>, OpenFailed> {
+        Ok(vec![
+            streams.log_spec(spec, shard)?,
+            streams.group_log_spec(spec, shard)?,
+        ])
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    fn shards(&self) -> u32 {
+        self.shards
+    }
+
+    fn sync(&self) -> Option<SyncMode> {
+        match self.kind {
+            Kind::Durable { sync, .. } => Some(sync),
+            Kind::Memory { .. } => None,
+        }
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        felix_journal::limits::SEGMENT_BYTES
+    }
+
+    fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf {
+        data_dir::log_dir(root, &self.id, self.incarnation, shard)
+    }
+
+    fn label(id: &StreamId) -> String {
+        id.to_string()
+    }
+
+    fn open_gauge(metrics: &Metrics) -> &Gauge {
+        &metrics.shards_open
+    }
+
+    fn on_disk(store: &Store) -> Result<Vec<OnDisk<StreamId>>, DiskError> {
+        let logs = data_dir::logs(store.disk.as_ref(), &store.root)?;
+        let logs = logs.into_iter().map(|log| OnDisk {
+            id: log.stream,
+            incarnation: log.incarnation,
+            shard: log.shard,
+            directory: log.dir,
+        });
+        Ok(logs.collect())
+    }
+
+    fn recover(
+        streams: &Arc<Streams>,
+        handle: &Arc<StreamHandle>,
+        shard: ShardIndex,
+    ) -> Result<Arc<StreamActor>, RecoveryError> {
+        streams.recover(handle, shard)
+    }
+
+    fn follow(
+        streams: &Streams,
+        handle: &StreamHandle,
+        shard: ShardIndex,
+        replica: Followed<'_>,
+    ) -> Result<(), RecoveryError> {
+        let (store, files) = (
+            streams.store()?,
+            handle.state(shard).ok_or("no such shard")?,
+        );
+        let directory = handle.spec().directory(&store.root, shard);
+        producer_snapshot::save_follower(
+            store,
+            &directory,
+            replica,
+            &mut files.producers_saved.lock(),
+        )?;
+        if Marker::Commits.is_at(store, &directory) {
+            let empty = || StateFold::new(OnceBounds::default());
+            files
+                .standby
+                .advance(replica, empty, state_snapshot::apply)?;
+        }
+        Ok(())
+    }
+
+    fn snapshot(streams: &Streams, handle: &StreamHandle, shard: ShardIndex, actor: &StreamActor) {
+        streams.save_state(handle, shard, actor);
+        streams.save_producers(handle, shard, actor);
+    }
+
+    fn remark(&self, actor: &StreamActor) -> Option<String> {
+        (self.has_bounds() && has_uncovered_commits(self, actor))
+            .then(|| RETENTION_SUSPENDED.to_owned())
+    }
+}
+
+/// Guards the files beside a shard's log.
+#[derive(Debug, Default)]
+pub(crate) struct SideFiles {
+    /// Held while the state snapshot is written.
+    pub(super) saving: Mutex<()>,
+    /// How far the producer snapshot reaches. Held while that is read or written.
+    pub(super) producers_saved: Mutex<Offset>,
+    /// The start of the shard when it was last sifted.
+    pub(super) sifted_to: Mutex<Offset>,
+    pub(super) marked: Marked,
+    pub(super) standby: Standby<StateFold>,
+}
+
+/// State of the background work on streams.
+#[derive(Debug, Default)]
+pub(crate) struct Background {
+    pub(super) drops: drops::Drops,
+    /// Streams whose compaction failed, and when.
+    pub(super) not_compacted: Mutex<HashMap<(StreamId, u32), Instant>>,
+}

@@ -1,0 +1,214 @@
+//! Says who sends the requests of one stream: looks up names, checks permissions and charges quotas for that principal.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_auth::{Action, Principal};
+use felix_model::{CacheId, StreamId};
+use felix_wire::error::{Code, Failure};
+use felix_wire::publish::Names;
+use parking_lot::Mutex;
+
+use super::permissions::check_stream;
+use super::polls::Polls;
+use super::quotas::{TenantUse, User};
+use super::shared::Shared;
+use super::submit::Router;
+use crate::limits::{FETCHED_REMEMBERED_MAX, ROUTES_REMEMBERED_MAX};
+use crate::logs::cache::CacheHandle;
+use crate::logs::stream::StreamHandle;
+
+/// The sender of one stream's requests, under one token.
+pub(crate) struct Client {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) principal: Arc<Principal>,
+    /// What its tenant uses.
+    pub(crate) used: Arc<TenantUse>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) polls: Arc<Polls>,
+    pub(crate) allowed: Mutex<Allowed>,
+}
+
+/// What the principal was already allowed to use.
+#[derive(Default)]
+pub(crate) struct Allowed {
+    /// By the names as they stand in binary frames.
+    published: HashMap<Bytes, Arc<StreamHandle>>,
+    fetched: HashMap<Bytes, Arc<StreamHandle>>,
+    /// The last cache. Each key has its own permission.
+    cache: Option<Arc<CacheHandle>>,
+    pub(crate) kafka_groups: HashSet<(Action, String)>,
+}
+
+/// The stream that a publish names.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StreamName<'a> {
+    Binary(&'a Names),
+    /// Tenant, namespace and stream.
+    Text(&'a str, &'a str, &'a str),
+}
+
+impl Client {
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        principal: Arc<Principal>,
+        used: Arc<TenantUse>,
+        router: Router,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: Arc::clone(shared),
+            principal,
+            used,
+            router: Arc::new(router),
+            polls: Arc::default(),
+            allowed: Mutex::default(),
+        })
+    }
+
+    /// The same client under a new token, whose permissions are checked anew.
+    pub(crate) fn renewed(&self, principal: Arc<Principal>) -> Arc<Self> {
+        Arc::new(Self {
+            shared: Arc::clone(&self.shared),
+            principal,
+            used: Arc::clone(&self.used),
+            router: Arc::clone(&self.router),
+            polls: Arc::clone(&self.polls),
+            allowed: Mutex::default(),
+        })
+    }
+
+    /// The key under which quotas count this client in a namespace.
+    pub(crate) fn user<'a>(&'a self, namespace: &'a str) -> User<'a> {
+        User {
+            namespace,
+            principal: &self.principal.subject,
+        }
+    }
+
+    /// Counts a write against the quotas, or refuses it with `tenant_quota` or `quota_exceeded`.
+    pub(crate) fn charge(&self, namespace: &str, bytes: u64, records: u64) -> Result<(), Failure> {
+        let charged = self.used.write(self.user(namespace), bytes, records);
+        charged.map_err(|exceeded| self.shared.exceeded(exceeded))
+    }
+
+    /// Like [`Self::charge`], for a client that pauses afterwards. Returns the pause in milliseconds.
+    pub(crate) fn charge_ahead(
+        &self,
+        namespace: &str,
+        bytes: u64,
+        records: u64,
+    ) -> Result<u64, Failure> {
+        let charged = self.used.write_ahead(self.user(namespace), bytes, records);
+        charged.map_err(|exceeded| self.shared.exceeded(exceeded))
+    }
+
+    /// The stream of a publish, if the principal may publish there.
+    pub(crate) async fn stream_to_publish(
+        &self,
+        name: StreamName<'_>,
+    ) -> Result<Arc<StreamHandle>, Failure> {
+        let names = match name {
+            StreamName::Binary(names) => names,
+            StreamName::Text(tenant, namespace, stream) => {
+                let id = self.stream_id(tenant, namespace, stream)?;
+                return Box::pin(self.stream(&id, Action::StreamPublish)).await;
+            }
+        };
+        let known = self.allowed.lock().published.get(names.raw()).cloned();
+        if let Some(handle) = known.filter(|handle| !handle.is_gone()) {
+            return Ok(handle);
+        }
+        let id = self.stream_id(names.tenant(), names.namespace(), names.stream())?;
+        let handle = Box::pin(self.stream(&id, Action::StreamPublish)).await?;
+        let published = &mut self.allowed.lock().published;
+        if published.len() >= ROUTES_REMEMBERED_MAX {
+            published.clear();
+        }
+        // A copy, so that the frame is not kept.
+        published.insert(Bytes::copy_from_slice(names.raw()), Arc::clone(&handle));
+        Ok(handle)
+    }
+
+    /// The stream of a fetch, if the principal may read it.
+    pub(crate) async fn stream_to_fetch(
+        &self,
+        namespace: &str,
+        stream: &str,
+    ) -> Result<Arc<StreamHandle>, Failure> {
+        // No name has a zero in it.
+        let key = Bytes::from([namespace, stream].join("\0"));
+        let known = self.allowed.lock().fetched.get(&key).cloned();
+        if let Some(handle) = known.filter(|handle| !handle.is_gone()) {
+            return Ok(handle);
+        }
+        let id = self.stream_id(self.principal.tenant.as_str(), namespace, stream)?;
+        let handle = self.stream(&id, Action::StreamSubscribe).await?;
+        let fetched = &mut self.allowed.lock().fetched;
+        if fetched.len() >= FETCHED_REMEMBERED_MAX {
+            fetched.clear();
+        }
+        fetched.insert(key, Arc::clone(&handle));
+        Ok(handle)
+    }
+
+    async fn stream(&self, id: &StreamId, action: Action) -> Result<Arc<StreamHandle>, Failure> {
+        check_stream(&self.principal, action, id)?;
+        self.shared.stream(id, &self.principal).await
+    }
+
+    /// Refuses a request that names another tenant than the token.
+    pub(crate) fn check_tenant(&self, tenant: &str) -> Result<(), Failure> {
+        if tenant == self.principal.tenant.as_str() {
+            return Ok(());
+        }
+        let message = "the request names another tenant than the token";
+        Err(Failure::new(Code::Forbidden, message))
+    }
+
+    /// Parses the name of a stream of this client's tenant.
+    pub(crate) fn stream_id(
+        &self,
+        tenant: &str,
+        namespace: &str,
+        stream: &str,
+    ) -> Result<StreamId, Failure> {
+        self.check_tenant(tenant)?;
+        StreamId::new(tenant, namespace, stream).map_err(|error| bad_name(&error))
+    }
+
+    /// Parses the name of a cache of this client's tenant.
+    pub(crate) fn cache_id(
+        &self,
+        tenant: &str,
+        namespace: &str,
+        cache: &str,
+    ) -> Result<CacheId, Failure> {
+        if let Some(known) = &self.allowed.lock().cache {
+            let id = &known.spec().id;
+            if id.cache == *cache && id.namespace == *namespace && id.tenant == *tenant {
+                return Ok(id.clone());
+            }
+        }
+        self.check_tenant(tenant)?;
+        CacheId::new(tenant, namespace, cache).map_err(|error| bad_name(&error))
+    }
+
+    /// Looks up a cache. It checks no permission.
+    pub(crate) async fn cache(&self, id: &CacheId) -> Result<Arc<CacheHandle>, Failure> {
+        if let Some(known) = &self.allowed.lock().cache
+            && known.spec().id == *id
+            && !known.is_gone()
+        {
+            return Ok(Arc::clone(known));
+        }
+        let found = Box::pin(self.shared.cache(id, &self.principal)).await?;
+        self.allowed.lock().cache = Some(Arc::clone(&found));
+        Ok(found)
+    }
+}
+
+/// Nothing exists under a malformed name.
+fn bad_name(error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(Code::NotFound, error.to_string()).with_reason("bad_name")
+}

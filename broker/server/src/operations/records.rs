@@ -1,0 +1,175 @@
+//! Checks published records against the limits of their stream, and builds their batch.
+
+use bytes::{Bytes, BytesMut};
+use felix_engine::{Draft, Produced};
+use felix_model::native::{NativeProducer, payload_digest};
+use felix_model::{InternalHeaders, Payloads, ProducerId};
+use felix_wire::error::{Code, Failure};
+use felix_wire::publish::Producer;
+
+use crate::clock::now;
+use crate::logs::stream::producers::digest_with_key;
+use crate::logs::stream::{Kind, StreamSpec};
+
+/// A publish of the native protocol, in any of its forms.
+#[derive(Debug)]
+pub(crate) struct Publish {
+    pub(crate) key: Option<Bytes>,
+    pub(crate) shard: Option<u32>,
+    pub(crate) content: Content,
+    pub(crate) producer: Option<Producer>,
+    pub(crate) expected: Option<u64>,
+}
+
+/// What is published.
+#[derive(Debug)]
+pub(crate) enum Content {
+    /// Payloads without keys or headers of their own.
+    Payloads(Payloads),
+    /// A record batch v2.
+    Records(Bytes),
+}
+
+/// What a publish weighs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Size {
+    pub(crate) records: u32,
+    pub(crate) payload_bytes: u64,
+    /// Against the budget of what may be in flight.
+    pub(crate) bytes: u64,
+}
+
+pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Failure> {
+    let limit = spec.max_record_bytes as usize;
+    let too_large = |size: usize| {
+        Failure::new(
+            Code::LimitExceeded,
+            format!("a payload of {size} bytes is over the stream's limit of {limit}"),
+        )
+        .with_reason("record_bytes")
+    };
+    match content {
+        Content::Payloads(payloads) => {
+            if payloads.count == 0 {
+                return Err(Failure::new(
+                    Code::InvalidRequest,
+                    "the batch holds no payload",
+                ));
+            }
+            // A list no longer than the limit holds no longer payload; most are.
+            if payloads.bytes.len() > limit
+                && let Some(large) = payloads.iter().map(<[u8]>::len).find(|size| *size > limit)
+            {
+                return Err(too_large(large));
+            }
+            let list = payloads.bytes.len() as u64;
+            let lengths = 4 * (u64::from(payloads.count) + 1);
+            Ok(Size {
+                records: payloads.count,
+                payload_bytes: list.saturating_sub(lengths),
+                bytes: list,
+            })
+        }
+        Content::Records(batch) => {
+            let header = felix_model::verify_from_client(batch)
+                .map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
+            if batch.len() > limit
+                && let Some(large) = record_sizes(batch).find(|size| *size > limit)
+            {
+                return Err(too_large(large));
+            }
+            let bytes = batch.len() as u64;
+            Ok(Size {
+                records: header.records(),
+                payload_bytes: bytes,
+                bytes,
+            })
+        }
+    }
+}
+
+/// What counts against the stream's limit in each record of a verified batch. A key that could
+/// also go with a plain payload is free, as it is there, so every exported record can be imported.
+fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
+    let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
+    let records = felix_model::Records::new(batch)
+        .into_iter()
+        .flatten()
+        .flatten();
+    records.map(move |record| {
+        // Even an empty header takes two bytes.
+        let headers: usize = record
+            .headers
+            .iter()
+            .map(|(name, value)| 2 + name.len() + length(value))
+            .sum();
+        length(record.key).saturating_sub(u16::MAX.into()) + length(record.value) + headers
+    })
+}
+
+pub(crate) fn produced(
+    producer: Producer,
+    key: Option<&[u8]>,
+    content: &Content,
+) -> Result<Produced, Failure> {
+    let digest = match content {
+        Content::Payloads(payloads) => digest_with_key(payload_digest(payloads.iter()), key),
+        Content::Records(_) => {
+            return Err(Failure::new(
+                Code::FeatureNotEnabled,
+                "idempotent publishing takes payloads, not record batches",
+            )
+            .with_reason("idempotent_records"));
+        }
+    };
+    Ok(Produced {
+        producer: ProducerId(producer.id),
+        sequence: producer.sequence,
+        digest,
+    })
+}
+
+pub(crate) fn draft(
+    content: &Content,
+    key: Option<&[u8]>,
+    spec: &StreamSpec,
+    producer: Option<Producer>,
+) -> Result<Draft, Failure> {
+    let invalid =
+        |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
+    let time = now();
+    match (content, spec.kind) {
+        (Content::Payloads(payloads), Kind::Memory { .. }) => {
+            let mut draft = Draft::from_payloads(payloads.clone(), time);
+            if let Some(key) = key {
+                draft = draft.with_key(Bytes::copy_from_slice(key));
+            }
+            Ok(draft)
+        }
+        (Content::Payloads(payloads), Kind::Durable { .. }) => {
+            let internal = InternalHeaders {
+                // The name of the publisher is not kept: readers could not be given the batch verbatim.
+                publisher: None,
+                sequence: producer.map(|p| NativeProducer {
+                    producer: ProducerId(p.id),
+                    sequence: p.sequence,
+                }),
+            };
+            let time = i64::try_from(time.0).unwrap_or(i64::MAX);
+            let log = felix_model::records_from_payloads(payloads, key, time, &internal)
+                .map_err(|error| invalid(&error))?;
+            let draft = Draft::from_log(log).map_err(|error| invalid(&error))?;
+            Ok(draft.with_native(payloads.clone()))
+        }
+        (Content::Records(batch), _) => {
+            Draft::from_log(BytesMut::from(batch.as_ref())).map_err(|error| invalid(&error))
+        }
+    }
+}
+
+/// A producer id: random, so that brokers need not agree on a counter, and 63 bits wide.
+pub(crate) fn producer_id() -> Result<u64, Failure> {
+    let mut bytes = [0; 8];
+    getrandom::fill(&mut bytes).map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    Ok((u64::from_be_bytes(bytes) >> 1).max(1))
+}

@@ -1,0 +1,315 @@
+//! Takes a request to its shard: serves it here, forwards it to the leader, holds it or refuses it.
+//!
+//! [`felix_engine::routing`] decides. A held request waits on a task of its shard, so one shard never holds up another.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use felix_engine::routing::{Decision, Location, Route};
+use felix_model::ShardIndex;
+use felix_wire::ack::Owner;
+use felix_wire::error::{Code, Failure};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+
+use super::client::Client;
+use super::forward::{Leader, Tunnel, Tunnels, unreachable};
+use super::shared::Shared;
+use crate::limits::{HELD_BYTES_MAX, HELD_REQUEST_BYTES};
+use crate::logs::cluster::{NotServed, RECHECK};
+use crate::logs::handle::{Admission, Handle};
+use crate::logs::open_failed::OpenFailed;
+use crate::logs::registry::Registry;
+use crate::logs::spec::{Actor, Spec};
+
+/// An operation and its reply. Exactly one of `serve`, `forward` and `refuse` consumes it.
+pub(crate) trait Request: Send + Sized + 'static {
+    type Spec: Spec;
+
+    fn registry(shared: &Shared) -> &Arc<Registry<Self::Spec>>;
+    /// The memory that it takes while it is held.
+    fn bytes(&self) -> usize;
+    /// Otherwise another leader means `not_leader`.
+    fn may_forward(&self) -> bool {
+        false
+    }
+    /// Whether an open shard can take it at once. If not, [`Request::admit`] must get the shard ready.
+    fn is_ready(_actor: &Actor<Self::Spec>) -> bool {
+        true
+    }
+    /// Waits for the shard.
+    fn admit(
+        to: Target<'_, Self::Spec>,
+    ) -> impl Future<Output = Result<Admission<Actor<Self::Spec>>, OpenFailed>> + Send {
+        Self::registry(&to.client.shared).admit(to.handle, to.shard)
+    }
+    /// Returns when the request is in the shard, not when it is answered.
+    fn serve(
+        self,
+        to: Target<'_, Self::Spec>,
+        actor: &Arc<Actor<Self::Spec>>,
+    ) -> impl Future<Output = ()> + Send;
+    /// Returns when the request is on its way.
+    fn forward(
+        self,
+        to: Target<'_, Self::Spec>,
+        leader: Leader,
+    ) -> impl Future<Output = ()> + Send {
+        async move { self.refuse(to, Failure::not_leader(leader.owner)) }
+    }
+    fn refuse(self, to: Target<'_, Self::Spec>, failure: Failure);
+}
+
+/// Whose request it is, and for which shard.
+pub(crate) struct Target<'a, S: Spec> {
+    pub(crate) client: &'a Arc<Client>,
+    pub(crate) handle: &'a Arc<Handle<S>>,
+    pub(crate) shard: ShardIndex,
+}
+
+impl<S: Spec> Copy for Target<'_, S> {}
+
+impl<S: Spec> Clone for Target<'_, S> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<S: Spec> Target<'_, S> {
+    fn key(self) -> Key {
+        (Arc::as_ptr(self.handle).addr(), self.shard)
+    }
+}
+
+/// The address of a stream's or a cache's handle, and a shard.
+type Key = (usize, ShardIndex);
+
+type Held = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// The held and forwarded requests of one client stream.
+pub(crate) struct Router {
+    routes: Mutex<BTreeMap<Key, Route<Held>>>,
+    /// The bytes that may still be held.
+    room: Arc<Semaphore>,
+    /// The last unanswered request of some route was answered.
+    answered: Notify,
+    /// `None` on a standalone broker.
+    tunnels: Option<Box<dyn Tunnels>>,
+    /// Whether the requests come from another broker.
+    is_relay: bool,
+}
+
+/// A [`Location`], with what it takes to get there.
+enum Way<S: Spec> {
+    Here(Admission<Actor<S>>),
+    Leader(Tunnel, Owner),
+    Pending,
+    Unavailable(Failure),
+}
+
+impl<S: Spec> Way<S> {
+    fn location(&self) -> Location {
+        match self {
+            Self::Here(_) => Location::Here,
+            Self::Leader(_, owner) => Location::Leader(owner.generation),
+            Self::Pending => Location::Pending,
+            Self::Unavailable(_) => Location::Unavailable,
+        }
+    }
+}
+
+/// Sends a request on its way. Requests of one client to one shard arrive in the order of these calls.
+///
+/// It never waits for a shard. It does wait for room: in the tenant's queue, in a tunnel, or among the held requests.
+pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
+    let way = find_way::<R>(to, request.may_forward());
+    let location = way.location();
+    let decision = (to.client.router).update(to.key(), |route| route.offer(location));
+    if let Some(request) = carry_out(to, request, way, decision).await {
+        Box::pin(hold(to, request)).await;
+    }
+}
+
+/// Returns the request if it has to be held.
+async fn carry_out<R: Request>(
+    to: Target<'_, R::Spec>,
+    request: R,
+    way: Way<R::Spec>,
+    decision: Decision,
+) -> Option<R> {
+    match way {
+        Way::Here(admission) if decision == Decision::Serve => {
+            request.serve(to, &admission.actor).await;
+        }
+        Way::Leader(tunnel, owner) if decision == Decision::Forward => {
+            let cluster = to.client.shared.shards.cluster();
+            let unanswered = (
+                Unanswered(Arc::clone(&to.client.router), to.key()),
+                cluster.map(|cluster| cluster.forwarded.token()),
+            );
+            Box::pin(request.forward(to, Leader::new(tunnel, owner, unanswered))).await;
+        }
+        Way::Unavailable(failure) if decision == Decision::Refuse => request.refuse(to, failure),
+        Way::Here(_) | Way::Leader(..) | Way::Pending | Way::Unavailable(_) => {
+            return Some(request);
+        }
+    }
+    None
+}
+
+async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
+    let (router, key) = (Arc::clone(&to.client.router), to.key());
+    let bytes = (request.bytes() + HELD_REQUEST_BYTES).min(HELD_BYTES_MAX);
+    let room = Arc::clone(&router.room)
+        .acquire_many_owned(bytes as u32)
+        .await;
+    let (client, handle, shard) = (Arc::clone(to.client), Arc::clone(to.handle), to.shard);
+    let held = Box::pin(async move {
+        let (_room, router) = (room, &client.router);
+        let to = Target {
+            client: &client,
+            handle: &handle,
+            shard,
+        };
+        loop {
+            let way = Box::pin(wait_for_way::<R>(to, request.may_forward())).await;
+            let location = way.location();
+            let decision = router.update(key, |route| route.decide(location));
+            match Box::pin(carry_out(to, request, way, decision)).await {
+                Some(held) => request = held,
+                None => return,
+            }
+            router.wait_for_answers(key).await;
+        }
+    });
+    if router.update(key, |route| route.hold(held)) {
+        tokio::spawn(async move {
+            while let Some(held) = router.update(key, Route::next_held) {
+                held.await;
+            }
+        });
+    }
+}
+
+/// The way to a shard, if it is ready.
+fn find_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Way<R::Spec> {
+    let registry = R::registry(&to.client.shared);
+    if let Some(admission) = registry.try_admit(to.handle, to.shard) {
+        return match R::is_ready(&admission.actor) {
+            true => Way::Here(admission),
+            false => Way::Pending,
+        };
+    }
+    if let Some(tunnels) = to.client.router.tunnels.as_ref().filter(|_| may_forward)
+        && let Err(NotServed::Elsewhere(leader, owner)) = registry.role(&to.handle.spec(), to.shard)
+        && registry.cluster().is_some_and(|it| it.reaches(leader))
+        && let Some(tunnel) = tunnels.get(leader)
+    {
+        return Way::Leader(tunnel, owner);
+    }
+    Way::Pending
+}
+
+/// Opens the shard, or a tunnel to its leader. It gives up when the shard has had no leader for the time of a hold.
+async fn wait_for_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Way<R::Spec> {
+    let router = &to.client.router;
+    let tunnels = router.tunnels.as_ref().filter(|_| may_forward);
+    let forwarding = tunnels.zip(to.client.shared.shards.cluster());
+    let mut is_refreshed = !router.is_relay;
+    loop {
+        let (leader, owner, (tunnels, cluster)) = match (R::admit(to).await, forwarding) {
+            (Ok(admission), _) => return Way::Here(admission),
+            (Err(OpenFailed::NotServed(NotServed::Elsewhere(leader, owner))), Some(forwarding)) => {
+                (leader, owner, forwarding)
+            }
+            (Err(error), _) => return Way::Unavailable(error.failure()),
+        };
+        // Two brokers with different catalogues would otherwise pass the request back and forth.
+        if !is_refreshed && tunnels.get(leader).is_none() {
+            is_refreshed = cluster.refresh().await;
+            if is_refreshed {
+                continue;
+            }
+            return Way::Unavailable(Failure::not_leader(owner));
+        }
+        let opened = match cluster.reaches(leader) {
+            true => tunnels.open(leader).await,
+            false => Err(unreachable()),
+        };
+        let failure = match opened {
+            Ok(tunnel) => return Way::Leader(tunnel, owner),
+            Err(failure) => failure,
+        };
+        if failure.code() != Some(Code::ShardUnavailable)
+            || !cluster.may_hold(&to.handle.spec().key(to.shard))
+        {
+            return Way::Unavailable(failure);
+        }
+        tokio::time::sleep(RECHECK).await;
+    }
+}
+
+impl Router {
+    pub(crate) fn new(tunnels: Option<Box<dyn Tunnels>>, is_relay: bool) -> Self {
+        Self {
+            routes: Mutex::default(),
+            room: Arc::new(Semaphore::new(HELD_BYTES_MAX)),
+            answered: Notify::new(),
+            tunnels,
+            is_relay,
+        }
+    }
+
+    /// Waits until no request is held.
+    pub(crate) async fn settle(&self) {
+        let _ = self.room.acquire_many(HELD_BYTES_MAX as u32).await;
+    }
+
+    /// Only routes with requests are kept.
+    fn update<T>(&self, key: Key, change: impl FnOnce(&mut Route<Held>) -> T) -> T {
+        match self.routes.lock().entry(key) {
+            Entry::Vacant(entry) => {
+                let mut route = Route::default();
+                let result = change(&mut route);
+                if !route.is_idle() {
+                    entry.insert(route);
+                }
+                result
+            }
+            Entry::Occupied(mut entry) => {
+                let result = change(entry.get_mut());
+                if entry.get().is_idle() {
+                    entry.remove();
+                }
+                result
+            }
+        }
+    }
+
+    async fn wait_for_answers(&self, key: Key) {
+        loop {
+            let answered = self.answered.notified();
+            if !self.update(key, |route| route.has_unanswered()) {
+                return;
+            }
+            answered.await;
+        }
+    }
+}
+
+/// Counts a forwarded request until it is dropped.
+struct Unanswered(Arc<Router>, Key);
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        let was_last = self.0.update(self.1, |route| {
+            route.answered();
+            !route.has_unanswered()
+        });
+        if was_last {
+            self.0.answered.notify_waiters();
+        }
+    }
+}

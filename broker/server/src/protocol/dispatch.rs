@@ -1,0 +1,63 @@
+//! Passes each frame of an authenticated stream to the code that decodes its kind of request.
+
+use std::ops::ControlFlow;
+
+use felix_wire::extension::Request;
+use felix_wire::frame::Incoming;
+use felix_wire::session::{Heard, Session};
+
+use super::extensions::calls::{Caller, Family, Gathered};
+use super::extensions::{caches, commits, groups, kafka_groups, members, raw, reauth};
+use super::stream::StreamState;
+use super::{publish, published};
+
+/// Handles one frame. On `Break`, the caller sends the pending answers and ends the stream.
+pub(crate) async fn handle_frame(
+    state: &mut StreamState,
+    session: &Session,
+    frame: Incoming,
+) -> ControlFlow<()> {
+    match session.hear(frame) {
+        Heard::Publish(binary) => publish::binary(state, binary).await,
+        // Boxed, so that a stream that waits for its next frame does not hold room for the largest request.
+        Heard::Request(message) => Box::pin(published::answer(state, message)).await,
+        Heard::Extension {
+            correlation,
+            request,
+        } => match request {
+            Request::PublishRecords(records) => publish::records(state, correlation, records).await,
+            Request::Call(call) => {
+                let caller = Caller::new(&state.answers, correlation);
+                match state.refusal() {
+                    Some(failure) => caller.fail(failure),
+                    None => state.calls.push(call, caller),
+                }
+            }
+            Request::Renew(renew) => Box::pin(reauth::renew(state, correlation, renew)).await,
+        },
+        Heard::Refused(refusal) => {
+            let ends = refusal.ends;
+            state.answers_refusal(refusal);
+            if ends {
+                return ControlFlow::Break(());
+            }
+        }
+        // The session lets `auth` through only once.
+        Heard::Auth(..) => return ControlFlow::Break(()),
+    }
+    ControlFlow::Continue(())
+}
+
+/// Submits the calls of one turn. Returns when they are on their way, not when they are answered.
+pub(crate) async fn submit_calls(state: &StreamState, calls: Gathered) {
+    for (family, turn) in calls.0 {
+        match family {
+            Family::Caches => caches::turn(&state.client, turn).await,
+            Family::Groups => Box::pin(groups::calls(state, turn)).await,
+            Family::Commits => Box::pin(commits::turn(&state.client, turn)).await,
+            Family::Members => members::turn(state, turn),
+            Family::Raw => raw::turn(state, turn).await,
+            Family::KafkaGroups => Box::pin(kafka_groups::calls(&state.client, turn)).await,
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Checks the permission for a Kafka group, and finds its coordinator.
+
+use std::sync::Arc;
+
+use felix_auth::{Action, Resource};
+use felix_engine::coordinator::GroupId;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::raw::RawError;
+use felix_wire::extension::requests::Text;
+
+use crate::logs::coordinator::CoordinatorShard;
+use crate::operations::client::Client;
+use crate::protocol::extensions::raw::shards::failure;
+
+/// Longest name of a group, a member or an instance, as Kafka has them in its logs.
+pub(super) const NAME_BYTES_MAX: usize = 255;
+
+/// Groups that one stream of a client was seen to have a right to.
+const ALLOWED_MAX: usize = 1_024;
+
+/// A group that the caller may act on, and its coordinator.
+pub(super) type Group = (GroupId, Arc<CoordinatorShard>);
+
+/// Names a group, if the caller may act on it.
+pub(super) fn allow(client: &Client, group: &Text, action: Action) -> Result<GroupId, Failure> {
+    let group = group.as_str();
+    if group.is_empty() || group.len() > NAME_BYTES_MAX {
+        let message = format!("a group's name has 1 to {NAME_BYTES_MAX} bytes");
+        return Err(failure(
+            Code::InvalidRequest,
+            RawError::InvalidGroupId,
+            message,
+        ));
+    }
+    if !may(client, group, action) {
+        let action = action.name();
+        let message = format!("the token does not allow {action} of group {group} on any stream");
+        return Err(failure(
+            Code::Forbidden,
+            RawError::GroupAuthorizationFailed,
+            message,
+        ));
+    }
+    Ok(GroupId {
+        tenant: client.principal.tenant.as_str().to_owned(),
+        group: group.to_owned(),
+    })
+}
+
+/// Like [`allow`], and waits for the group's coordinator.
+pub(super) async fn coordinator(
+    client: &Client,
+    group: &Text,
+    action: Action,
+) -> Result<Group, Failure> {
+    let (shared, id) = (&client.shared, allow(client, group, action)?);
+    let coordinator = shared.coordinators.of_group(&shared.shards, &id).await;
+    Ok((id, coordinator.map_err(no_coordinator)?))
+}
+
+/// Gives the failure to reach a coordinator its Kafka error.
+pub(super) fn no_coordinator(error: Failure) -> Failure {
+    if error.code() == Some(Code::NotLeader) {
+        return error.with_reason(RawError::NotCoordinator.word());
+    }
+    failure(
+        Code::ShardUnavailable,
+        RawError::CoordinatorNotAvailable,
+        error.to_string(),
+    )
+}
+
+/// Whether the caller may act on a group. A Kafka group is not one stream's; who may act on a group of this name on some
+/// stream of the tenant may act on it.
+pub(super) fn may(client: &Client, group: &str, action: Action) -> bool {
+    let key = (action, group.to_owned());
+    if client.allowed.lock().kafka_groups.contains(&key) {
+        return true;
+    }
+    let catalogue = client.shared.names.catalogue();
+    let tenant = client.principal.tenant.as_str();
+    let Some(entry) = catalogue.tenant(tenant) else {
+        return false;
+    };
+    let allowed = entry.namespaces.iter().any(|(namespace, it)| {
+        it.streams.keys().any(|stream| {
+            client.principal.allows(
+                action,
+                &Resource::Group {
+                    tenant,
+                    namespace: namespace.as_ref(),
+                    stream: stream.as_ref(),
+                    group,
+                },
+            )
+        })
+    });
+    if allowed {
+        let known = &mut client.allowed.lock().kafka_groups;
+        if known.len() >= ALLOWED_MAX {
+            known.clear();
+        }
+        known.insert(key);
+    }
+    allowed
+}

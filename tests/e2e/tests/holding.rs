@@ -1,0 +1,59 @@
+//! A shard that cannot answer holds up no other shard on the same QUIC stream.
+
+use bytes::BytesMut;
+use felix_e2e::Home;
+use felix_e2e::cluster::{Cluster, Outcome};
+use felix_e2e::raw::Wire;
+use felix_wire::extension::Answer;
+use felix_wire::extension::requests::{CacheGet, Call};
+use felix_wire::frame::Incoming;
+use felix_wire::publish::Names;
+use quinn::TransportConfig;
+use rustix::process::Signal;
+
+#[tokio::test]
+async fn a_cache_without_its_majority_delays_no_read_of_another() -> Outcome {
+    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    let (leader, followers) = cluster.brokers.split_first().ok_or("no brokers")?;
+    for (cache, copies) in [("stuck", 3), ("healthy", 1)] {
+        cluster
+            .run(&format!("cache create {cache} --replication {copies}"))
+            .await?;
+        let line = format!("shard move {cache} --cache --to {} --wait", leader.name);
+        if let Err(error) = cluster.run(&line).await {
+            assert!(error.to_string().contains("already_leader"), "{error}");
+        }
+    }
+    let (ready, transport) = (cluster.node.ready(), TransportConfig::default());
+    let wire = Wire::through(ready, &leader.address, &[], transport).await?;
+    let mut stream = wire.authenticated().await?;
+    let get = || CacheGet { key: "key".into() };
+    for cache in ["stuck", "healthy"] {
+        let answer = stream.call(cache, get()).await?;
+        assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
+    }
+
+    for follower in followers {
+        follower.signal(Signal::STOP)?;
+    }
+    // The first read waits for a confirmation, and the second for the next leader.
+    let mut order = Vec::new();
+    for _ in 0..2 {
+        let mut frames = BytesMut::new();
+        for (correlation, cache) in [(1, "stuck"), (2, "healthy")] {
+            let (names, ask) = (Names::new("dev", "default", cache)?, get().into());
+            Call { names, ask }.encode_into(correlation, &mut frames)?;
+        }
+        stream.write(&frames).await?;
+        for _ in 0..2 {
+            if let Ok(Some(Incoming::Extension(frame))) = stream.incoming.frame().await {
+                order.push(frame.correlation);
+            }
+        }
+    }
+    for follower in followers {
+        follower.signal(Signal::CONT)?;
+    }
+    assert_eq!(order, [2, 1, 2, 1]);
+    Ok(())
+}
