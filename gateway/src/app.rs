@@ -16,9 +16,10 @@ use crate::metrics::Metrics;
 use crate::rooms::Rooms;
 use crate::scope::buckets::People;
 use crate::scope::{Scope, SharedStreams};
+use crate::upstream::cache_feed::CacheKey;
 use crate::upstream::feed::Feeds;
 use crate::upstream::reach::Reach;
-use crate::upstream::watched::Watches;
+use crate::upstream::stream_feed::StreamKey;
 
 /// A gateway's shared state. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -43,9 +44,9 @@ pub(crate) struct Shared {
     /// How brokers are reached.
     pub(crate) reach: Reach,
     /// Subscriptions that browsers share.
-    pub(crate) feeds: Arc<Feeds>,
+    pub(crate) feeds: Arc<Feeds<StreamKey>>,
     /// And watches.
-    pub(crate) watches: Arc<Watches>,
+    pub(crate) watches: Arc<Feeds<CacheKey>>,
     /// Beacons that are carried out, by where they come from.
     pub(crate) beacons: Arc<Slots<IpAddr>>,
     /// When this gateway started: what its own times count from.

@@ -154,9 +154,6 @@ impl Config {
 
     /// Refuses what is missing and what does not go together. `has_scope`: whether the scope comes from elsewhere than
     /// a file.
-    ///
-    /// # Errors
-    /// [`ConfigRefused`] says what.
     pub fn check(&self, has_scope: bool) -> Result<(), ConfigRefused> {
         let missing = |absent: bool, key, variable| match absent {
             true => Err(ConfigRefused::Missing { key, variable }),

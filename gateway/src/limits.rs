@@ -61,6 +61,9 @@ pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Writes of one session that are not answered yet. Then no more is heard from it.
 pub(crate) const WRITES_WAITING_MAX: usize = 256;
 
+/// Unanswered writes to one resource, with `independent_writes`. More are refused, so that the socket is still read.
+pub(crate) const RESOURCE_WRITES_MAX: usize = WRITES_WAITING_MAX / 2;
+
 /// Questions of one session that are not answered yet. Then no more is heard from it.
 pub(crate) const ASKS_WAITING_MAX: usize = 64;
 

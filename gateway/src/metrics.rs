@@ -2,7 +2,6 @@
 //! of the Prometheus form are bounded: none.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::extract::State;
@@ -12,6 +11,7 @@ use axum::{Json, Router};
 use felix_process::Export;
 use hdrhistogram::Histogram as Times;
 use metrics::{Counter, Gauge, Histogram};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -258,8 +258,8 @@ impl Metrics {
         self.export.upkeep();
     }
 
-    fn measured(&self) -> std::sync::MutexGuard<'_, Measured> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    fn measured(&self) -> MutexGuard<'_, Measured> {
+        self.measured.lock()
     }
 
     fn json(&self) -> Value {

@@ -46,9 +46,6 @@ pub(crate) struct Origins {
 
 impl Origins {
     /// Reads the configuration.
-    ///
-    /// # Errors
-    /// [`BadOrigin`] names the entry.
     pub(crate) fn new(public_url: Option<&str>, others: &[String]) -> Result<Self, BadOrigin> {
         Ok(Self {
             own: public_url.map(parse).transpose()?,
@@ -70,9 +67,6 @@ impl Origins {
     }
 
     /// Refuses other sites' pages.
-    ///
-    /// # Errors
-    /// [`OriginRefused::Foreign`].
     pub(crate) fn check(&self, headers: &HeaderMap, seen: &Seen) -> Result<Page, OriginRefused> {
         let mut said = headers.get_all(ORIGIN).iter();
         let origin = match (said.next(), said.next()) {
@@ -89,9 +83,6 @@ impl Origins {
     }
 
     /// As [`Origins::check`], for what acts by a cookie: it must say which page it comes from.
-    ///
-    /// # Errors
-    /// [`OriginRefused`].
     pub(crate) fn must(&self, headers: &HeaderMap, seen: &Seen) -> Result<(), OriginRefused> {
         match self.check(headers, seen)? {
             Page::Allowed => Ok(()),

@@ -4,13 +4,13 @@
 //! kept from joining a room that is there.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_auth::Audience;
 use felix_client::{CallFailed, Client, TokenSource};
 use felix_controlplane_client::TokenSource as ControlToken;
 use felix_meta::TemplateRecord;
 use felix_model::{Namespace, TenantId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::app::App;
 use crate::identity::{Ask, Presented};
@@ -46,7 +46,7 @@ impl Rooms {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashSet<(String, String)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -38,9 +38,6 @@ struct Actor {
 
 impl Claims {
     /// Reads a token.
-    ///
-    /// # Errors
-    /// When it is none.
     pub(super) fn read(token: &str) -> Result<Self, Refusal> {
         let none = || Refusal::signed_out("this is not a Felix token");
         let body = token

@@ -54,6 +54,23 @@ pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
     ))
 }
 
+/// Lists the brokers and, while one is down, the shards that lack a copy. Every page polls this, so it asks no broker.
+pub(super) async fn outage(caller: Caller) -> Result<Json<Value>, Refusal> {
+    let api = caller.api().await?;
+    let brokers = api.list_brokers().await?;
+    let mut shards = Vec::new();
+    if brokers.iter().any(is_down) {
+        shards = api.list_assignments().await?;
+        shards.retain(|shard| shard.pointer("/unavailable/0").is_some());
+    }
+    Ok(Json(json!({ "brokers": brokers, "shards": shards })))
+}
+
+fn is_down(broker: &Value) -> bool {
+    let lifecycle = broker.pointer("/node/status/lifecycle");
+    lifecycle.and_then(Value::as_str) == Some("down")
+}
+
 /// Only a shard's leader knows its followers' progress, so each broker is asked about the shards that it leads.
 async fn ask_leader(
     caller: &Caller,
@@ -66,8 +83,7 @@ async fn ask_leader(
         .filter(|(_, one)| text("/node/node_id") == Some(one.leader.as_str()))
         .take(LAG_SHARDS)
         .collect();
-    let is_live = text("/node/status/lifecycle") != Some("down");
-    let address = text("/node/spec/client_addr").filter(|_| is_live && !led.is_empty());
+    let address = text("/node/spec/client_addr").filter(|_| !is_down(broker) && !led.is_empty());
     let mut found = Vec::new();
     let ask = async {
         let seeds = [address?.to_owned()];

@@ -55,6 +55,7 @@ fn api(app: &App) -> Router<App> {
         .route("/explain", get(me::explain))
         .route("/brokers", get(brokers::list))
         .route("/cluster", get(cluster::show))
+        .route("/outage", get(cluster::outage))
         .route("/kafka/groups", get(kafka::list))
         .merge(of_streams())
         .merge(of_caches())

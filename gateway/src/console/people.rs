@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use felix_auth::Audience;
@@ -12,6 +12,7 @@ use felix_client::{Client, TokenSource};
 use felix_controlplane_client::{Api, BadEndpoint, TokenSource as ApiToken};
 use felix_model::TenantId;
 use felix_process::Slots;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
@@ -193,9 +194,6 @@ impl Console {
 
     /// Gives somebody a place, or the one he was given meanwhile. Where there is none left, whoever brings a token goes
     /// before whoever signed in, and never takes his; nor do many tokens of one take the places of others.
-    ///
-    /// # Errors
-    /// When there is none.
     fn keep(&self, key: [u8; 32], person: Arc<Person>) -> Result<Arc<Person>, Refusal> {
         let mut people = self.lock();
         if let Some(other) = people.get(&key).filter(|one| !one.over.is_cancelled()) {
@@ -230,7 +228,7 @@ impl Console {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<Person>>> {
-        self.people.lock().unwrap_or_else(PoisonError::into_inner)
+        self.people.lock()
     }
 }
 
@@ -365,11 +363,11 @@ impl Person {
     }
 
     fn touch(&self) {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.used.lock() = Instant::now();
     }
 
     fn last_used(&self) -> Instant {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.used.lock()
     }
 }
 

@@ -5,9 +5,9 @@
 //! asked about once and not over and over.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_model::TimeMs;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::credential::{Payer, Shown};
 use super::refused::{Failed, Refused};
@@ -83,7 +83,7 @@ impl Failures {
     }
 
     fn lock(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

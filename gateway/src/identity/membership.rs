@@ -5,12 +5,13 @@
 //! two thirds of a token's life have passed, and at once when a broker refuses one. Whoever was removed is noticed that
 //! way: brokers end what a removed person opened, the next token is asked for, and there is none.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_auth::Permissions;
 use felix_client::TokenSource;
 use felix_model::TimeMs;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::Secret;
@@ -280,7 +281,7 @@ impl Membership {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -116,9 +116,6 @@ impl Identity {
     }
 
     /// Lets somebody in with a token that is good for exactly what is asked.
-    ///
-    /// # Errors
-    /// [`Refused`].
     pub(crate) async fn admit(&self, presented: Presented, ask: Ask) -> Result<Granted, Refused> {
         let credential = self.credential(presented).await?;
         let shown = credential.shown().await?;

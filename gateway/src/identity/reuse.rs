@@ -1,9 +1,9 @@
 //! Tokens that were issued, for when the control plane is away: whoever reloads a page then is not locked out.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use felix_model::TimeMs;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::ask::Minted;
 
@@ -59,8 +59,8 @@ impl Reuse {
         self.lock().remove(key);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Key, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Kept>> {
+        self.0.lock()
     }
 }
 

@@ -2,11 +2,12 @@
 //! needed, and whoever comes gets the one with the fewest people on it. A connection carries only so many streams, so
 //! there are more of them when there are more people.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use felix_client::{BadConfig, Client, ConnectFailed, TokenSource};
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
 use crate::limits::PEOPLE_PER_CONNECTION;
@@ -97,11 +98,11 @@ impl Slots {
     /// The slot with the fewest people, with one more on it. When all are full there is one more slot: how many people
     /// there are at once is bounded by who counts sockets.
     fn take(&self) -> (Arc<Slot>, SlotGuard) {
-        let found = emptiest(&self.slots.read().unwrap_or_else(PoisonError::into_inner));
+        let found = emptiest(&self.slots.read());
         if let Some(slot) = found {
             return slot.taken();
         }
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.write();
         // Somebody else may have made room meanwhile.
         if let Some(slot) = emptiest(&slots) {
             return slot.taken();

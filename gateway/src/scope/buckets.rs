@@ -1,8 +1,10 @@
 //! Token buckets: how many writes and bytes a browser and a person may send. Time is an argument.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Limits;
 use crate::metrics::Limited;
@@ -174,9 +176,6 @@ impl People {
     }
 
     /// Takes one write from a person who has no session here.
-    ///
-    /// # Errors
-    /// [`Over`].
     pub(crate) fn charge_alone(&self, who: &Arc<str>, now: Duration) -> Result<(), Over> {
         let (mut none, mut nor) = (Buckets::default(), Buckets::default());
         self.charge(who, now, 0, [&mut none, &mut nor])
@@ -188,7 +187,7 @@ impl People {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Buckets>> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
+        self.left.lock()
     }
 }
 

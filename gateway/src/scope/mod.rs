@@ -102,9 +102,6 @@ impl Resource {
 
 impl Scope {
     /// Reads the text of a scope file.
-    ///
-    /// # Errors
-    /// [`ScopeRefused`] names the key.
     pub(crate) fn parse(text: &str) -> Result<Self, ScopeRefused> {
         file::parse(text)
     }

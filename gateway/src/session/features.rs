@@ -2,7 +2,7 @@
 
 /// One feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u16)]
+#[repr(u32)]
 pub(crate) enum Feature {
     /// Refusals by a limit have a code of their own.
     RateLimited = 1,
@@ -36,10 +36,12 @@ pub(crate) enum Feature {
     IdempotentPublish = 1 << 14,
     /// Positions name their log, so that truncation and recreation are detected; ours.
     Positions = 1 << 15,
+    /// Writes to different resources do not wait for each other; ours.
+    IndependentWrites = 1 << 16,
 }
 
 /// Every feature under its name.
-pub(crate) const NAMES: [(&str, Feature); 16] = [
+pub(crate) const NAMES: [(&str, Feature); 17] = [
     ("rate_limited", Feature::RateLimited),
     ("binary", Feature::Binary),
     ("resume", Feature::Resume),
@@ -56,11 +58,12 @@ pub(crate) const NAMES: [(&str, Feature); 16] = [
     ("time", Feature::Time),
     ("idempotent_publish", Feature::IdempotentPublish),
     ("positions", Feature::Positions),
+    ("independent_writes", Feature::IndependentWrites),
 ];
 
 /// The features a session has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Features(u16);
+pub(crate) struct Features(u32);
 
 impl Features {
     /// Those that are known, and their names in the order asked, each once. Two layouts of binary events exclude each
@@ -76,7 +79,7 @@ impl Features {
             let excluded = (*feature == Feature::BinaryEvents && wants_binary)
                 || (*feature == Feature::IdempotentPublish && !is_named);
             if !features.has(*feature) && !excluded {
-                features.0 |= *feature as u16;
+                features.0 |= *feature as u32;
                 names.push(*name);
             }
         }
@@ -84,7 +87,7 @@ impl Features {
     }
 
     pub(crate) const fn has(self, feature: Feature) -> bool {
-        self.0 & feature as u16 != 0
+        self.0 & feature as u32 != 0
     }
 }
 

@@ -9,7 +9,7 @@ use super::fault::{Code, Fault};
 use super::features::{Feature, Features};
 use super::message::{Message, Named, Publish};
 use super::once::Page;
-use super::writes::{Write, Writes};
+use super::writes::{Kind, Write, Writes};
 use crate::limits::{ASKS_WAITING_MAX, BEGINS_BURST, BEGINS_PER_SECOND, READS_WAITING_MAX};
 use crate::scope::buckets::{Buckets, Over, People, Rate, Rates};
 use crate::scope::{Resource, Scope};
@@ -39,13 +39,6 @@ pub(crate) struct Session {
     refreshing: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    Stream,
-    Cache,
-    Counter,
-}
-
 type Heard = Result<Option<Effect>, Effect>;
 
 /// How often something may be begun at the brokers or the control plane that is not a write.
@@ -73,7 +66,7 @@ impl Session {
             features,
             principal,
             rights,
-            writes: Writes::default(),
+            writes: Writes::new(features.has(Feature::IndependentWrites)),
             alias_buckets: BTreeMap::new(),
             slots: BTreeMap::new(),
             begins: Buckets::new(BEGINS, now),
@@ -462,6 +455,12 @@ impl Session {
         now: Duration,
         people: &People,
     ) -> Result<(), Effect> {
+        if !self.writes.has_room_for((kind, place)) {
+            let message =
+                "too many earlier writes to this resource are unanswered; try again later";
+            let message = message.to_owned();
+            return Err(tell(Fault { message, ..fault }));
+        }
         let rate = self
             .resource(kind, place)
             .map(|one| one.rate)

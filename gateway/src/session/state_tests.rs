@@ -118,12 +118,13 @@ fn a_publish_that_may_be_repeated_goes_alone_and_one_without_the_feature_has_no_
     for (features, repeats) in [(&["idempotent_publish"][..], true), (&[], false)] {
         let mut talk = Talk::with(features);
         assert!(talk.say(text).is_empty() && talk.say(text).is_empty());
-        let Some(Write::Publish { once, .. }) = talk.session.writes.next() else {
+        let (_, queue) = talk.session.writes.queues().next().unwrap();
+        let Some(Write::Publish { once, .. }) = queue.next() else {
             panic!("a publish");
         };
         assert_eq!(once.is_some(), repeats);
         assert_eq!(once, repeats.then(|| Page::new("ann", "tab").once(4)));
-        assert_eq!(talk.session.writes.next().is_none(), repeats);
+        assert_eq!(queue.next().is_none(), repeats);
     }
 }
 

@@ -1,13 +1,25 @@
-//! The order in which a browser's writes reach the broker: as sent. Publishes to one stream may follow each other without
-//! waiting; whatever goes elsewhere waits until everything before it is answered.
+//! Queues a browser's writes, so that they reach the broker in the order sent.
+//!
+//! Version 1 has one queue. With the feature `independent_writes`, each stream, cache and counter has its own, so a shard
+//! without a leader delays only the writes to that resource.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
 use super::message::Condition;
 use super::once::Once;
-use crate::limits::WRITES_WAITING_MAX;
+use crate::limits::{RESOURCE_WRITES_MAX, WRITES_WAITING_MAX};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Stream,
+    Cache,
+    Counter,
+}
+
+/// The resource that a queue writes to, or `None` for the queue that all resources share.
+pub(crate) type QueueId = Option<(Kind, usize)>;
 
 /// Something to be written, by the resource's place in the scope file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,9 +62,29 @@ pub(crate) enum Write {
     },
 }
 
-/// Writes that have not been answered, in order.
-#[derive(Debug, Default)]
+impl Write {
+    const fn resource(&self) -> (Kind, usize) {
+        match *self {
+            Self::Publish { stream, .. } => (Kind::Stream, stream),
+            Self::Add { counter, .. } => (Kind::Counter, counter),
+            Self::Put { cache, .. }
+            | Self::Delete { cache, .. }
+            | Self::PutIf { cache, .. }
+            | Self::DeleteIf { cache, .. } => (Kind::Cache, cache),
+        }
+    }
+}
+
+/// A session's unanswered writes.
+#[derive(Debug)]
 pub(crate) struct Writes {
+    independent: bool,
+    queues: BTreeMap<QueueId, Queue>,
+}
+
+/// Writes that keep their order. Publishes to one stream are pipelined, and any other write waits for earlier answers.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
     waiting: VecDeque<Write>,
     /// How many were begun and are not answered.
     begun: usize,
@@ -61,18 +93,46 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
+    pub(crate) const fn new(independent: bool) -> Self {
+        let queues = BTreeMap::new();
+        Self {
+            independent,
+            queues,
+        }
+    }
+
     pub(crate) fn push(&mut self, write: Write) {
-        self.waiting.push_back(write);
+        let id = self.independent.then_some(write.resource());
+        self.queues.entry(id).or_default().waiting.push_back(write);
     }
 
-    /// Whether no more should be heard from the browser until some are answered.
+    pub(crate) fn queues(&mut self) -> impl Iterator<Item = (&QueueId, &mut Queue)> {
+        self.queues.iter_mut()
+    }
+
+    /// Whether this resource's own queue can take another write.
+    pub(crate) fn has_room_for(&self, resource: (Kind, usize)) -> bool {
+        let queue = self.queues.get(&Some(resource));
+        queue.is_none_or(|queue| queue.len() < RESOURCE_WRITES_MAX)
+    }
+
+    /// Whether the socket must not be read until some writes are answered.
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() + self.begun >= WRITES_WAITING_MAX
+        self.len() >= WRITES_WAITING_MAX
     }
 
-    /// Whether nothing waits and nothing is under way.
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.begun == 0
+        self.len() == 0
+    }
+
+    fn len(&self) -> usize {
+        self.queues.values().map(Queue::len).sum()
+    }
+}
+
+impl Queue {
+    fn len(&self) -> usize {
+        self.waiting.len() + self.begun
     }
 
     /// The next write that may begin now.
@@ -128,7 +188,7 @@ mod tests {
 
     #[test]
     fn publishes_to_one_stream_follow_each_other_and_all_else_waits_its_turn() {
-        let mut writes = Writes::default();
+        let mut all = Writes::new(false);
         for write in [
             publish(0, 1),
             publish(0, 2),
@@ -136,8 +196,9 @@ mod tests {
             put("a"),
             put("b"),
         ] {
-            writes.push(write);
+            all.push(write);
         }
+        let (_, writes) = all.queues().next().unwrap();
         assert_eq!(writes.next(), Some(publish(0, 1)));
         assert_eq!(writes.next(), Some(publish(0, 2)));
         assert_eq!(writes.next(), None, "another stream waits");
@@ -152,19 +213,19 @@ mod tests {
         writes.answered();
         assert_eq!(writes.next(), Some(put("b")));
         writes.answered();
-        assert!(writes.is_empty());
+        assert!(all.is_empty());
     }
 
     #[test]
     fn there_is_room_for_a_bounded_number() {
-        let mut writes = Writes::default();
+        let mut writes = Writes::new(false);
         while !writes.is_full() {
             writes.push(publish(0, 0));
         }
-        assert_eq!(writes.waiting.len(), WRITES_WAITING_MAX);
-        writes.next();
+        assert_eq!(writes.len(), WRITES_WAITING_MAX);
+        writes.queues().next().unwrap().1.next();
         assert!(writes.is_full(), "what is under way counts");
-        writes.answered();
+        writes.queues().next().unwrap().1.answered();
         assert!(!writes.is_full());
     }
 }

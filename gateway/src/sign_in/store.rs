@@ -2,11 +2,12 @@
 //! this memory can make a cookie of it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use felix_login::{Provider, ProviderFailed, User};
 use felix_model::TimeMs;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::cookie;
@@ -185,7 +186,7 @@ impl Session {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -281,7 +282,7 @@ impl Sessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<Session>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,9 +5,10 @@ mod bench;
 mod sign_out;
 
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::http::StatusCode;
+use parking_lot::Mutex;
 use reqwest::Method;
 use reqwest::header::{ORIGIN, SET_COOKIE};
 use serde_json::{Value, json};
@@ -240,7 +241,7 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
     struct Log(Arc<Mutex<Vec<u8>>>);
     impl Write for Log {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0.lock().unwrap().extend_from_slice(bytes);
+            self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
         fn flush(&mut self) -> std::io::Result<()> {
@@ -278,7 +279,7 @@ async fn neither_code_nor_token_is_in_a_url_afterwards_or_in_the_log() {
         secrets.extend(browser.cookies.into_values());
         secrets
     };
-    let said = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let said = String::from_utf8(log.0.lock().clone()).unwrap();
     assert!(said.contains("a user signed in"), "{said}");
     let ours = |line: &&str| line.contains("felix_gateway") || line.contains("felix_login");
     for line in said.lines().filter(ours) {

@@ -1,7 +1,7 @@
 //! What moves in a session: writes under way, questions, subscriptions, watches. `serve.rs` lets it move and talks to the
 //! browser.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use axum::extract::ws::Utf8Bytes;
 use felix_auth::Permissions;
-use futures_util::Stream as _;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt as _};
 
 use super::join::{Joined, Permits, ScopePermissions};
@@ -19,12 +18,13 @@ use crate::session::answer::Answer;
 use crate::session::fault::{Code, Fault};
 use crate::session::features::Feature;
 use crate::session::message::{Hidden, Message};
+use crate::session::writes::QueueId;
 use crate::session::{Effect, Session, Subscribe};
+use crate::upstream::cache_feed::CacheKey;
 use crate::upstream::calls::{Agreed, Answering, Beginning, Calls};
-use crate::upstream::feed::Key;
 use crate::upstream::reading::{Reading, Step};
-use crate::upstream::watch::{self, Watching, watch};
-use crate::upstream::watched;
+use crate::upstream::stream_feed::StreamKey;
+use crate::upstream::watch::{Watching, watch};
 
 /// Whether an answered question counts against a limit, and as what.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,13 @@ enum Counted {
 }
 
 type PendingReply = Pin<Box<dyn Future<Output = (Counted, String)> + Send>>;
+
+/// The writes of one queue that are on their way to a broker.
+#[derive(Default)]
+struct InFlight {
+    starting: Option<Beginning>,
+    running: FuturesOrdered<Answering>,
+}
 
 /// A session and all that is under way for it.
 pub(super) struct Live {
@@ -52,8 +59,7 @@ pub(super) struct Live {
     /// The one whose turn it is, so that a busy stream does not hold up the others.
     turn: usize,
     watches: Vec<(usize, Watching)>,
-    starting: Option<Beginning>,
-    running: FuturesOrdered<Answering>,
+    in_flight: BTreeMap<QueueId, InFlight>,
     asked: FuturesUnordered<PendingReply>,
     pub(super) throttle: Option<f64>,
     pub(super) places: Permits,
@@ -87,8 +93,7 @@ impl Live {
             unanswered: BTreeSet::new(),
             turn: 0,
             watches: Vec::new(),
-            starting: None,
-            running: FuturesOrdered::new(),
+            in_flight: BTreeMap::new(),
             asked: FuturesUnordered::new(),
             throttle: None,
         }
@@ -156,7 +161,7 @@ impl Live {
                 self.about(fault, &reading.subscribe).to_text()
             }),
         };
-        let key = Key {
+        let key = StreamKey {
             namespace: self.namespace.clone(),
             stream: subscribe.stream,
             name: self.calls.stream_name(subscribe.stream),
@@ -182,14 +187,13 @@ impl Live {
         self.watches.retain(|(other, _)| *other != place);
         match self.calls.cache(place) {
             Ok(cache) => {
-                let key = watched::Key {
+                let key = CacheKey {
                     namespace: self.namespace.clone(),
-                    cache: place,
+                    alias,
                     name: self.calls.cache_name(place),
                 };
-                let wanted = watch::Wanted { key, alias, cache };
                 let watches = Arc::clone(&self.app.watches);
-                self.watches.push((place, watch(wanted, watches)));
+                self.watches.push((place, watch(key, cache, watches)));
                 None
             }
             Err(failed) => {
@@ -225,28 +229,28 @@ impl Live {
 
     /// The next write that is answered; `None` inside when it is answered with nothing.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Option<String>> {
-        loop {
-            if self.starting.is_none()
-                && let Some(write) = self.session.writes.next()
-            {
-                self.app.metrics.writes.increment(1);
-                self.starting = Some(self.calls.begin(write));
+        for (id, queue) in self.session.writes.queues() {
+            let InFlight { starting, running } = self.in_flight.entry(*id).or_default();
+            loop {
+                if starting.is_none()
+                    && let Some(write) = queue.next()
+                {
+                    self.app.metrics.writes.increment(1);
+                    *starting = Some(self.calls.begin(write));
+                }
+                let polled = starting.as_mut().map(|write| write.as_mut().poll(cx));
+                let Some(Poll::Ready(answering)) = polled else {
+                    break;
+                };
+                *starting = None;
+                running.push_back(answering);
             }
-            if let Some(starting) = &mut self.starting
-                && let Poll::Ready(answering) = starting.as_mut().poll(cx)
-            {
-                self.starting = None;
-                self.running.push_back(answering);
-                continue;
+            if let Poll::Ready(Some(answer)) = running.poll_next_unpin(cx) {
+                queue.answered();
+                return Poll::Ready(answer);
             }
-            // An empty list is always ready with nothing.
-            if self.running.is_empty() {
-                return Poll::Pending;
-            }
-            let answer = ready!(Pin::new(&mut self.running).poll_next(cx));
-            self.session.writes.answered();
-            return Poll::Ready(answer.flatten());
         }
+        Poll::Pending
     }
 
     /// The next question that is answered.

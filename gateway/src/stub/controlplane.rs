@@ -1,6 +1,6 @@
 //! A control plane that exchanges whatever it is shown, and counts.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::header::AUTHORIZATION;
@@ -9,6 +9,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -90,7 +91,7 @@ impl ControlPlane {
     }
 
     fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap()
+        self.book.lock()
     }
 
     pub(crate) fn behave(&self, change: impl FnOnce(&mut Manners)) {

@@ -1,333 +1,223 @@
-//! One subscription at the broker for all browsers of a stream.
+//! Shares one subscription or watch at the broker among all browsers that read the same stream or cache.
 //!
-//! Whoever joins a feed has shown before that the broker lets him subscribe: with a subscription of his own, under his
-//! own token. The feed runs on one such person's connection and token. When he goes or is refused, it goes on with the
-//! next one's, from the same offset; when nobody is left, it ends.
+//! Each browser first subscribes with its own token, so the broker authorises it. The feed borrows the connection and
+//! token of its oldest reader. If that browser leaves or is refused, the feed resumes with the next one's.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
 
-use felix_client::{
-    Batch, Client, LogId, LogPosition, ReadFailed, Signal, Subscribe, Subscription,
-};
+use felix_client::ReadFailed;
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::item::Item;
-use super::ring::{End, Ring, Taken, poll_take};
-use super::subscribers::{Left, Subscribers};
+use super::ring::{End, Ring, Taken, Weighed, poll_take};
 use crate::limits::EVENTS_PER_FLUSH;
 
-/// What a feed is of.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Key {
-    pub(crate) namespace: String,
-    /// The place in the scope file: events are written under its alias.
-    pub(crate) stream: usize,
-    pub(crate) name: String,
-    pub(crate) shard: u32,
-    /// Offsets compare only within one log, so readers of different logs never share a feed.
-    pub(crate) log: Option<LogId>,
+/// Names the stream or cache that a feed reads.
+pub(crate) trait Source: Clone + Debug + Eq + Hash + Send + Sync + 'static {
+    /// Reaches the broker with one browser's token.
+    type Handle: Clone + Debug + Send;
+    /// One record or change.
+    type Item: Weighed + Debug + Send + Sync;
+    /// The state that a new reader gets before the items.
+    type Snapshot: Default + Debug + Send;
 }
 
-impl Key {
-    /// Subscribes at an offset of this log, or at the end.
-    pub(super) fn subscribe(&self, client: &Client, from: Option<u64>) -> Subscribe {
-        let subscribe = client.subscribe(&self.name).shard(self.shard);
-        let subscribe = subscribe.timestamps().stop_on_reset();
-        match (from, self.log) {
-            (Some(offset), Some(log)) => subscribe.from_position(LogPosition { log, offset }),
-            (Some(offset), None) => subscribe.from_offset(offset),
-            (None, _) => subscribe,
-        }
-    }
-}
+/// The gateway's feeds of one kind.
+#[derive(Debug)]
+pub(crate) struct Feeds<S: Source>(Mutex<HashMap<S, Arc<Feed<S>>>>);
 
-/// The log that a subscription reads; `None` for an in-memory stream.
-pub(super) fn log_of(source: &Subscription) -> Option<LogId> {
-    source.log_position().map(|position| position.log)
-}
-
-/// Every feed of a gateway.
-#[derive(Debug, Default)]
-pub(crate) struct Feeds {
-    all: Mutex<HashMap<Key, Arc<Feed>>>,
+#[derive(Debug)]
+pub(super) struct Feed<S: Source> {
+    pub(super) source: S,
+    pub(super) state: Mutex<State<S>>,
+    reader_left: Notify,
 }
 
 #[derive(Debug)]
-struct Feed {
-    key: Key,
-    state: Mutex<State>,
-    /// The one it ran on has left.
-    left: Notify,
+pub(super) struct State<S: Source> {
+    pub(super) ring: Ring<S::Item>,
+    pub(super) snapshot: S::Snapshot,
+    /// The handles that the feed may borrow, by reader id.
+    handles: BTreeMap<u64, S::Handle>,
+    last_id: u64,
 }
 
+/// A browser's position in a feed. Dropping it leaves the feed.
 #[derive(Debug)]
-struct State {
-    ring: Ring<Item>,
-    subscribers: Subscribers<Client>,
-}
-
-/// A browser's place in a feed. Dropping it leaves.
-#[derive(Debug)]
-pub(crate) struct Reader {
-    feeds: Arc<Feeds>,
-    feed: Arc<Feed>,
+pub(crate) struct Reader<S: Source> {
+    feeds: Arc<Feeds<S>>,
+    feed: Arc<Feed<S>>,
     id: u64,
-    place: u64,
+    position: u64,
     waker: Arc<AtomicWaker>,
-    /// The offset of the first event it gets; what lies before is for its own subscription to read. `None` on streams
-    /// without a log.
-    pub(crate) from: Option<u64>,
+    /// The offset of its first item, or `None` if the source has no offsets.
+    pub(super) from: Option<u64>,
 }
 
-/// What comes of reading a feed.
-#[derive(Debug)]
-pub(crate) enum Read {
-    Events(Vec<Arc<Item>>),
-    /// The browser took events too slowly. What it has not had is in the log, or lost where there is none.
-    Behind,
-    End(End),
-}
-
-impl Feeds {
-    /// How many subscriptions are shared now.
-    pub(crate) fn len(&self) -> usize {
-        self.lock().len()
-    }
-
-    /// Takes a place in the feed of a stream. `own` is what the broker has granted this person; when there is no feed,
-    /// it becomes one, and else it comes back to read what lies before the place.
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "who comes gives himself to the feed"
-    )]
-    pub(crate) fn join(
-        self: &Arc<Self>,
-        key: Key,
-        client: Client,
-        own: Subscription,
-    ) -> (Reader, Option<Subscription>) {
-        let mut all = self.lock();
-        if let Some(feed) = all.get(&key)
-            && let Some(reader) = self.enter(feed, &client)
-        {
-            return (reader, Some(own));
-        }
-        let feed = Arc::new(Feed {
-            state: Mutex::new(State {
-                ring: Ring::starting_at(own.position()),
-                subscribers: Subscribers::default(),
-            }),
-            left: Notify::new(),
-            key: key.clone(),
-        });
-        all.insert(key, Arc::clone(&feed));
-        // A feed that was just made is not over.
-        let reader = self
-            .enter(&feed, &client)
-            .unwrap_or_else(|| self.outside(&feed));
-        tokio::spawn(run(Arc::clone(&feed), Arc::clone(self), own));
-        (reader, None)
-    }
-
-    fn enter(self: &Arc<Self>, feed: &Arc<Feed>, client: &Client) -> Option<Reader> {
-        let mut state = feed.lock();
-        if state.ring.is_over() {
-            return None;
-        }
-        let id = state.subscribers.enter(client.clone());
-        let waker = Arc::new(AtomicWaker::new());
-        state.ring.enter(id, Arc::clone(&waker));
-        Some(Reader {
-            id,
-            place: state.ring.tail(),
-            from: state.ring.next_offset(),
-            waker,
-            feeds: Arc::clone(self),
-            feed: Arc::clone(feed),
-        })
-    }
-
-    fn outside(self: &Arc<Self>, feed: &Arc<Feed>) -> Reader {
-        Reader {
-            id: 0,
-            place: 0,
-            from: None,
-            waker: Arc::default(),
-            feeds: Arc::clone(self),
-            feed: Arc::clone(feed),
-        }
-    }
-
-    fn remove(&self, feed: &Arc<Feed>) {
-        forget(&mut self.lock(), feed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Arc<Feed>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn forget(all: &mut HashMap<Key, Arc<Feed>>, feed: &Arc<Feed>) {
-    if all
-        .get(&feed.key)
-        .is_some_and(|other| Arc::ptr_eq(other, feed))
-    {
-        all.remove(&feed.key);
-    }
-}
-
-impl Reader {
-    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Read> {
-        let Self {
-            feed, place, waker, ..
-        } = self;
-        let look = || feed.lock().ring.take(place, EVENTS_PER_FLUSH);
-        poll_take(waker, cx, look).map(|taken| match taken {
-            Taken::Events(events) => Read::Events(events),
-            Taken::Behind => Read::Behind,
-            Taken::End(end) => Read::End(end),
-        })
-    }
-
-    /// Gives up what it has missed.
-    pub(crate) fn skip_to_tail(&mut self) {
-        self.place = self.feed.lock().ring.tail();
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        // Under both locks, so that nobody joins a feed that its last browser is leaving.
-        let mut all = self.feeds.lock();
-        let mut state = self.feed.lock();
-        state.ring.leave(self.id);
-        let Left { was_owner, is_last } = state.subscribers.leave(self.id);
-        drop(state);
-        if is_last {
-            forget(&mut all, &self.feed);
-        }
-        drop(all);
-        if was_owner || is_last {
-            self.feed.left.notify_one();
-        }
-    }
-}
-
-impl Feed {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Why the subscription of a feed does not go on.
-enum Stopped {
-    /// Whoever it ran on has left.
-    Left,
-    /// The broker ended it, or refused whoever it ran on.
+/// Why a feed stopped reading with one browser's handle.
+pub(super) enum Stopped {
+    /// The feed must read its source again from the start.
+    Restart,
+    /// The broker refused this browser or ended its subscription.
     Failed(ReadFailed),
-    Over(End),
+    Ended(End),
 }
 
-/// The life of a feed.
-async fn run(feed: Arc<Feed>, feeds: Arc<Feeds>, first: Subscription) {
-    let mut source = first;
-    let end = loop {
-        let refused = match carry(&feed, &mut source).await {
-            Stopped::Left => None,
-            Stopped::Failed(failed) => {
-                // He keeps his place; his own session learns of it by itself.
-                let mut state = feed.lock();
-                let owner = state.subscribers.owner();
-                state.subscribers.pass_over(owner);
-                Some(failed)
-            }
-            Stopped::Over(end) => break end,
-        };
-        match hand_over(&feed, refused).await {
-            Ok(Some(next)) => source = next,
-            Ok(None) => {}
-            Err(end) => break end,
-        }
-    };
-    feed.lock().ring.end(end);
-    feeds.remove(&feed);
+impl<S: Source> Default for Feeds<S> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
 }
 
-/// Finds somebody else for the feed to run on; `None`: the one it runs on is still there. The earlier subscription is
-/// dropped only after that. Where there is a log nothing is missing or repeated; where there is none, what came in between
-/// is lost, as it is to any reader who was away.
-async fn hand_over(feed: &Feed, refused: Option<ReadFailed>) -> Result<Option<Subscription>, End> {
-    let mut why = refused.map(|failed| failed.to_string());
-    let before = feed.lock().subscribers.owner();
-    loop {
-        let next = feed.lock().subscribers.next_owner();
-        let Some((id, client)) = next else {
-            let nobody = || "no subscriber is still allowed to read this stream".to_owned();
-            return Err(End::Over {
-                why: why.unwrap_or_else(nobody),
-            });
-        };
-        if id == before {
-            return Ok(None);
+impl<S: Source> Feeds<S> {
+    pub(crate) fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    /// Joins the feed of `source`. If there is none, one starts at `offset`, and `start` returns its read function.
+    pub(super) fn join<R, F>(
+        self: &Arc<Self>,
+        source: &S,
+        handle: &S::Handle,
+        offset: Option<u64>,
+        start: impl FnOnce() -> R,
+    ) -> Reader<S>
+    where
+        R: FnMut(Arc<Feed<S>>, S::Handle) -> F + Send + 'static,
+        F: Future<Output = Stopped> + Send + 'static,
+    {
+        let mut feeds = self.0.lock();
+        if let Some(feed) = feeds.get(source) {
+            return self.add_reader(feed, handle);
         }
-        let next = feed.lock().ring.next_offset();
-        match feed.key.subscribe(&client, next).await {
-            Err(ReadFailed::Reset { .. }) => return Err(End::LogChanged),
-            Ok(attached) => return Ok(Some(attached)),
-            Err(ReadFailed::TooOld { oldest, .. }) => return Err(End::Trimmed { oldest }),
-            Err(failed) => {
-                tracing::debug!(stream = feed.key.name, %failed, "a shared subscription switched to another user's token");
-                feed.lock().subscribers.pass_over(id);
-                why = Some(failed.to_string());
+        let feed = Arc::new(Feed::new(source.clone(), offset));
+        feeds.insert(source.clone(), Arc::clone(&feed));
+        let reader = self.add_reader(&feed, handle);
+        let first = (reader.id, handle.clone());
+        tokio::spawn(Arc::clone(self).run(feed, first, start()));
+        reader
+    }
+
+    fn add_reader(self: &Arc<Self>, feed: &Arc<Feed<S>>, handle: &S::Handle) -> Reader<S> {
+        let waker = Arc::new(AtomicWaker::new());
+        let mut state = feed.state.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.handles.insert(id, handle.clone());
+        state.ring.enter(id, Arc::clone(&waker));
+        Reader {
+            feeds: Arc::clone(self),
+            feed: Arc::clone(feed),
+            id,
+            position: state.ring.tail(),
+            waker,
+            from: state.ring.next_offset(),
+        }
+    }
+
+    /// Calls `read` with one reader's handle after another, until the source ends or no handle is left.
+    async fn run<F: Future<Output = Stopped>>(
+        self: Arc<Self>,
+        feed: Arc<Feed<S>>,
+        (mut id, mut handle): (u64, S::Handle),
+        mut read: impl FnMut(Arc<Feed<S>>, S::Handle) -> F,
+    ) {
+        let mut why = "no browser is still allowed to read this".to_owned();
+        let end = loop {
+            let reading = read(Arc::clone(&feed), handle);
+            let stopped = tokio::select! {
+                () = feed.wait_until_left(id) => Stopped::Restart,
+                stopped = reading => stopped,
+            };
+            match stopped {
+                Stopped::Restart => {}
+                Stopped::Failed(failed) => {
+                    tracing::debug!(source = ?feed.source, %failed, "a feed switches to another user's token");
+                    // The browser keeps reading. Its own session ends that if it has lost its permission.
+                    feed.state.lock().handles.remove(&id);
+                    why = failed.to_string();
+                }
+                Stopped::Ended(end) => break end,
             }
+            let state = feed.state.lock();
+            let Some((next_id, next_handle)) = state.handles.first_key_value() else {
+                break End::Over { why };
+            };
+            (id, handle) = (*next_id, next_handle.clone());
+        };
+        // Removed first, so that no browser joins a feed that has ended.
+        remove(&mut self.0.lock(), &feed);
+        feed.state.lock().ring.end(end);
+    }
+}
+
+/// Removes this feed, unless a newer one has replaced it.
+fn remove<S: Source>(feeds: &mut HashMap<S, Arc<Feed<S>>>, feed: &Arc<Feed<S>>) {
+    let listed = feeds.get(&feed.source);
+    if listed.is_some_and(|listed| Arc::ptr_eq(listed, feed)) {
+        feeds.remove(&feed.source);
+    }
+}
+
+impl<S: Source> Feed<S> {
+    pub(super) fn new(source: S, offset: Option<u64>) -> Self {
+        Self {
+            source,
+            state: Mutex::new(State {
+                ring: Ring::starting_at(offset),
+                snapshot: S::Snapshot::default(),
+                handles: BTreeMap::new(),
+                last_id: 0,
+            }),
+            reader_left: Notify::new(),
+        }
+    }
+
+    async fn wait_until_left(&self, id: u64) {
+        while self.state.lock().handles.contains_key(&id) {
+            self.reader_left.notified().await;
         }
     }
 }
 
-/// Moves events from the broker to the ring until that stops.
-async fn carry(feed: &Feed, source: &mut Subscription) -> Stopped {
-    loop {
-        let signal = tokio::select! {
-            () = feed.left.notified() => return Stopped::Left,
-            signal = source.next_signal() => signal,
-        };
-        if log_of(source) != feed.key.log || matches!(signal, Err(ReadFailed::Reset { .. })) {
-            return Stopped::Over(End::LogChanged);
-        }
-        match signal {
-            Ok(Some(Signal::Batch(batch))) => {
-                let next = batch.next_offset();
-                feed.lock().ring.push(items(&batch), next);
-            }
-            Ok(Some(Signal::Lagged {
-                lost,
-                at: Some(oldest),
-            })) if lost > 0 => {
-                return Stopped::Over(End::Trimmed { oldest });
-            }
-            Ok(Some(Signal::Deleted) | None) => {
-                let why = "the stream was deleted".to_owned();
-                return Stopped::Over(End::Over { why });
-            }
-            Ok(Some(_)) => {}
-            Err(failed) => return Stopped::Failed(failed),
-        }
+impl<S: Source> Reader<S> {
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Taken<S::Item>> {
+        self.poll_with(cx, |state, position| {
+            state.ring.take(position, EVENTS_PER_FLUSH)
+        })
+    }
+
+    /// Waits until `look` finds something. It gets the feed's state and this reader's position.
+    pub(super) fn poll_with<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        look: impl Fn(&State<S>, &mut u64) -> Option<T>,
+    ) -> Poll<T> {
+        poll_take(&self.waker, cx, || {
+            look(&self.feed.state.lock(), &mut self.position)
+        })
+    }
+
+    pub(super) fn skip_to_tail(&mut self) {
+        self.position = self.feed.state.lock().ring.tail();
     }
 }
 
-/// The events of a batch, as browsers get them.
-pub(crate) fn items(batch: &Batch) -> Vec<Arc<Item>> {
-    let arrived = Instant::now();
-    let mut skipped = batch.skipped_before();
-    let of_event = |event: felix_client::Event| {
-        let mut item = Item::new(event.offset, event.payload, arrived);
-        item.time_us = event.timestamp_micros.unwrap_or(0);
-        item.skipped_before = std::mem::take(&mut skipped);
-        Arc::new(item)
-    };
-    batch.events().map(of_event).collect()
+impl<S: Source> Drop for Reader<S> {
+    fn drop(&mut self) {
+        // Holds both locks, so that no browser joins a feed that its last reader is leaving.
+        let mut feeds = self.feeds.0.lock();
+        let mut state = self.feed.state.lock();
+        state.ring.leave(self.id);
+        state.handles.remove(&self.id);
+        if state.handles.is_empty() {
+            remove(&mut feeds, &self.feed);
+        }
+        self.feed.reader_left.notify_one();
+    }
 }

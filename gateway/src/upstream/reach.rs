@@ -29,9 +29,6 @@ pub struct RootsRefused {
 
 impl Reach {
     /// Reads the roots that the configuration names.
-    ///
-    /// # Errors
-    /// [`RootsRefused`] names the file.
     pub(crate) fn read(config: &Config, identity: &Identity) -> Result<Self, RootsRefused> {
         let roots = config.broker_ca.as_ref().map(|path| {
             tls::read_pem(path).map_err(|source| RootsRefused {

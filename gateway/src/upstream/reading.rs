@@ -13,9 +13,10 @@ use std::task::{Context, Poll, ready};
 
 use felix_client::{Client, LogId, ReadFailed, Signal, Subscription};
 
-use super::feed::{Feeds, Key, Read, Reader, items, log_of};
+use super::feed::{Feeds, Reader};
 use super::item::Item;
-use super::ring::End;
+use super::ring::{End, Taken};
+use super::stream_feed::{self, StreamKey, items, log_of};
 use crate::metrics::Metrics;
 use crate::session::Subscribe;
 use crate::session::message::Begin;
@@ -23,9 +24,9 @@ use crate::session::message::Begin;
 /// A subscription and where it stands.
 pub(crate) struct Reading {
     pub(crate) subscribe: Subscribe,
-    key: Key,
+    key: StreamKey,
     client: Client,
-    feeds: Arc<Feeds>,
+    feeds: Arc<Feeds<StreamKey>>,
     stage: Stage,
     /// The first offset the browser has not been sent; `None` on streams without a log.
     next: Option<u64>,
@@ -42,9 +43,9 @@ enum Stage {
         /// The offset from which on it may read along with the others.
         caught_up_at: Option<u64>,
         /// Its place among them, once it has one: it reads by itself up to there.
-        place: Option<Reader>,
+        place: Option<Reader<StreamKey>>,
     },
-    Along(Reader),
+    Along(Reader<StreamKey>),
     Over,
 }
 
@@ -82,7 +83,12 @@ impl std::fmt::Debug for Reading {
 
 impl Reading {
     /// Begins a subscription in this client's name.
-    pub(crate) fn new(subscribe: Subscribe, key: Key, client: Client, feeds: Arc<Feeds>) -> Self {
+    pub(crate) fn new(
+        subscribe: Subscribe,
+        key: StreamKey,
+        client: Client,
+        feeds: Arc<Feeds<StreamKey>>,
+    ) -> Self {
         let from = match subscribe.from {
             Begin::Offset(offset) => Some(offset),
             Begin::Word(_) => None,
@@ -216,9 +222,7 @@ impl Reading {
         };
         let (reader, left) = match place {
             Some(reader) => (reader, None),
-            None => self
-                .feeds
-                .join(self.key.clone(), self.client.clone(), *source),
+            None => stream_feed::join(&self.feeds, &self.key, &self.client, *source),
         };
         self.stage = match left {
             Some(source) if !reached(reader.from) => Stage::Own {
@@ -230,9 +234,9 @@ impl Reading {
         };
     }
 
-    fn read_along(&mut self, read: Read, metrics: &Metrics) -> Option<Step> {
+    fn read_along(&mut self, read: Taken<Item>, metrics: &Metrics) -> Option<Step> {
         match read {
-            Read::Events(mut events) => {
+            Taken::Events(mut events) => {
                 if let Some(next) = self.next {
                     events.retain(|event| event.offset.is_none_or(|offset| offset >= next));
                 }
@@ -240,7 +244,7 @@ impl Reading {
                 self.next = last.offset.map(|offset| offset + 1).or(self.next);
                 Some(Step::Events(events))
             }
-            Read::Behind => {
+            Taken::Behind => {
                 metrics.browsers_slow.increment(1);
                 match self.next {
                     Some(_) => self.reopen(),
@@ -252,7 +256,7 @@ impl Reading {
                 }
                 None
             }
-            Read::End(end) => {
+            Taken::End(end) => {
                 self.stage = Stage::Over;
                 Some(match end {
                     End::Trimmed { oldest } => Step::Trimmed { oldest },
@@ -282,6 +286,6 @@ impl Reading {
     }
 }
 
-fn attach(client: &Client, key: &Key, from: Option<u64>) -> Attaching {
+fn attach(client: &Client, key: &StreamKey, from: Option<u64>) -> Attaching {
     Box::pin(key.subscribe(client, from).into_future())
 }

@@ -9,7 +9,7 @@ use futures_util::task::AtomicWaker;
 use crate::limits::{EVENTS_HELD_BYTES_MAX, EVENTS_HELD_MAX};
 
 /// Something of which so many bytes are kept.
-pub(super) trait Weighed {
+pub(crate) trait Weighed {
     fn bytes(&self) -> usize;
 }
 
@@ -80,10 +80,6 @@ impl<T: Weighed> Ring<T> {
         self.wake();
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.end.is_some()
-    }
-
     pub(super) const fn next_offset(&self) -> Option<u64> {
         self.next_offset
     }
@@ -116,7 +112,7 @@ impl<T: Weighed> Ring<T> {
     }
 
     /// Lets everybody who waits look again.
-    pub(super) fn wake(&self) {
+    fn wake(&self) {
         for waker in self.wakers.values() {
             waker.wake();
         }

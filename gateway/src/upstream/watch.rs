@@ -10,82 +10,69 @@ use axum::extract::ws::Utf8Bytes;
 use felix_client::Cache;
 use futures_core::Stream;
 
-use super::ring::End;
-use super::watched::{Key, Seen, Watcher, Watches};
+use super::cache_feed::{self, CacheKey, EncodedChange};
+use super::feed::{Feeds, Reader};
+use super::ring::{End, Taken};
 use crate::session::answer::Answer;
 use crate::session::fault::{Code, Fault};
 
 /// The messages of one watch, until it ends.
 pub(crate) type Watching = Pin<Box<dyn Stream<Item = Utf8Bytes> + Send>>;
 
-/// What a browser watches.
-pub(crate) struct Wanted {
-    pub(crate) key: Key,
-    /// What browsers call it.
-    pub(crate) alias: String,
-    /// The cache in this person's name.
-    pub(crate) cache: Cache,
-}
+/// The error for a browser that fell too far behind.
+const LOST: &str = "changes were lost; watch again to get the current values";
 
 enum Stage {
-    Begin,
-    Follow(Watcher, VecDeque<Utf8Bytes>),
+    Begin(Cache, Arc<Feeds<CacheKey>>),
+    Follow(Reader<CacheKey>, VecDeque<Arc<EncodedChange>>),
     Over,
 }
 
 /// Begins to watch the whole of a cache, over all its shards. Ends after a `watch_failed`.
-pub(crate) fn watch(wanted: Wanted, watches: Arc<Watches>) -> Watching {
-    let step = move |(stage, wanted): (Stage, Wanted)| {
-        let watches = Arc::clone(&watches);
-        async move {
-            let (text, stage) = match stage {
-                Stage::Begin => begin(&wanted, &watches).await,
-                Stage::Follow(watcher, told) => follow(watcher, told, &wanted.alias).await,
-                Stage::Over => return None,
-            };
-            Some((text, (stage, wanted)))
-        }
+pub(crate) fn watch(key: CacheKey, cache: Cache, feeds: Arc<Feeds<CacheKey>>) -> Watching {
+    let step = |(stage, key): (Stage, CacheKey)| async move {
+        let (text, stage) = match stage {
+            Stage::Begin(cache, feeds) => begin(&key, &cache, &feeds).await,
+            Stage::Follow(reader, changes) => follow(reader, changes, &key.alias).await,
+            Stage::Over => return None,
+        };
+        Some((text, (stage, key)))
     };
-    Box::pin(futures_util::stream::unfold((Stage::Begin, wanted), step))
+    let first = (Stage::Begin(cache, feeds), key);
+    Box::pin(futures_util::stream::unfold(first, step))
 }
 
-async fn begin(wanted: &Wanted, watches: &Arc<Watches>) -> (Utf8Bytes, Stage) {
-    let Wanted { key, alias, cache } = wanted;
-    // It is held until there is a place in the shared one, and asks for no values.
+async fn begin(key: &CacheKey, cache: &Cache, feeds: &Arc<Feeds<CacheKey>>) -> (Utf8Bytes, Stage) {
+    // This watch asks for no entries. It only proves that the browser may read the cache.
     let own = match cache.watch_prefix("").await {
         Ok(own) => own,
-        Err(failed) => return failure(alias, &failed),
+        Err(failed) => return failure(&key.alias, &failed),
     };
-    let mut watcher = watches.join(key.clone(), alias, cache);
+    let mut reader = feeds.join(key, cache, None, || cache_feed::read);
     drop(own);
-    match poll_fn(|cx| watcher.poll_seen(cx)).await {
-        Seen::All(entries) => {
-            let cache = alias.clone();
+    match poll_fn(|cx| reader.poll_with(cx, cache_feed::entries)).await {
+        Ok(entries) => {
+            let cache = key.alias.clone();
             let text = Answer::CacheEntries { cache, entries }.to_text();
-            (text.into(), Stage::Follow(watcher, VecDeque::new()))
+            (text.into(), Stage::Follow(reader, VecDeque::new()))
         }
-        Seen::End(end) => over(alias, end),
-        // Nothing is a change before everything was told.
-        Seen::Changes(_) | Seen::Behind => failure(alias, &LOST),
+        Err(end) => over(&key.alias, end),
     }
 }
 
-/// What a browser is told that took changes too slowly. What the cache holds is told anew when it watches again.
-const LOST: &str = "changes were lost; watch again to get the current values";
-
 async fn follow(
-    mut watcher: Watcher,
-    mut told: VecDeque<Utf8Bytes>,
+    mut reader: Reader<CacheKey>,
+    mut changes: VecDeque<Arc<EncodedChange>>,
     alias: &str,
 ) -> (Utf8Bytes, Stage) {
     loop {
-        if let Some(text) = told.pop_front() {
-            return (text, Stage::Follow(watcher, told));
+        if let Some(change) = changes.pop_front() {
+            return (change.0.clone(), Stage::Follow(reader, changes));
         }
-        match poll_fn(|cx| watcher.poll_seen(cx)).await {
-            Seen::Changes(changes) => told = changes.into(),
-            Seen::End(end) => return over(alias, end),
-            Seen::All(_) | Seen::Behind => return failure(alias, &LOST),
+        match poll_fn(|cx| reader.poll_read(cx)).await {
+            Taken::Events(more) => changes = more.into(),
+            Taken::Behind => return failure(alias, &LOST),
+            Taken::End(end) => return over(alias, end),
         }
     }
 }
