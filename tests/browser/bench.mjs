@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { firefox } from 'playwright-core';
 import { PATIENCE_MS, launchChromium, reservePorts, until } from '../identity/support.mjs';
 import { Cable } from './cable.mjs';
+import { NODES, keepMoving, leadElsewhere } from './cluster.mjs';
 import { CLIENT, OpenProvider } from './provider.mjs';
 
 export { until };
@@ -34,11 +35,15 @@ function start(name, args, environment) {
 }
 
 export class Node {
-  static async started() {
+  static async started(brokers = NODES) {
     const node = new Node();
+    node.brokers = brokers;
     node.dataDirectory = join(directory, 'node');
     node.base = await reservePorts();
-    endings.push(() => node.process.stop());
+    endings.push(async () => {
+      await node.stopMoving?.();
+      await node.process.stop();
+    });
     await node.start();
     return node;
   }
@@ -46,16 +51,20 @@ export class Node {
   async start() {
     const ready = join(directory, 'ready.json');
     rmSync(ready, { force: true });
-    this.process = start('felixctl', ['dev', '--data-dir', this.dataDirectory, '--port-base', String(this.base), '--ready-file', ready], {});
+    this.process = start('felixctl', ['dev', '--nodes', String(this.brokers), '--data-dir', this.dataDirectory, '--port-base', String(this.base), '--ready-file', ready], {});
     const { child, said } = this.process;
     await until('the node', () => {
       if (child.exitCode !== null) throw new Error(`the node ended: ${said.err}`);
       return existsSync(ready);
     });
     this.ready = JSON.parse(readFileSync(ready, 'utf8'));
+    this.stopMoving = keepMoving(this.ready);
   }
 
+  /// Kills every broker and the control plane.
   async kill() {
+    await this.stopMoving();
+    for (const { pid } of this.ready.nodes) process.kill(pid, 'SIGKILL');
     await this.process.stop('SIGKILL');
   }
 
@@ -78,11 +87,12 @@ export class Node {
       }
     }
     for (const cache of ['presence', 'snapshot', 'seq']) {
-      await this.does('cache', 'create', `board-${name}-${cache}`);
+      await this.does('cache', 'create', `board-${name}-${cache}`, '--shards', '2');
       for (const action of ['read', 'write']) {
         await this.does('rbac', 'policy', 'add', 'role:drawers', `cache:${tenant}/default/board-${name}-${cache}`, `cache.${action}`);
       }
     }
+    await leadElsewhere(this.ready);
   }
 }
 
@@ -229,13 +239,13 @@ export async function agree(people, edits) {
 }
 
 /// A node, a provider, a gateway, and cables for so many people; and another gateway that signs people in itself.
-export async function company(people, boards, { byCookie = 0 } = {}) {
+export async function company(people, boards, { byCookie = 0, brokers } = {}) {
   const provider = await OpenProvider.listening();
   endings.push(() => provider.close());
   const cables = await Promise.all(Array.from({ length: people + byCookie }, () => Cable.laid()));
   endings.push(() => cables.forEach((cable) => cable.close()));
   provider.allow(cables.map(({ origin }) => origin));
-  const node = await Node.started();
+  const node = await Node.started(brokers);
   for (const board of boards) await node.board(board);
   await node.does('idp', 'add', provider.issuer, '--audience', CLIENT);
   await node.does('rbac', 'grouping', 'add', `group:${provider.issuer}#drawers`, 'role:drawers');

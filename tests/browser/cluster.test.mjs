@@ -7,7 +7,7 @@ import { as, begin, complaints, end, felixctl, picture, ready, setEditing, visit
 let page;
 
 before(async () => {
-  await begin('--nodes', '3');
+  await begin({ brokers: 3, moves: false });
   page = await as('Ada', '/console/default/new-stream');
 });
 
@@ -37,7 +37,7 @@ test('a new stream gets three copies, and the cluster page shows their lag, the 
 
   const lost = ready().nodes.at(-1);
   process.kill(lost.pid, 'SIGKILL');
-  await page.getByText(`Down: ${lost.name}.`).waitFor();
+  await page.locator('main').getByText(`Down: ${lost.name}.`).waitFor();
   await badges('replica down').nth(2).waitFor();
   await badges('in sync').nth(2).waitFor();
   assert.equal(await badges(`${lost.name}: unreachable`).count(), 3);

@@ -2,7 +2,7 @@
 // and values that a shell or a command line could misread, and must do what the page says.
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { as, begin, deadLetters, end, failJobs, felixctl, ready, setEditing, shell, visit } from './console.mjs';
+import { as, begin, deadLetters, end, failJobs, felixctl, offsetsOf, ready, setEditing, shell, visit } from './console.mjs';
 
 const NASTY = `-5 $(touch /tmp/felix-was-here) \`id\` "double" 'single' \\ !x`;
 let page;
@@ -43,10 +43,11 @@ async function pasted(line, wanted) {
 const edits = () => setEditing(page, true);
 
 test('what each view shows works in a shell as it is printed', async () => {
+  const plain = await offsetsOf('plain');
   const views = {
-    'default/overview': /plain/, 'default/streams': /wild/, 'default/streams/plain?from=57&count=25': /"order": 57/,
+    'default/overview': /plain/, 'default/streams': /wild/, [`default/streams/plain?from=${plain[57]}&count=25`]: /"order": 57/,
     'default/streams/plain': /"order": 119/, 'default/streams/plain?from=-1h': /"order": 0/, 'default/streams/wild?shard=1&from=earliest': /./,
-    'default/streams/plain/tail?from=100': /"order": 100/, 'default/streams/plain/groups': /billing/, 'default/streams/plain/settings': /plain/,
+    [`default/streams/plain/tail?from=${plain[100]}`]: /"order": 100/, 'default/streams/plain/groups': /billing/, 'default/streams/plain/settings': /plain/,
     'default/caches': /config/, 'default/caches/config': /theme/, 'default/caches/config?prefix=the': /theme/, 'default/caches/config/settings': /config/,
     'default/groups': /billing/, 'default/groups/plain/billing': /billing|10/, 'default/groups/plain/billing/letters': /^/,
     'access': /dev/, 'other/streams': /inner/, 'other/streams/inner': /within/,

@@ -4,6 +4,7 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:f
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { PATIENCE_MS, launchChromium, until } from '../identity/support.mjs';
+import { NODES, keepMoving, leadElsewhere } from './cluster.mjs';
 
 const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../target/debug');
 // Where screenshots for the documentation go; none are made without it.
@@ -15,7 +16,7 @@ const KINDS = { js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' };
 const home = mkdtempSync(join(tmpdir(), 'felix-console-'));
 const { PATH, LANG } = process.env;
 const env = { PATH: `${PROGRAMS}:${PATH}`, LANG, HOME: home, XDG_CONFIG_HOME: join(home, 'config'), XDG_DATA_HOME: join(home, 'data') };
-let dev, known, browser;
+let dev, known, browser, stopMoving;
 // Everything the browser complained of; a policy that was violated is among it.
 export const complaints = [];
 
@@ -50,6 +51,11 @@ export async function shell(line, isDone = () => false) {
   }
 }
 
+/// The offsets of a stream's records. They have gaps, because each new leader of a replicated log takes one.
+export async function offsetsOf(stream, ...options) {
+  return (await felixctl(['read', stream, '--json', ...options])).trim().split('\n').map((line) => JSON.parse(line).offset);
+}
+
 export async function deadLetters(stream, group) {
   return JSON.parse(await felixctl(['group', 'dead-letters', 'ls', stream, group, '--json'])).items;
 }
@@ -71,10 +77,11 @@ export function feeding(stream, perSecond = 120) {
   };
 }
 
-export async function begin(...options) {
+/// Tests that stop brokers or look at leaders pass `moves: false`.
+export async function begin({ brokers = NODES, moves = true } = {}) {
   mkdirSync(home, { recursive: true });
   const file = join(home, 'ready.json');
-  dev = spawn(join(PROGRAMS, 'felixctl'), ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', file, ...options], { env, stdio: ['ignore', 'ignore', 'pipe'] });
+  dev = spawn(join(PROGRAMS, 'felixctl'), ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', file, '--nodes', String(brokers)], { env, stdio: ['ignore', 'ignore', 'pipe'] });
   let err = '';
   dev.stderr.on('data', (bytes) => (err += bytes));
   const deadline = Date.now() + PATIENCE_MS;
@@ -83,11 +90,13 @@ export async function begin(...options) {
     await new Promise((passed) => setTimeout(passed, 50));
   }
   known = JSON.parse(readFileSync(file, 'utf8'));
+  if (moves) stopMoving = keepMoving(known);
   browser = await launchChromium();
 }
 
 export async function end() {
   await browser?.close();
+  await stopMoving?.();
   if (dev !== undefined && dev.exitCode === null) {
     const ended = new Promise((done) => dev.on('exit', done));
     dev.kill('SIGTERM');
@@ -120,6 +129,7 @@ export async function fresh(options = {}) {
 
 /// Opens an address of the console as somebody, through the provider if need be.
 export async function as(person, path, options) {
+  await leadElsewhere(known);
   const page = await fresh(options);
   await page.goto(new URL(path, known.console_url).href);
   await page.click('a:has-text("Sign in")');

@@ -2,9 +2,11 @@
 // payload must not be able to do.
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { IMAGES, as, begin, complaints, end, feeding, felixctl, picture, ready, visit } from './console.mjs';
+import { IMAGES, as, begin, complaints, end, feeding, felixctl, offsetsOf, picture, ready, visit } from './console.mjs';
 
 const HOSTILE = '<img src=x onerror="window.hacked=1"><script>window.hacked=1</script><svg onload="window.hacked=1">';
+// The offset of each record of the stream `small`.
+let small;
 
 before(async () => {
   await begin();
@@ -13,7 +15,8 @@ before(async () => {
   await felixctl(['pub', 'small'], `${records.slice(0, 60).join('\n')}\n`);
   await felixctl(['pub', 'small', HOSTILE, '--key', HOSTILE, '-H', `evil=${HOSTILE}`, '-H', 'trace=needle-in-a-header']);
   await felixctl(['pub', 'small'], `${records.slice(61).join('\n')}\n`);
-  await felixctl(['group', 'create', 'small', 'billing', '--at', '10']);
+  small = await offsetsOf('small');
+  await felixctl(['group', 'create', 'small', 'billing', '--at', `${small[10]}`]);
   // A namespace that is lived in: several shards, groups that are behind, and what they set aside.
   await felixctl(['stream', 'create', 'clicks', '--shards', '4']);
   await felixctl(['stream', 'create', 'invoices', '--shards', '2']);
@@ -43,27 +46,27 @@ test('a person signs in, comes back to the view she asked for, and can only look
   await page.context().close();
 });
 
-test('a jump to offset 57 of 100 begins with row 57 and says so, and pages go both ways', async () => {
+test('a jump to an offset begins with its row and says so, and pages go both ways', async () => {
   const page = await as('Ada', '/console/default/streams/small');
   await page.selectOption('select[aria-label="Begin with"]', 'offset');
-  await page.fill('input[aria-label=Start]', '57');
+  await page.fill('input[aria-label=Start]', `${small[57]}`);
   await page.selectOption('select[aria-label=Rows]', '25');
   await page.click('button:has-text("Show")');
-  await page.waitForSelector('b[data-from="57"]');
-  assert.match(await page.textContent('.said'), /From offset 57/);
-  assert.deepEqual((await offsets(page)).slice(0, 2), [57, 58]);
+  await page.waitForSelector(`b[data-from="${small[57]}"]`);
+  assert.match(await page.textContent('.said'), new RegExp(`From offset ${small[57]}`));
+  assert.deepEqual((await offsets(page)).slice(0, 2), small.slice(57, 59));
   await page.keyboard.press('Escape');
   await page.click('[data-page=next]');
-  await page.waitForSelector('b[data-from="82"]');
-  assert.equal((await offsets(page))[0], 82);
+  await page.waitForSelector(`b[data-from="${small[82]}"]`);
+  assert.equal((await offsets(page))[0], small[82]);
   await page.click('[data-page=back]');
-  await page.waitForSelector('b[data-from="57"]');
-  await page.click('tr[data-offset="58"]');
+  await page.waitForSelector(`b[data-from="${small[57]}"]`);
+  await page.click(`tr[data-offset="${small[58]}"]`);
   await picture(page, 'records');
   // Where it begins is in the address: whoever gets the link sees the same.
   const link = page.url();
   await page.goto(link);
-  await page.waitForSelector('b[data-from="57"]');
+  await page.waitForSelector(`b[data-from="${small[57]}"]`);
   await page.context().close();
 });
 
@@ -73,7 +76,7 @@ test('an offset that is not there yet is refused in words, with its code and wha
   const said = await page.textContent('.problem');
   assert.match(said, /offset_in_future/);
   assert.match(said, /Request [0-9a-f]{16}/);
-  assert.match(said, /100/);
+  assert.match(said, new RegExp(`\\b${small[99] + 1}\\b`));
   await page.context().close();
 });
 
@@ -86,12 +89,12 @@ test('a search looks into headers, and its filters are kept in the address', asy
   await page.uncheck('label.check:has-text("value") input');
   await page.click('button:has-text("Show")');
   await page.waitForSelector('text=1 match');
-  assert.deepEqual(await offsets(page), [60]);
+  assert.deepEqual(await offsets(page), [small[60]]);
   const saved = new URL(page.url());
   assert.equal(saved.searchParams.get('in'), 'headers');
   const other = await as('Ada', saved.pathname + saved.search);
   await other.waitForSelector('text=1 match');
-  assert.deepEqual(await offsets(other), [60]);
+  assert.deepEqual(await offsets(other), [small[60]]);
   await other.context().close();
   await page.context().close();
 });
@@ -99,14 +102,14 @@ test('a search looks into headers, and its filters are kept in the address', asy
 test('offsets of a group are set after a dry run that shows where it is, where it goes, and the end', async () => {
   const page = await as('Ada', '/console/default/groups/small/billing');
   await page.selectOption('select[aria-label="Move to"]', 'offset');
-  await page.fill('input[aria-label="Target"]', '57');
+  await page.fill('input[aria-label="Target"]', `${small[57]}`);
   await page.click('button:has-text("Dry run")');
   await page.waitForSelector('.moves');
   const row = async () => (await page.$$eval('.moves tbody tr td', (cells) => cells.map((cell) => cell.textContent))).slice(0, 4);
-  assert.deepEqual(await row(), ['0', '10', '57', '100']);
+  assert.deepEqual(await row(), [0, small[10], small[57], small[99] + 1].map(String));
   assert.ok(await page.isDisabled('button:has-text("Apply")'));
   const where = async () => JSON.parse(await felixctl(['group', 'describe', 'small', 'billing', '--json'])).items[0].committed;
-  assert.equal(await where(), 10);
+  assert.equal(await where(), small[10]);
   await page.click('button.switch');
   await page.waitForSelector('body.editing');
   await picture(page, 'group');
@@ -116,13 +119,13 @@ test('offsets of a group are set after a dry run that shows where it is, where i
   await page.fill('dialog input', 'billing');
   await agree.click();
   await page.waitForSelector('text=The group was moved.');
-  assert.equal(await where(), 57);
+  assert.equal(await where(), small[57]);
   await page.context().close();
 });
 
 test('a hostile payload stays text wherever it is shown', async () => {
-  const page = await as('Ada', '/console/default/streams/small?from=60&count=1');
-  await page.click('tr[data-offset="60"]');
+  const page = await as('Ada', `/console/default/streams/small?from=${small[60]}&count=1`);
+  await page.click(`tr[data-offset="${small[60]}"]`);
   await page.waitForSelector('.payload-text');
   assert.equal(await page.textContent('.payload-text'), HOSTILE);
   for (const how of ['text', 'json', 'hex', 'base64']) await page.selectOption('select[aria-label=Decoder]', how);
@@ -131,9 +134,9 @@ test('a hostile payload stays text wherever it is shown', async () => {
     assert.equal(await page.$$eval('main img, main script, main [onerror], main [onload]', (all) => all.length), 0);
   };
   await alone();
-  await page.goto(new URL('/console/default/streams/small/tail?from=60', ready().console_url).href);
-  await page.waitForSelector('.tail-line[data-offset="60"]');
-  await page.click('.tail-line[data-offset="60"]');
+  await page.goto(new URL(`/console/default/streams/small/tail?from=${small[60]}`, ready().console_url).href);
+  await page.waitForSelector(`.tail-line[data-offset="${small[60]}"]`);
+  await page.click(`.tail-line[data-offset="${small[60]}"]`);
   await page.waitForSelector('dialog .payload-text');
   await alone();
   // Not even a script that is run on purpose can make markup of text here.

@@ -86,11 +86,12 @@ test('a cache is created, changed and deleted', async () => {
   await button('Create').click();
   await shows('This cache is empty.');
   await visit(page, 'default/caches/carts/settings');
-  await page.selectOption('select[name=consistency]', 'Quorum');
+  const other = /quorum/i.test((await info('cache', 'carts')).consistency) ? 'Leader' : 'Quorum';
+  await page.selectOption('select[name=consistency]', other);
   await button('Save').click();
   await button('Save').click();
-  await page.waitForSelector('.facts :text("Quorum")');
-  assert.match((await info('cache', 'carts')).consistency, /quorum/i);
+  await page.waitForSelector(`.facts :text("${other}")`);
+  assert.match((await info('cache', 'carts')).consistency, new RegExp(other, 'i'));
   await button('Delete cache').click();
   await page.fill('dialog input', 'carts');
   await button('Delete').click();

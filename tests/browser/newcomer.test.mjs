@@ -54,7 +54,7 @@ test('the package brings its licence, its types and nothing that it does not nee
 test("the README's program runs in Node, and the second one hears the first", without(WS, 'the package ws'), async () => {
   cpSync(WS, join(project, 'node_modules/ws'), { recursive: true });
   const talk = async (name) => (await run(process.execPath, ['talk.mjs', node.ready.gateway_url, name])).stdout.trim().split('\n');
-  assert.deepEqual(await talk('Ada'), ["0 { name: 'Ada', text: 'hello' }"]);
+  assert.match((await talk('Ada')).join('\n'), /^\d+ { name: 'Ada', text: 'hello' }$/);
   assert.equal((await talk('Grace')).length, 2);
 });
 

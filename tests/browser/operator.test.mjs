@@ -4,7 +4,7 @@ import { readFile } from 'node:fs/promises';
 import { after, before, test } from 'node:test';
 import { until } from '../identity/support.mjs';
 import { accessibilityProblems } from './axe.mjs';
-import { as, begin, complaints, deadLetters, end, failJobs, feeding, felixctl, setEditing, shell, visit } from './console.mjs';
+import { as, begin, complaints, deadLetters, end, failJobs, feeding, felixctl, offsetsOf, setEditing, shell, visit } from './console.mjs';
 
 const LARGE = 'é'.repeat(5000);
 let page;
@@ -86,11 +86,14 @@ test('a tail that was away while its stream was recreated says so, and begins at
 });
 
 test('a group has the same lag in the list and on its page, though it has worked on one shard only', async () => {
-  await felixctl(['group', 'seek', 'jobs', 'partial', '--shard', '0', '--to', '1']);
+  const [, second] = await offsetsOf('jobs', '--shard', '0');
+  await felixctl(['group', 'seek', 'jobs', 'partial', '--shard', '0', '--to', `${second}`]);
+  const [worked, untouched] = JSON.parse(await felixctl(['group', 'describe', 'jobs', 'partial', '--json'])).items.map(({ lag }) => lag);
+  assert.ok(worked >= 1 && untouched >= 2, `${worked} and ${untouched}`);
   await visit(page, 'default/groups');
-  assert.equal(await page.textContent('tr:has-text("partial") td.num'), '3');
+  assert.equal(await page.textContent('tr:has-text("partial") td.num'), `${worked + untouched}`);
   await visit(page, 'default/groups/jobs/partial');
-  assert.equal(await page.textContent('.stat-value'), '3');
+  assert.equal(await page.textContent('.stat-value'), `${worked + untouched}`);
 });
 
 test('the details of a key far down the list open in view, and its row is marked', async () => {
@@ -120,11 +123,12 @@ test('a search says that it stopped at 500 matches, and continues', async () => 
 test('a time copied from the table is accepted as the start', async () => {
   await felixctl(['pub', 'orders', 'later']);
   await visit(page, 'default/streams/orders');
-  const time = await page.textContent('tr[data-offset="620"] td:nth-child(2)');
+  const offset = (await offsetsOf('orders')).at(-1);
+  const time = await page.textContent(`tr[data-offset="${offset}"] td:nth-child(2)`);
   await page.selectOption('select[aria-label="Begin with"]', 'time');
   await page.fill('input[aria-label=Start]', time);
   await button('Show').click();
-  await shows('From offset 620');
+  await shows(`From offset ${offset}`);
 });
 
 test('a download has whole records, as felixctl prints them', async () => {

@@ -152,7 +152,7 @@ try {
   if (wanted('whiteboard') || wanted('more')) await whiteboard();
   await endAll();
   if (wanted('console') || wanted('more')) {
-    await begin();
+    await begin({ moves: false });
     await console_();
   }
 } finally {

@@ -9,7 +9,8 @@ const CACHE = 'board-plans-presence';
 let node, person;
 
 before(async () => {
-  const firm = await company(0, ['plans'], { byCookie: 1 });
+  // Only a log with a single copy can lose its tail.
+  const firm = await company(0, ['plans'], { byCookie: 1, brokers: 1 });
   node = firm.node;
   person = await Person.at(firm.door.cables[0]);
   await person.opens('plans');

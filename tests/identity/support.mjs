@@ -7,7 +7,7 @@ import { chromium } from 'playwright-core';
 
 /// Only ends a test that hangs. No test may depend on being quicker than this.
 export const PATIENCE_MS = Number(process.env.FELIX_PATIENCE_MS ?? 180_000);
-const BLOCK_PORTS = 16;
+const BLOCK_PORTS = 32;
 
 /// Polls until the answer is truthy. `what` may be a function, to describe the last state seen.
 export async function until(what, attempt) {
@@ -29,7 +29,7 @@ async function isFree(port) {
   return bound.every(Boolean);
 }
 
-/// Reserves 15 consecutive ports and returns the first. They lie below the range that the system hands to other sockets, so
+/// Reserves 31 consecutive ports and returns the first. They lie below the range that the system hands to other sockets, so
 /// they stay free while a server restarts. Holding the port before them keeps other test processes out.
 export async function reservePorts() {
   for (let guard = 12_000; guard < 20_000; guard += BLOCK_PORTS) {

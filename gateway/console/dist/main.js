@@ -1,4 +1,5 @@
 import { get, isSignedOut, offline, pause, Refused, useToken } from "./api.js";
+import { banner, startBanner, stopBanner } from "./banner.js";
 import { fill, h, icon, ICONS } from "./dom.js";
 import { dropOtherDrafts, saveDrafts } from "./drafts.js";
 import { help, listen } from "./keys.js";
@@ -146,6 +147,7 @@ async function arrive(signal) {
     try {
         state.me = await get(["me"], {}, signal);
         dropOtherDrafts();
+        startBanner(namespace);
         return true;
     }
     catch (error) {
@@ -165,6 +167,7 @@ function signIn(onPurpose = false) {
     current?.abort();
     const reason = onPurpose || state.me === null ? null : `Your session has ended. Sign in again to continue. ${saveDrafts()}`;
     forgetAll();
+    stopBanner();
     if (onPurpose)
         dropOtherDrafts();
     for (const open of document.querySelectorAll("dialog"))
@@ -181,7 +184,7 @@ function signIn(onPurpose = false) {
 }
 export function start() {
     setTheme(localStorage.getItem("felix.console.theme"));
-    fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to content"), menu, h("div", { class: "stage" }, top, main));
+    fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to content"), menu, h("div", { class: "stage" }, top, banner, main));
     catchLinks();
     listen(namespace, toggleEditing);
     for (const event of ["popstate", "felix:navigate", "felix:navigate-again"])

@@ -116,7 +116,7 @@ function answer(method, path, query, body) {
   }
   if (a === "explain") return query.get("action") === "stream.publish" ? { allowed: true, because: "the token grants stream.publish:stream:acme/default/*", near: [] } : { allowed: false, because: `no permission of the token is about ${query.get("action")}`, near: [{ grant: "stream.subscribe:stream:acme/*/*", lacks: "it is for another action" }] };
   if (a === "brokers") return { items: [{ address: "127.0.0.1:5000", node: "node-1", entry: true, ok: true, detail: null }], next: null };
-  if (a === "cluster") return CLUSTER;
+  if (a === "cluster" || a === "outage") return CLUSTER;
   if (a === "kafka") return { items: [{ group: "warehouse", kind: "classic", state: "Stable", protocol: "range", members: [{ member: "c-1", client: "rdkafka", host: "10.0.0.7" }], offsets: [{ namespace: "default", stream: "orders", shard: 0, offset: 3800, end: STREAMS[4].ends[0] }] }], next: null };
   const empty = space !== "default";
   if (kind === "streams" && name === undefined) return { items: empty ? [] : STREAMS.map(streamItem), next: null };

@@ -1,6 +1,7 @@
 /** The frame around the views: menu, namespace, who is here, and which view an address means. */
 
 import { get, isSignedOut, offline, pause, Refused, useToken } from "./api.js";
+import { banner, startBanner, stopBanner } from "./banner.js";
 import { fill, h, icon, ICONS } from "./dom.js";
 import { dropOtherDrafts, saveDrafts } from "./drafts.js";
 import { help, listen } from "./keys.js";
@@ -180,6 +181,7 @@ async function arrive(signal: AbortSignal): Promise<boolean> {
   try {
     state.me = await get<Me>(["me"], {}, signal);
     dropOtherDrafts();
+    startBanner(namespace);
     return true;
   } catch (error) {
     if (signal.aborted) return false;
@@ -197,6 +199,7 @@ function signIn(onPurpose = false): void {
   current?.abort();
   const reason = onPurpose || state.me === null ? null : `Your session has ended. Sign in again to continue. ${saveDrafts()}`;
   forgetAll();
+  stopBanner();
   if (onPurpose) dropOtherDrafts();
   for (const open of document.querySelectorAll("dialog")) open.close();
   fill(menu);
@@ -231,7 +234,7 @@ function signIn(onPurpose = false): void {
 
 export function start(): void {
   setTheme(localStorage.getItem("felix.console.theme"));
-  fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to content"), menu, h("div", { class: "stage" }, top, main));
+  fill(document.body, h("a", { class: "skip", href: "#main" }, "Skip to content"), menu, h("div", { class: "stage" }, top, banner, main));
   catchLinks();
   listen(namespace, toggleEditing);
   for (const event of ["popstate", "felix:navigate", "felix:navigate-again"]) addEventListener(event, () => void show());

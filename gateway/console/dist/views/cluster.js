@@ -3,11 +3,11 @@ import { meter } from "../charts.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h } from "../dom.js";
 import { bytes, count, plural } from "../format.js";
+import { countOf, health, HEALTH, isDown, isRemoved, outages } from "../health.js";
 import { empty } from "../overlay.js";
 import { badge, card, heading, poll, skeleton, stat, table } from "../parts.js";
 import { path } from "../router.js";
 import { state } from "../state.js";
-const HEALTH = ["leader down", "no majority", "replica down", "needs attention", "moving", "healthy"];
 const TONES = ["bad", "bad", "warn", "warn", "accent", "good"];
 const SHARDS_SHOWN = 200;
 const DISK_LOW = 0.1;
@@ -28,7 +28,7 @@ async function show({ root, signal }) {
             shardCard.classList.add("hidden");
             throw error;
         });
-        const brokers = now.brokers.filter(({ placement }) => !placement.reasons.includes("removed"));
+        const brokers = now.brokers.filter((broker) => !isRemoved(broker));
         shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
         shardCard.classList.toggle("hidden", brokers.length === 0);
         if (brokers.length === 0)
@@ -37,35 +37,14 @@ async function show({ root, signal }) {
         drawShards();
     });
 }
-function health({ leader, replicas, unavailable, joining, followers, state: step, health: reported }) {
-    if (unavailable.includes(leader))
-        return "leader down";
-    const down = replicas.filter((name) => unavailable.includes(name) || followers?.some((one) => one.node_id === name && one.state === "stalled")).length;
-    if (down > 0)
-        return down * 2 >= replicas.length + 1 ? "no majority" : "replica down";
-    if (joining.length > 0 || step !== "active")
-        return "moving";
-    return reported?.problem ? "needs attention" : "healthy";
-}
-function countOf(shards, ...wanted) {
-    return shards.filter((shard) => wanted.includes(health(shard))).length;
-}
-function isDown({ node }) {
-    return node.status.lifecycle === "down";
-}
 function isFilling({ node }) {
     const { disk } = node.status;
     return !!disk && disk.free_bytes < disk.total_bytes * DISK_LOW;
 }
 function verdict(brokers, shards) {
-    const down = brokers.filter(isDown).map(({ node }) => node.node_id);
-    const [leaderless, minority, degraded] = [countOf(shards, "leader down"), countOf(shards, "no majority"), countOf(shards, "replica down")];
     const reported = shards.filter((shard) => health(shard) === "needs attention");
     const problems = [
-        down.length > 0 && `Down: ${down.join(", ")}. Restart ${down.length === 1 ? "this broker" : "these brokers"}.`,
-        leaderless > 0 && `${plural(leaderless, "shard")} cannot be read or written until a broker with a copy is back.`,
-        minority > 0 && `${plural(minority, "shard")} cannot acknowledge quorum writes until a replica is back.`,
-        degraded > 0 && `A copy is unreachable for ${plural(degraded, "shard")}. Reads and writes continue.`,
+        ...outages(brokers, shards),
         reported.length > 0 && `There is a problem with ${plural(reported.length, "shard")}: ${reported[0]?.health?.problem?.reason}. felixctl doctor says what to do.`,
         brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
     ].filter((problem) => problem !== false);

@@ -1,4 +1,5 @@
 import { get } from "../api.js";
+import { isBannerShown } from "../banner.js";
 import { commandLine, quote } from "../command.js";
 import { fill, h } from "../dom.js";
 import { count } from "../format.js";
@@ -14,7 +15,10 @@ async function show(only, { root, signal }) {
     await poll(signal, 4000, root, async () => {
         const page = await get(["kafka", "groups"], {}, signal);
         const shown = page.items.filter((group) => only === "" || group.group === only);
-        fill(list, shown.length === 0 ? empty("No Kafka groups", "A group appears here when a Kafka consumer joins it.") : shown.map(one));
+        if (isBannerShown())
+            fill(list, h("p", { class: "notice" }, "Groups may be missing here while a server is down."), shown.map(one));
+        else
+            fill(list, shown.length === 0 ? empty("No Kafka groups", "A group appears here when a Kafka consumer joins it.") : shown.map(one));
     });
 }
 function one(group) {

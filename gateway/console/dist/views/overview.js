@@ -21,8 +21,8 @@ async function show(space, { root, signal }) {
     const lag = h("div", {}, skeleton());
     const brokers = h("div", {}, skeleton(2));
     root.append(h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)), numbers, h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))), h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)), commandLine(() => felixctl(space, "stream", "ls")));
-    let caches = [];
-    let groups = [];
+    let caches = null;
+    let groups = null;
     let turn = 0;
     await poll(signal, EVERY_MS, root, async () => {
         const slow = turn % 3 === 0;
@@ -44,22 +44,22 @@ async function show(space, { root, signal }) {
     });
 }
 async function rest(space, signal) {
-    const none = { items: [], next: null };
     const [caches, groups, brokers] = await Promise.all([
-        get(["ns", space, "caches"], { limit: 200 }, signal).catch(() => none),
-        get(["ns", space, "groups"], {}, signal).catch(() => none),
+        get(["ns", space, "caches"], { limit: 200 }, signal).catch(() => null),
+        get(["ns", space, "groups"], {}, signal).catch(() => null),
         get(["brokers"], {}, signal),
     ]);
-    return { caches: caches.items, groups: groups.items, brokers: brokers.items };
+    return { caches: caches?.items ?? null, groups: groups?.items ?? null, brokers: brokers.items };
 }
 function drawNumbers(where, space, streams, caches, groups) {
     const all = streams.items.flatMap((stream) => stream.shards);
     const records = all.reduce((sum, shard) => sum + shard.end - shard.start, 0);
     const size = all.reduce((sum, shard) => sum + shard.bytes, 0);
-    const behind = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.lag, 0);
-    const letters = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.dead_letters, 0);
+    const progress = groups?.flatMap((group) => group.shards);
+    const behind = progress?.reduce((sum, shard) => sum + shard.lag, 0);
+    const letters = progress?.reduce((sum, shard) => sum + shard.dead_letters, 0);
     const total = rates.total(space);
-    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", rate(total.last), "records published"), stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`), stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`), stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
+    fill(where, stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")), stat("Throughput", ifServed(all, rate(total.last)), "records published"), stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`), stat("Caches", h("a", { href: path(space, "caches") }, caches === null ? "–" : count(caches.length))), stat("Groups", h("a", { href: path(space, "groups") }, groups === null ? "–" : count(groups.length)), `${behind === undefined ? "–" : short(behind)} records behind`), letters === undefined ? stat("Dead letters", "–") : stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))));
 }
 function drawBusiest(where, space, streams) {
     const ranked = streams
@@ -68,7 +68,7 @@ function drawBusiest(where, space, streams) {
         .slice(0, SHOWN);
     fill(where, ranked.length === 0
         ? h("p", { class: "muted" }, "No streams.")
-        : h("table", { class: "plain" }, h("tbody", {}, ranked.map(({ stream, series }) => h("tr", {}, h("td", { class: "wide" }, h("a", { href: path(space, "streams", stream.stream) }, stream.stream)), h("td", { class: "pic" }, spark(series, `rate of ${stream.stream}`)), h("td", { class: "num" }, rate(series.last)))))));
+        : h("table", { class: "plain" }, h("tbody", {}, ranked.map(({ stream, series }) => h("tr", {}, h("td", { class: "wide" }, h("a", { href: path(space, "streams", stream.stream) }, stream.stream)), h("td", { class: "pic" }, spark(series, `rate of ${stream.stream}`)), h("td", { class: "num" }, ifServed(stream.shards, rate(series.last))))))));
 }
 function mean(points) {
     const last = points.slice(-10);
@@ -76,13 +76,17 @@ function mean(points) {
 }
 function drawSizes(where, space, streams) {
     const rows = streams
-        .map((stream) => ({ name: stream.stream, value: stream.shards.reduce((sum, shard) => sum + shard.bytes, 0) }))
+        .map((stream) => ({ name: stream.stream, shards: stream.shards, value: stream.shards.reduce((sum, shard) => sum + shard.bytes, 0) }))
         .sort((a, b) => b.value - a.value)
         .slice(0, SHOWN)
-        .map((row) => ({ ...row, text: bytes(row.value), href: path(space, "streams", row.name, "settings") }));
+        .map(({ shards, ...row }) => ({ ...row, text: ifServed(shards, bytes(row.value)), href: path(space, "streams", row.name, "settings") }));
     fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No data yet.") : bars(rows, "bytes by stream"));
 }
 function drawLag(where, space, groups) {
+    if (groups === null) {
+        fill(where, h("p", { class: "muted" }, "Unknown, because the groups could not be read."));
+        return;
+    }
     const rows = groups
         .map((group) => {
         const behind = group.shards.reduce((sum, shard) => sum + shard.lag, 0);

@@ -5,44 +5,11 @@ import { meter } from "../charts.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h, type Child } from "../dom.js";
 import { bytes, count, plural } from "../format.js";
+import { type Broker, countOf, health, HEALTH, isDown, isRemoved, outages, type Shard, type ShardKey } from "../health.js";
 import { empty } from "../overlay.js";
 import { badge, card, heading, poll, skeleton, stat, table } from "../parts.js";
 import { path, type Context, type View } from "../router.js";
 import { state } from "../state.js";
-
-/** The control plane's JSON. Optional fields are absent from older control planes. */
-interface Broker {
-  node: { node_id: string; spec: { client_addr: string; zone?: string }; status: { lifecycle: string; disk?: Disk | null } };
-  placement: { reasons: string[]; load: { leaders: number; replicas: number; mib?: number }; moves_left?: number };
-}
-
-interface Disk {
-  free_bytes: number;
-  total_bytes: number;
-}
-
-interface ShardKey {
-  tenant_id: string;
-  namespace: string;
-  stream: string;
-  kind: string;
-  shard: number;
-}
-
-interface Shard extends ShardKey {
-  leader: string;
-  /** The followers. */
-  replicas: string[];
-  /** The whole next replica set, while it changes. */
-  joining: string[];
-  unavailable: string[];
-  state: string;
-  mib?: number;
-  /** What the leader reports. */
-  health?: { problem: { reason: string } | null };
-  /** Added by the gateway when the leader answered. */
-  followers?: { node_id: string; lag?: number; state: string }[];
-}
 
 interface Move extends ShardKey {
   destination: string;
@@ -57,9 +24,7 @@ interface Cluster {
   moves: { paused: boolean; items: Move[] } | null;
 }
 
-/** The states of a shard, worst first. */
-const HEALTH = ["leader down", "no majority", "replica down", "needs attention", "moving", "healthy"] as const;
-type Health = (typeof HEALTH)[number];
+/** The tone of each state in `HEALTH`. */
 const TONES = ["bad", "bad", "warn", "warn", "accent", "good"];
 const SHARDS_SHOWN = 200;
 /** The free share of a disk below which its broker logs a warning. */
@@ -84,29 +49,13 @@ async function show({ root, signal }: Context): Promise<void> {
       shardCard.classList.add("hidden");
       throw error;
     });
-    const brokers = now.brokers.filter(({ placement }) => !placement.reasons.includes("removed"));
+    const brokers = now.brokers.filter((broker) => !isRemoved(broker));
     shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
     shardCard.classList.toggle("hidden", brokers.length === 0);
     if (brokers.length === 0) return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
     fill(top, verdict(brokers, shards), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), moves(now));
     drawShards();
   });
-}
-
-function health({ leader, replicas, unavailable, joining, followers, state: step, health: reported }: Shard): Health {
-  if (unavailable.includes(leader)) return "leader down";
-  const down = replicas.filter((name) => unavailable.includes(name) || followers?.some((one) => one.node_id === name && one.state === "stalled")).length;
-  if (down > 0) return down * 2 >= replicas.length + 1 ? "no majority" : "replica down";
-  if (joining.length > 0 || step !== "active") return "moving";
-  return reported?.problem ? "needs attention" : "healthy";
-}
-
-function countOf(shards: readonly Shard[], ...wanted: Health[]): number {
-  return shards.filter((shard) => wanted.includes(health(shard))).length;
-}
-
-function isDown({ node }: Broker): boolean {
-  return node.status.lifecycle === "down";
 }
 
 function isFilling({ node }: Broker): boolean {
@@ -116,14 +65,9 @@ function isFilling({ node }: Broker): boolean {
 
 /** Says what is wrong and what to do. */
 function verdict(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
-  const down = brokers.filter(isDown).map(({ node }) => node.node_id);
-  const [leaderless, minority, degraded] = [countOf(shards, "leader down"), countOf(shards, "no majority"), countOf(shards, "replica down")];
   const reported = shards.filter((shard) => health(shard) === "needs attention");
   const problems = [
-    down.length > 0 && `Down: ${down.join(", ")}. Restart ${down.length === 1 ? "this broker" : "these brokers"}.`,
-    leaderless > 0 && `${plural(leaderless, "shard")} cannot be read or written until a broker with a copy is back.`,
-    minority > 0 && `${plural(minority, "shard")} cannot acknowledge quorum writes until a replica is back.`,
-    degraded > 0 && `A copy is unreachable for ${plural(degraded, "shard")}. Reads and writes continue.`,
+    ...outages(brokers, shards),
     reported.length > 0 && `There is a problem with ${plural(reported.length, "shard")}: ${reported[0]?.health?.problem?.reason}. felixctl doctor says what to do.`,
     brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
   ].filter((problem) => problem !== false);

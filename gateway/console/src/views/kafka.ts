@@ -1,6 +1,7 @@
 /** Groups of the Kafka protocol, to look at: their members coordinate themselves. */
 
 import { get } from "../api.js";
+import { isBannerShown } from "../banner.js";
 import { commandLine, quote } from "../command.js";
 import { fill, h } from "../dom.js";
 import { count } from "../format.js";
@@ -20,7 +21,9 @@ async function show(only: string, { root, signal }: Context): Promise<void> {
   await poll(signal, 4000, root, async () => {
     const page = await get<Page<KafkaGroup>>(["kafka", "groups"], {}, signal);
     const shown = page.items.filter((group) => only === "" || group.group === only);
-    fill(list, shown.length === 0 ? empty("No Kafka groups", "A group appears here when a Kafka consumer joins it.") : shown.map(one));
+    // Each broker lists only the groups that it coordinates.
+    if (isBannerShown()) fill(list, h("p", { class: "notice" }, "Groups may be missing here while a server is down."), shown.map(one));
+    else fill(list, shown.length === 0 ? empty("No Kafka groups", "A group appears here when a Kafka consumer joins it.") : shown.map(one));
   });
 }
 

@@ -33,8 +33,8 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
     h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)),
     commandLine(() => felixctl(space, "stream", "ls")),
   );
-  let caches: Cache[] = [];
-  let groups: Group[] = [];
+  let caches: Cache[] | null = null;
+  let groups: Group[] | null = null;
   let turn = 0;
   await poll(signal, EVERY_MS, root, async () => {
     const slow = turn % 3 === 0;
@@ -56,31 +56,32 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
   });
 }
 
+/** A list that cannot be read is `null`, so that its figures show as unknown and not as 0. */
 async function rest(space: string, signal: AbortSignal) {
-  const none = { items: [], next: null };
   const [caches, groups, brokers] = await Promise.all([
-    get<Page<Cache>>(["ns", space, "caches"], { limit: 200 }, signal).catch(() => none as Page<Cache>),
-    get<Page<Group>>(["ns", space, "groups"], {}, signal).catch(() => none as Page<Group>),
+    get<Page<Cache>>(["ns", space, "caches"], { limit: 200 }, signal).catch(() => null),
+    get<Page<Group>>(["ns", space, "groups"], {}, signal).catch(() => null),
     get<Page<Broker>>(["brokers"], {}, signal),
   ]);
-  return { caches: caches.items, groups: groups.items, brokers: brokers.items };
+  return { caches: caches?.items ?? null, groups: groups?.items ?? null, brokers: brokers.items };
 }
 
-function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, caches: Cache[], groups: Group[]): void {
+function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, caches: Cache[] | null, groups: Group[] | null): void {
   const all = streams.items.flatMap((stream) => stream.shards);
   const records = all.reduce((sum, shard) => sum + shard.end - shard.start, 0);
   const size = all.reduce((sum, shard) => sum + shard.bytes, 0);
-  const behind = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.lag, 0);
-  const letters = groups.flatMap((group) => group.shards).reduce((sum, shard) => sum + shard.dead_letters, 0);
+  const progress = groups?.flatMap((group) => group.shards);
+  const behind = progress?.reduce((sum, shard) => sum + shard.lag, 0);
+  const letters = progress?.reduce((sum, shard) => sum + shard.dead_letters, 0);
   const total = rates.total(space);
   fill(
     where,
     stat("Streams", h("a", { href: path(space, "streams") }, `${count(streams.items.length)}${streams.next === null ? "" : "+"}`), plural(all.length, "shard")),
-    stat("Throughput", rate(total.last), "records published"),
+    stat("Throughput", ifServed(all, rate(total.last)), "records published"),
     stat("Stored", ifServed(all, short(records)), `records, ${ifServed(all, bytes(size))}`),
-    stat("Caches", h("a", { href: path(space, "caches") }, count(caches.length))),
-    stat("Groups", h("a", { href: path(space, "groups") }, count(groups.length)), `${short(behind)} records behind`),
-    stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))),
+    stat("Caches", h("a", { href: path(space, "caches") }, caches === null ? "–" : count(caches.length))),
+    stat("Groups", h("a", { href: path(space, "groups") }, groups === null ? "–" : count(groups.length)), `${behind === undefined ? "–" : short(behind)} records behind`),
+    letters === undefined ? stat("Dead letters", "–") : stat("Dead letters", h("span", {}, count(letters)), letters === 0 ? "none" : h("a", { href: path(space, "groups") }, badge("review", "warn"))),
   );
 }
 
@@ -100,7 +101,7 @@ function drawBusiest(where: HTMLElement, space: string, streams: Stream[]): void
             "tbody",
             {},
             ranked.map(({ stream, series }) =>
-              h("tr", {}, h("td", { class: "wide" }, h("a", { href: path(space, "streams", stream.stream) }, stream.stream)), h("td", { class: "pic" }, spark(series, `rate of ${stream.stream}`)), h("td", { class: "num" }, rate(series.last))),
+              h("tr", {}, h("td", { class: "wide" }, h("a", { href: path(space, "streams", stream.stream) }, stream.stream)), h("td", { class: "pic" }, spark(series, `rate of ${stream.stream}`)), h("td", { class: "num" }, ifServed(stream.shards, rate(series.last)))),
             ),
           ),
         ),
@@ -114,14 +115,18 @@ function mean(points: readonly { value: number }[]): number {
 
 function drawSizes(where: HTMLElement, space: string, streams: Stream[]): void {
   const rows: Bar[] = streams
-    .map((stream) => ({ name: stream.stream, value: stream.shards.reduce((sum, shard) => sum + shard.bytes, 0) }))
+    .map((stream) => ({ name: stream.stream, shards: stream.shards, value: stream.shards.reduce((sum, shard) => sum + shard.bytes, 0) }))
     .sort((a, b) => b.value - a.value)
     .slice(0, SHOWN)
-    .map((row) => ({ ...row, text: bytes(row.value), href: path(space, "streams", row.name, "settings") }));
+    .map(({ shards, ...row }) => ({ ...row, text: ifServed(shards, bytes(row.value)), href: path(space, "streams", row.name, "settings") }));
   fill(where, rows.length === 0 ? h("p", { class: "muted" }, "No data yet.") : bars(rows, "bytes by stream"));
 }
 
-function drawLag(where: HTMLElement, space: string, groups: Group[]): void {
+function drawLag(where: HTMLElement, space: string, groups: Group[] | null): void {
+  if (groups === null) {
+    fill(where, h("p", { class: "muted" }, "Unknown, because the groups could not be read."));
+    return;
+  }
   const rows = groups
     .map((group) => {
       const behind = group.shards.reduce((sum, shard) => sum + shard.lag, 0);

@@ -44,7 +44,7 @@ function shardTable(space: string, stream: string, rows: Shard[]): HTMLElement {
       { name: "Records", kind: "num", cell: (shard) => ifServed([shard], count(shard.end - shard.start)) },
       { name: "Size", kind: "num", cell: (shard) => ifServed([shard], bytes(shard.bytes)) },
       { name: "Last two minutes", kind: "pic", cell: (shard) => spark(rates.ofShard(space, stream, shard.shard), `rate of shard ${shard.shard}`) },
-      { name: "Rate", kind: "num", cell: (shard) => rate(rates.ofShard(space, stream, shard.shard).last) },
+      { name: "Rate", kind: "num", cell: (shard) => ifServed([shard], rate(rates.ofShard(space, stream, shard.shard).last)) },
     ],
     rows,
     (shard) => link([space, "streams", stream], { shard: shard.shard }),

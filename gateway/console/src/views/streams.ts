@@ -82,7 +82,7 @@ function streamTable(space: string, rows: Stream[]): HTMLElement {
       { name: "", kind: "pic", cell: (stream) => meter(size(stream) / top, undefined, `size of ${stream.stream}`) },
       { name: "Retention", kind: "num", cell: kept },
       { name: "Last two minutes", kind: "pic", cell: (stream) => spark(rates.of(space, stream.stream), `rate of ${stream.stream}`) },
-      { name: "Rate", kind: "num", cell: (stream) => rate(rates.of(space, stream.stream).last) },
+      { name: "Rate", kind: "num", cell: (stream) => ifServed(stream.shards, rate(rates.of(space, stream.stream).last)) },
     ],
     rows,
     (stream) => path(space, "streams", stream.stream),
