@@ -35,6 +35,7 @@ test('two people sign in, draw on one board, and see the same', async () => {
   const { stateHash } = await agree([ann, bob], edits);
   assert.match(stateHash, /^[0-9a-f]{16}$/);
   await ann.sees(2);
+  assert.match(ann.sent.find((text) => text.includes('"join"')), /independent_writes/, 'her edits do not wait for her cursor');
   await ann.shot('whiteboard.png');
 });
 
@@ -91,7 +92,7 @@ test('a gateway that is restarted is come back to, and what was drawn meanwhile 
   assert.equal(visible, String(edits));
 });
 
-test('a broker that is killed and started again loses nothing, and nobody signs in anew', async () => {
+test('brokers that are killed and started again lose nothing, and nobody signs in anew', async () => {
   await firm.node.kill();
   await ann.draws(5, 9);
   await bob.draws(5, 10);

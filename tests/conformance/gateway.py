@@ -3,7 +3,7 @@ of version 1, and the features beyond it.
 
     python tests/conformance/gateway.py DIRECTORY_OF_OUR_PROGRAMS [words]
 
-Starts `felixctl dev` for what lies behind, an identity provider of its own, and gateways in front; prints
+Starts three brokers (FELIX_TEST_NODES=1: one; FELIX_TEST_MOVES=1: their leaders keep moving), an identity provider of its own, and gateways in front; prints
 `N passed, N failed`. Each check is a function whose name is the sentence that is true; with words, only those run whose
 name holds one of them. They stand in `browsers/`, by subject.
 """
@@ -16,7 +16,7 @@ import time
 import traceback
 
 # Each adds its checks as it is read.
-from browsers import caches, ending, features, joining, refusals, sharing, streams  # noqa: F401
+from browsers import caches, ending, failures, features, joining, refusals, sharing, streams  # noqa: F401
 from browsers.front import CHECKS, world
 
 SECONDS_PER_CHECK = 120
@@ -41,6 +41,7 @@ def main() -> int:
                 passed += 1
                 print(f"ok      {name} ({time.monotonic() - began:.2f} s)", flush=True)
             finally:
+                everything.delete_boards()
                 faulthandler.cancel_dump_traceback_later()
         if failed:
             print(everything.gateway.process.log.read_text(errors="replace")[-8000:], flush=True)

@@ -47,7 +47,7 @@ def own_identity(world: World) -> dict[str, str]:
 
 def main() -> int:
     idle, readers, boards, rate = (int(word) for word in (sys.argv[2:] + ["5000", "100", "10", "100"][len(sys.argv) - 2 :]))
-    with world() as everything:
+    with world(nodes=1) as everything:
         names = [everything.board() for _ in range(boards)]
         shared = own_identity(everything)
         with gateway(everything, rate=100_000, GATEWAY_PING_TIMEOUT_S="60", **shared) as front:

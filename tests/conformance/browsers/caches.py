@@ -127,8 +127,8 @@ def a_beacon_that_cannot_be_says_why(world: World) -> None:
         assert answer == status, (body, answer, text)
         assert json.loads(text)["type"] == "error" and json.loads(text)["code"] == code, text
     assert get(world.gateway.url + "/members/leave", b"{")[0] == 400
-    with gateway(world, rate=1) as slow:
+    with gateway(world, rate=1, burst=5) as slow:
         body = {"board": board, "cache": "presence", "key": "k", "token": token}
         assert beacon(world, slow, **body)[0] == 204
-        # The burst of 200 refills meanwhile, so a slow machine needs more requests.
+        # The burst refills meanwhile, so a slow machine needs more requests.
         assert any(beacon(world, slow, **body)[0] == 429 for _ in range(1000))

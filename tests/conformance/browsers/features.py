@@ -7,7 +7,7 @@ import time
 import felix
 from browser import Browser, b64, unb64
 
-from .front import assert_alive, check, Gateway, gateway, publish, wait_until, World
+from .front import assert_alive, check, Gateway, gateway, offsets, publish, wait_until, World
 
 
 @check
@@ -18,9 +18,9 @@ def binary_carries_events_and_publishes_without_base64(world: World) -> None:
         reader.say("subscribe", stream="edits", **{"from": "live"})
         sub = reader.expect("subscribed")["sub"]
         writer.publish_binary(0, b"\x00\xff raw", ack=True, id=77)
-        assert writer.expect("ack") == {"type": "ack", "id": 77, "offset": 0}
         event = reader.expect("event")
-        assert event["binary"] and event["sub"] == sub and event["offset"] == 0
+        assert writer.expect("ack") == {"type": "ack", "id": 77, "offset": event["offset"]}
+        assert event["binary"] and event["sub"] == sub and event["offset"] is not None
         assert unb64(event["payload"]) == b"\x00\xff raw"
         assert abs(event["time"] / 1e6 - time.time()) < 60
         writer.publish_binary(99, b"", ack=True, id=78)
@@ -45,32 +45,30 @@ def binary_events_have_the_published_header(world: World) -> None:
 def resume_answers_every_subscription_of_one_message_in_order(world: World) -> None:
     board = world.board(but=("news",))
     with world.join(board, features=("resume",)) as browser:
-        for number in range(3):
-            publish(browser, b"%d" % number, number)
-        wanted = [{"stream": "edits", "from": 2}, {"stream": "nowhere", "from": 0}, {"stream": "cursors", "from": "live"}]
+        written = [publish(browser, b"%d" % number, number) for number in range(3)]
+        wanted = [{"stream": "edits", "from": written[2]}, {"stream": "nowhere", "from": 0}, {"stream": "cursors", "from": "live"}]
         browser.say("subscribe", streams=wanted)
         browser.error("bad_request", stream="nowhere")
-        assert browser.expect("subscribed", stream="edits")["start_offset"] == 2
+        assert browser.expect("subscribed", stream="edits")["start_offset"] == written[2]
         browser.expect("subscribed", stream="cursors")
-        assert browser.expect("event", stream="edits")["offset"] == 2
+        assert browser.expect("event", stream="edits")["offset"] == written[2]
 
 
 @check
 def slots_hold_several_subscriptions_to_one_stream(world: World) -> None:
     with world.join(world.board(), features=("slots",)) as browser:
-        for number in range(3):
-            publish(browser, b"%d" % number, number)
-        for slot, start in (("a", 0), ("b", 2)):
+        written = [publish(browser, b"%d" % number, number) for number in range(3)]
+        for slot, start in (("a", 0), ("b", written[2])):
             browser.say("subscribe", stream="edits", slot=slot, **{"from": start})
             assert browser.expect("subscribed", slot=slot)["start_offset"] == start
-        assert [event["offset"] for event in browser.events(3, slot="a")] == [0, 1, 2]
-        assert [event["offset"] for event in browser.events(1, slot="b")] == [2]
+        assert offsets(browser.events(3, slot="a")) == written
+        assert offsets(browser.events(1, slot="b")) == written[2:]
 
 
 @check
 def shards_are_read_by_number(world: World) -> None:
     board = world.board(but=("edits",))
-    world.node.create_stream(name=f"board-{board}-edits", shards=2)
+    world.node.create_stream(name=f"board-{board}-edits", shards=2, **world.node.copies())
     with world.join(board, features=("shards",)) as browser:
         browser.say("subscribe", stream="edits", shard=1, **{"from": "live"})
         assert browser.expect("subscribed")["shard"] == 1
@@ -82,20 +80,19 @@ def shards_are_read_by_number(world: World) -> None:
 def pages_and_times_of_the_log_can_be_asked_for(world: World) -> None:
     before = int(time.time() * 1e6) - 60_000_000
     with world.join(world.board(), features=("read", "time")) as browser:
-        for number in range(5):
-            publish(browser, b"%d" % number, number)
-        browser.say("read", stream="edits", **{"from": 1}, end=4, id=10)
+        written = [publish(browser, b"%d" % number, number) for number in range(5)]
+        browser.say("read", stream="edits", **{"from": written[1]}, end=written[4], id=10)
         page = browser.expect("records", id=10)
         assert [(record["offset"], unb64(record["payload"])) for record in page["records"]] == [
-            (1, b"1"), (2, b"2"), (3, b"3"),
+            (written[1], b"1"), (written[2], b"2"), (written[3], b"3"),
         ]
-        assert page["next_offset"] == 4
+        assert page["next_offset"] == written[4]
         browser.say("read", stream="edits", **{"from": 0}, max=2, id=11)
         assert len(browser.expect("records", id=11)["records"]) == 2
         browser.say("read", stream="edits", **{"from": 99}, id=12)
         browser.error("read_failed", id=12)
         browser.say("offset_for_time", stream="edits", at_us=before, id=13)
-        assert browser.expect("offset", id=13)["offset"] == 0
+        assert browser.expect("offset", id=13)["offset"] == written[0]
         browser.say("offset_for_time", stream="edits", at_us=before + 10**15, id=14)
         assert browser.expect("offset", id=14)["offset"] is None
 
@@ -126,11 +123,13 @@ def the_state_of_a_stream_says_as_of_which_commit_it_is(world: World) -> None:
             ops = [op.publish(stream, b"x"), op.put(stream, f"k{number}", b"%d" % number)]
             client.commit(world.node.tenant, "default", b"e", ops)
     with world.join(board, features=("state",)) as browser:
+        browser.say("subscribe", stream="edits", **{"from": 0})
+        first, second = offsets(browser.events(2))
         browser.say("state_get", stream="edits", key="k0", entity="e", id=1)
         value = browser.expect("state_value", id=1)
-        assert (unb64(value["payload"]), value["version"], value["as_of"]) == (b"0", 0, 1), value
+        assert (unb64(value["payload"]), value["version"], value["as_of"]) == (b"0", first, second), value
         browser.say("state_get", stream="edits", key="none", entity="e", id=2)
-        assert browser.expect("state_value", id=2)["as_of"] == 1
+        assert browser.expect("state_value", id=2)["as_of"] == second
 
 
 @check
@@ -150,18 +149,19 @@ def a_publish_with_a_number_lands_once_however_often_and_wherever_it_is_sent(wor
 
     with gateway(world) as another, joined("ann") as first:
         assert first.hello["features"] == ["idempotent_publish"]
-        assert [send(first, seq, b"%d" % seq) for seq in range(3)] == [0, 1, 2]
-        assert send(first, 1, b"1") == 1
+        written = [send(first, seq, b"%d" % seq) for seq in range(3)]
+        assert send(first, 1, b"1") == written[1]
         # Another connection, another gateway: the same page.
         with joined("ann", another) as again, joined("bob") as other, joined("ann", session="tab-2") as tab:
-            assert [send(again, seq, b"%d" % seq) for seq in (2, 3)] == [2, 3]
-            assert [send(other, 2, b"b"), send(tab, 2, b"t")] == [4, 5]
+            assert send(again, 2, b"2") == written[2]
+            written += [send(again, 3, b"3"), send(other, 2, b"b"), send(tab, 2, b"t")]
             again.say("publish", stream="cursors", payload=b64(b"x"), ack=True, id=9, seq=9)
             again.error("publish_failed", id=9)
-            again.say("publish", stream="edits", payload=b64(b"plain"), ack=True, id=10)
-            assert again.expect("ack", id=10)["offset"] == 6
+            written.append(publish(again, b"plain", 10))
         first.say("subscribe", stream="edits", **{"from": 0})
-        assert [unb64(event["payload"]) for event in first.events(7)] == [b"0", b"1", b"2", b"3", b"b", b"t", b"plain"]
+        events = first.events(7)
+        assert offsets(events) == written
+        assert [unb64(event["payload"]) for event in events] == [b"0", b"1", b"2", b"3", b"b", b"t", b"plain"]
     with world.join(board, features=("idempotent_publish",)) as nameless:
         assert nameless.hello["features"] == [], "a page without a name cannot repeat itself"
     error, _ = world.refused(board=board, token=world.token(), session="a b")
@@ -200,7 +200,7 @@ def retention_removes_a_numbered_publish_and_its_repeat_is_still_recognised(worl
                 reader.say("subscribe", stream="edits", **{"from": 0})
                 return reader.hear().get("code") == "trimmed"
 
-        assert publish_once() == 0
+        offset = publish_once()
         world.node.request("PATCH", stream, {"retention": {"max_age_seconds": 1}})
         assert any(wait_until(is_removed, 1) for _ in range(3))
-        assert publish_once() == 0
+        assert publish_once() == offset

@@ -14,10 +14,14 @@ from dataclasses import dataclass
 from typing import Callable, Iterator
 
 from browser import Browser, Closed, Provider, b64, get, provider
-from node import Node, free_ports, running, scratch, start, wait_for
+from node import free_ports, running, scratch, stream_of, wait_for
+
+from .cluster import MOVES, NODES, Cluster, start
 
 CHECKS: list[Callable[["World"], None]] = []
 BOARDS = itertools.count()
+NAMESPACE = "/v1/tenants/dev/namespaces/default"
+PRESENCE_SHARDS = 2
 
 SCOPE = """
 {top}
@@ -104,7 +108,7 @@ class Gateway:
 
 @dataclass
 class World:
-    node: Node
+    node: Cluster
     provider: Provider
     directory: pathlib.Path
     gateway: Gateway
@@ -113,15 +117,34 @@ class World:
         return self.provider.sign_in(person, groups=more.pop("groups", ["people"]), **more)
 
     def board(self, *, but: tuple[str, ...] = ()) -> str:
-        """A board whose streams and caches exist, but those named."""
+        """A board whose streams and caches exist, but those named. The gateway's broker leads none of them."""
         board = f"b{next(BOARDS)}"
-        for stream, durable in (("edits", True), ("cursors", False), ("news", True), ("limited", True)):
-            if stream not in but:
-                self.node.create_stream(name=f"board-{board}-{stream}", durable=durable)
-        for cache in ("presence", "brief", "readonly", "seq"):
-            if cache not in but:
-                self.node.create_cache(name=f"board-{board}-{cache}")
+        streams = [
+            stream_of(f"board-{board}-{name}", {"durable": durable, **self.node.copies(durable)})
+            for name, durable in (("edits", True), ("cursors", False), ("news", True), ("limited", False))
+            if name not in but
+        ]
+        caches = [
+            {"cache": f"board-{board}-{name}", **settings}
+            for name, settings in (
+                ("presence", {"shards": PRESENCE_SHARDS, **self.node.copies()}),
+                ("brief", self.node.copies()),
+                ("readonly", {"durable": False}),
+                ("seq", self.node.copies()),
+            )
+            if name not in but
+        ]
+        self.node.request("POST", f"{NAMESPACE}/resources", {"streams": streams, "caches": caches})
+        if others := self.node.nodes[1:]:
+            self.node.move_leaders(f"board-{board}-", others)
         return board
+
+    def delete_boards(self) -> None:
+        """Frees the brokers of the replicas of earlier checks."""
+        for kind in ("stream", "cache"):
+            for item in self.node.request("GET", f"{NAMESPACE}/{kind}s")["items"]:
+                if item[kind].startswith("board-"):
+                    self.node.request("DELETE", f"{NAMESPACE}/{kind}s/{item[kind]}")
 
     def join(self, board: str, person: str = "ann", features: tuple[str, ...] = (), gateway: Gateway | None = None) -> Browser:
         browser = Browser((gateway or self.gateway).address)
@@ -142,10 +165,14 @@ def check(function: Callable[[World], None]) -> Callable[[World], None]:
     return function
 
 
-def publish(browser: Browser, payload: bytes, number: int) -> None:
-    """Publishes and waits for the ack."""
+def publish(browser: Browser, payload: bytes, number: int) -> int:
+    """Publishes, and returns the offset. Offsets have gaps, because each new leader of a replicated log takes one."""
     browser.say("publish", stream="edits", payload=b64(payload), ack=True, id=number)
-    browser.expect("ack", id=number)
+    return browser.expect("ack", id=number)["offset"]
+
+
+def offsets(events: list[dict]) -> list[int]:
+    return [event["offset"] for event in events]
 
 
 def assert_alive(browser: Browser) -> None:
@@ -160,19 +187,22 @@ def beacon(world: World, at: Gateway | None = None, **body) -> tuple[int, bytes]
 
 
 def subscriptions(world: World) -> int:
-    """How many subscriptions the broker has, of everybody."""
+    """How many subscriptions the brokers have, of everybody."""
     return gauge(world, "felix_broker_subscriptions")
 
 
 def watches(world: World) -> int:
-    """How many watches of caches the broker has, of everybody."""
+    """How many watches of caches the brokers have, of everybody."""
     return gauge(world, "felix_cache_watches")
 
 
 def gauge(world: World, name: str) -> int:
-    text = get(world.node.broker_admin_url + "/metrics")[1].decode()
-    (line,) = [line for line in text.splitlines() if line.startswith(f"{name} ")]
-    return int(float(line.split()[1]))
+    total = 0
+    for broker in world.node.nodes:
+        text = get(broker["admin_url"] + "/metrics")[1].decode()
+        (line,) = [line for line in text.splitlines() if line.startswith(f"{name} ")]
+        total += int(float(line.split()[1]))
+    return total
 
 
 def wait_until(look: Callable[[], int], wanted: int) -> int:
@@ -184,7 +214,7 @@ def wait_until(look: Callable[[], int], wanted: int) -> int:
 
 def delete_records(world: World, stream: str, *, before: int) -> None:
     """Deletes what lies below an offset, with the request that Kafka has for it."""
-    host, port = world.node.kafka_bootstrap.rsplit(":", 1)
+    host, port = world.node.nodes[0]["kafka_address"].rsplit(":", 1)
     name = stream.encode()
     body = struct.pack(f">ih{len(name)}siiqi", 1, len(name), name, 1, 0, before, 10_000)
     head = struct.pack(">hhih", 21, 1, 7, -1)
@@ -197,14 +227,14 @@ def delete_records(world: World, stream: str, *, before: int) -> None:
 
 
 @contextlib.contextmanager
-def gateway(world: World, *, top: str = "", per_ip: int = 0, per_person: int = 0, rate: int = 5000, **more: str) -> Iterator[Gateway]:
+def gateway(world: World, *, top: str = "", per_ip: int = 0, per_person: int = 0, rate: int = 5000, burst: int = 100, **more: str) -> Iterator[Gateway]:
     directory = world.directory / f"gateway-{next(BOARDS)}"
     directory.mkdir()
     (directory / "web").mkdir()
     (directory / "web" / "index.html").write_text("<p>here</p>")
     scope = directory / "scope.toml"
     # A hundred at once and twice that for a person are what holds by default.
-    bursts = {"burst": max(rate, 100), "person_burst": max(2 * rate, 200)}
+    bursts = {"burst": max(rate, burst), "person_burst": 2 * max(rate, burst)}
     scope.write_text(SCOPE.format(top=top, per_ip=per_ip, per_person=per_person, rate=rate, **bursts))
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
@@ -227,12 +257,12 @@ def gateway(world: World, *, top: str = "", per_ip: int = 0, per_person: int = 0
 
 
 @contextlib.contextmanager
-def world() -> Iterator[World]:
+def world(nodes: int = NODES, moves: bool = MOVES) -> Iterator[World]:
     allowed = {
         "FELIX_CONTROLPLANE_OIDC_ALLOW_INSECURE_HTTP": "true",
         "FELIX_CONTROLPLANE_OIDC_ALLOW_PRIVATE_IDP": "true",
     }
-    with scratch() as directory, start(**allowed) as node, provider(directory) as idp:
+    with scratch() as directory, start(nodes, allowed) as node, provider(directory) as idp:
         issuer = {"issuer": idp.issuer, "audiences": ["page"]}
         node.request("POST", f"/v1/tenants/{node.tenant}/idp-issuers", issuer)
         for over, actions in (
@@ -245,6 +275,7 @@ def world() -> Iterator[World]:
         grouping = {"user": f"group:{idp.issuer}#people", "role": "role:painters"}
         node.request("POST", f"/v1/tenants/{node.tenant}/rbac/groupings", grouping)
         whole = World(node, idp, directory, None)
-        with gateway(whole) as front:
+        moving = node.moving("board-") if moves and nodes > 1 else contextlib.nullcontext()
+        with gateway(whole) as front, moving:
             whole.gateway = front
             yield whole

@@ -6,6 +6,7 @@ import contextlib
 import json
 import socket
 import time
+from unittest.mock import ANY
 
 from browser import BINARY, TEXT, Browser, b64, get
 from node import free_ports
@@ -101,7 +102,7 @@ def what_is_sent_behind_a_join_waits_for_hello(world: World) -> None:
         browser.say("join", board=world.board(), token=world.token())
         browser.say("publish", stream="edits", payload=b64(b"early"), ack=True, id=1)
         assert browser.hear()["type"] == "hello"
-        assert browser.hear() == {"type": "ack", "id": 1, "offset": 0}
+        assert browser.hear() == {"type": "ack", "id": 1, "offset": ANY}
 
 
 @check

@@ -8,7 +8,7 @@ import time
 
 from browser import BINARY, b64, get
 
-from .front import assert_alive, check, gateway, publish, World
+from .front import assert_alive, check, gateway, offsets, publish, World
 
 
 @check
@@ -99,8 +99,7 @@ def subscriptions_that_are_begun_over_and_over_are_refused_and_nobody_else_is(wo
         assert 0 < eager.error("rate_limited", stream="edits")["retry_after_ms"] <= 1000
         calm.say("subscribe", stream="edits", **{"from": "live"})
         calm.expect("subscribed")
-        publish(calm, b"x", 1)
-        assert calm.expect("event")["offset"] == 0
+        assert publish(calm, b"x", 1) == calm.expect("event")["offset"]
         assert_alive(eager)
 
 
@@ -130,10 +129,9 @@ def throttle_holds_events_back_and_drops_none(world: World) -> None:
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
             reader.say("throttle", bits_per_second=16000)
-            for number in range(20):
-                publish(writer, b"x" * 100, number)
+            written = [publish(writer, b"x" * 100, number) for number in range(20)]
             began = time.monotonic()
-            assert [event["offset"] for event in reader.events(20)] == list(range(20))
+            assert offsets(reader.events(20)) == written
             assert time.monotonic() - began > 0.8, "twenty events are four thousand bytes"
             reader.say("throttle", bits_per_second=None)
             reader.say("throttle", bits_per_second=-1)

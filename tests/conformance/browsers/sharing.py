@@ -7,7 +7,7 @@ import time
 
 from browser import b64, unb64
 
-from .front import assert_alive, check, gateway, publish, subscriptions, wait_until, watches, World
+from .front import assert_alive, check, gateway, offsets, PRESENCE_SHARDS, publish, subscriptions, wait_until, watches, World
 
 
 @check
@@ -21,9 +21,9 @@ def one_more_browser_on_a_board_costs_the_broker_no_subscription(world: World) -
         for reader in readers[1:]:
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
-        publish(readers[0], b"hi", 1)
+        offset = publish(readers[0], b"hi", 1)
         for reader in readers:
-            assert reader.expect("event")["offset"] == 0
+            assert reader.expect("event")["offset"] == offset
         many = wait_until(lambda: subscriptions(world), one)
         assert (one, many) == (1, 1), (one, many)
 
@@ -36,19 +36,14 @@ def the_shared_subscription_goes_on_when_the_one_it_ran_on_leaves(world: World) 
         for reader in readers:
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
-        number = 0
         while readers:
-            for _ in range(20):
-                publish(writer, b"%d" % number, number)
-                number += 1
+            written = [publish(writer, b"%d" % number, number) for number in range(20)]
             for reader in readers:
-                offsets = [event["offset"] for event in reader.events(20)]
-                assert offsets == list(range(number - 20, number)), offsets
-            publish(writer, b"between", 10_000 + number)
+                assert offsets(reader.events(20)) == written
+            between = publish(writer, b"between", 20)
             readers.pop(0).close()
-            number += 1
             for reader in readers:
-                assert reader.expect("event")["offset"] == number - 1
+                assert reader.expect("event")["offset"] == between
         assert wait_until(lambda: subscriptions(world), 0) == 0
 
 
@@ -63,7 +58,7 @@ def one_more_browser_that_watches_a_cache_costs_the_broker_no_watch(world: World
             watcher.say("cache_watch", cache="presence")
             (entry,) = watcher.expect("cache_entries")["entries"]
             assert (entry["key"], entry["payload"]) == ("first", b64(b"1"))
-        assert wait_until(lambda: watches(world), 1) == 1
+        assert wait_until(lambda: watches(world), PRESENCE_SHARDS) == PRESENCE_SHARDS
         writer.say("cache_put", cache="presence", key="second", payload=b64(b"2"))
         writer.say("cache_delete", cache="presence", key="first")
         for watcher in watchers:
@@ -72,7 +67,7 @@ def one_more_browser_that_watches_a_cache_costs_the_broker_no_watch(world: World
         # Each is told once, and whoever comes later is told what there is now.
         watchers[0].say("cache_watch", cache="presence")
         assert [entry["key"] for entry in watchers[0].expect("cache_entries")["entries"]] == ["second"]
-        assert wait_until(lambda: watches(world), 1) == 1
+        assert wait_until(lambda: watches(world), PRESENCE_SHARDS) == PRESENCE_SHARDS
         for watcher in watchers:
             assert_alive(watcher)
             assert not [message for message in watcher.kept if message["type"] == "cache_change"]
@@ -131,15 +126,17 @@ def a_browser_that_does_not_read_changes_nothing_for_the_others(world: World) ->
         for reader in (good, lazy):
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
-        longest = 0.0
-        for number in range(2500):
+        longest, written = 0.0, []
+        for _ in range(100):
             began = time.monotonic()
-            publish(writer, b"x" * 4000, number)
-            assert good.expect("event")["offset"] == number
+            for number in range(25):
+                writer.say("publish", stream="edits", payload=b64(b"x" * 4000), ack=True, id=number)
+            written += [writer.expect("ack", id=number)["offset"] for number in range(25)]
+            assert offsets(good.events(25)) == written[-25:]
             longest = max(longest, time.monotonic() - began)
         # 13 MB went by the lazy one, more than its socket and the gateway hold. It gets all of it, late.
-        assert [event["offset"] for event in lazy.events(2500)] == list(range(2500))
-        print(f"        slowest round trip beside a browser that does not read: {longest * 1e3:.0f} ms", flush=True)
+        assert offsets(lazy.events(2500)) == written
+        print(f"        slowest 25 records beside a browser that does not read: {longest * 1e3:.0f} ms", flush=True)
 
 
 @check

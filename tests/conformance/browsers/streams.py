@@ -6,18 +6,22 @@ import struct
 
 from browser import b64, unb64
 
-from .front import assert_alive, check, delete_records, publish, World
+from .front import assert_alive, check, delete_records, offsets, publish, World
 
 
 @check
 def a_publish_is_acknowledged_with_its_offset_when_asked(world: World) -> None:
     with world.join(world.board()) as browser:
+        acks = []
         for number in range(3):
             browser.say("publish", stream="edits", payload=b64(b"%d" % number), ack=True, id=number)
-            assert browser.hear() == {"type": "ack", "id": number, "offset": number}
+            acks.append(browser.hear())
         browser.say("publish", stream="edits", payload=b64(b"quiet"), ack=False, id=9)
         browser.say("publish", stream="cursors", payload=b64(b"here"), ack=True, id=10)
         assert browser.hear() == {"type": "ack", "id": 10, "offset": None}
+        browser.say("subscribe", stream="edits", **{"from": 0})
+        stored = enumerate(offsets(browser.events(3)))
+        assert acks == [{"type": "ack", "id": number, "offset": offset} for number, offset in stored]
 
 
 @check
@@ -46,11 +50,11 @@ def writes_reach_the_broker_in_the_order_sent(world: World) -> None:
 def a_live_subscription_begins_with_what_comes_and_equal_offsets(world: World) -> None:
     board = world.board()
     with world.join(board) as writer, world.join(board, "bob") as reader:
-        publish(writer, b"before", 1)
+        end = publish(writer, b"before", 1) + 1
         reader.say("subscribe", stream="edits", **{"from": "live"})
-        assert reader.hear() == {"type": "subscribed", "stream": "edits", "start_offset": 1, "live_offset": 1}
-        publish(writer, b"after", 2)
-        assert reader.hear() == {"type": "event", "stream": "edits", "offset": 1, "payload": b64(b"after")}
+        assert reader.hear() == {"type": "subscribed", "stream": "edits", "start_offset": end, "live_offset": end}
+        offset = publish(writer, b"after", 2)
+        assert reader.hear() == {"type": "event", "stream": "edits", "offset": offset, "payload": b64(b"after")}
 
 
 @check
@@ -59,29 +63,27 @@ def a_subscription_from_an_offset_reads_history_and_goes_on(world: World) -> Non
     with world.join(board) as writer, world.join(board, "bob") as reader, world.join(board, "eve") as early:
         early.say("subscribe", stream="edits", **{"from": "live"})
         early.expect("subscribed")
-        for number in range(50):
-            publish(writer, b"%d" % number, number)
-        reader.say("subscribe", stream="edits", **{"from": 10})
-        assert reader.hear() == {"type": "subscribed", "stream": "edits", "start_offset": 10, "live_offset": 50}
-        for number in range(50, 100):
-            publish(writer, b"%d" % number, number)
-        assert [event["offset"] for event in reader.events(90)] == list(range(10, 100))
-        assert [event["offset"] for event in early.events(100)] == list(range(100))
+        written = [publish(writer, b"%d" % number, number) for number in range(50)]
+        start, end = written[10], written[-1] + 1
+        reader.say("subscribe", stream="edits", **{"from": start})
+        assert reader.hear() == {"type": "subscribed", "stream": "edits", "start_offset": start, "live_offset": end}
+        written += [publish(writer, b"%d" % number, number) for number in range(50, 100)]
+        assert offsets(reader.events(90)) == written[10:]
+        assert offsets(early.events(100)) == written
 
 
 @check
 def a_second_subscribe_replaces_the_first(world: World) -> None:
     with world.join(world.board()) as browser:
         publish(browser, b"0", 0)
-        publish(browser, b"1", 1)
+        second = publish(browser, b"1", 1)
         browser.say("subscribe", stream="edits", **{"from": 0})
         browser.expect("subscribed")
         browser.events(2)
-        browser.say("subscribe", stream="edits", **{"from": 1})
-        assert browser.expect("subscribed")["start_offset"] == 1
-        assert browser.expect("event")["offset"] == 1
-        publish(browser, b"2", 2)
-        assert browser.expect("event")["offset"] == 2
+        browser.say("subscribe", stream="edits", **{"from": second})
+        assert browser.expect("subscribed")["start_offset"] == second
+        assert browser.expect("event")["offset"] == second
+        assert publish(browser, b"2", 2) == browser.expect("event")["offset"]
         assert_alive(browser)
         assert not [message for message in browser.kept if message["type"] == "event"], "each event comes once"
 
@@ -89,12 +91,12 @@ def a_second_subscribe_replaces_the_first(world: World) -> None:
 @check
 def a_subscribe_that_is_replaced_before_it_was_answered_fails_and_the_second_goes_on(world: World) -> None:
     with world.join(world.board(), features=("resume",)) as browser:
-        publish(browser, b"0", 0)
+        offset = publish(browser, b"0", 0)
         browser.say("subscribe", streams=[{"stream": "edits", "from": "live"}, {"stream": "edits", "from": 0}])
         first = browser.expect("error", stream="edits")
         assert first["code"] == "subscribe_failed", first
         assert browser.expect("subscribed", stream="edits")["start_offset"] == 0
-        assert browser.expect("event")["offset"] == 0
+        assert browser.expect("event")["offset"] == offset
         assert_alive(browser)
         assert not [message for message in browser.kept if message["type"] in ("error", "subscribed")], "each is answered once"
 
@@ -126,8 +128,9 @@ def a_subscription_that_cannot_be_fails_with_its_code(world: World) -> None:
         browser.say("subscribe", stream="secret", **{"from": "live"})
         browser.error("bad_request", stream="secret")
     with world.join(board, features=("past_end",)) as browser:
+        end = publish(browser, b"", 1) + 1
         browser.say("subscribe", stream="edits", **{"from": 1000})
-        assert browser.error("past_end", stream="edits")["tail"] == 0
+        assert browser.error("past_end", stream="edits")["tail"] == end
 
 
 @check
@@ -153,10 +156,9 @@ def a_publish_that_fails_at_the_broker_is_told(world: World) -> None:
 def offsets_that_are_gone_are_trimmed_with_the_oldest(world: World) -> None:
     board = world.board()
     with world.join(board, features=("read",)) as browser:
-        for number in range(3):
-            publish(browser, b"x", number)
-        delete_records(world, f"board-{board}-edits", before=2)
+        *_, last = [publish(browser, b"x", number) for number in range(3)]
+        delete_records(world, f"board-{board}-edits", before=last)
         browser.say("subscribe", stream="edits", **{"from": 0})
-        assert browser.error("trimmed", stream="edits")["oldest"] == 2
+        assert browser.error("trimmed", stream="edits")["oldest"] == last
         browser.say("read", stream="edits", **{"from": 0}, id=5)
-        assert browser.error("trimmed", id=5)["oldest"] == 2
+        assert browser.error("trimmed", id=5)["oldest"] == last

@@ -1,5 +1,5 @@
 /** The whiteboard: one surface, the board of one room, and everything around it. */
-import { FelixClient } from "../../../src/index.js";
+import { FEATURES, FelixClient } from "../../../src/index.js";
 import type { ClientOptions, UnauthorizedError } from "../../../src/index.js";
 import type { Board } from "./board.js";
 import { Editing } from "./editing.js";
@@ -103,7 +103,9 @@ export class App {
     const board = boardId(title);
     find("#board-name").textContent = title;
     document.title = `${title} · Whiteboard`;
-    const client = new FelixClient({ ...visitor.client, scope: { field: "board", value: board } });
+    // An edit must not wait for a cursor whose broker has stopped.
+    const features = [...FEATURES, "independent_writes"];
+    const client = new FelixClient({ ...visitor.client, features, scope: { field: "board", value: board } });
     this.#client = client;
     client.on("unauthorized", (error) => this.onSignedOut(error));
     client.on("reset", () => this.timeline.close());
