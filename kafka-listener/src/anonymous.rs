@@ -1,10 +1,11 @@
 //! Who connections from this machine are without a login, in a process that embeds the listener for development.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use felix_auth::{Audience, verify};
 use felix_controlplane_client::Held;
 use felix_model::TenantId;
+use parking_lot::Mutex;
 
 use crate::listener::{StartRefused, now};
 use crate::names::Names;
@@ -51,7 +52,7 @@ impl Nameless {
     /// Who he is now: with another token he is another one, whose login stands longer. Until the keys are known here
     /// that verify it he stays who he was, and his connections end as his login does.
     pub(crate) fn who(&self, names: &Names, upstream: &Upstream) -> Arc<Who> {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.now.lock();
         if *self.given.token.token() != *now.0 {
             match who(&self.given, &self.tenant, names, upstream) {
                 Ok(other) => *now = other,

@@ -128,9 +128,6 @@ impl Config {
     }
 
     /// Refuses settings that do not go together.
-    ///
-    /// # Errors
-    /// [`ConfigRefused::Conflict`] says which.
     pub fn check(&self) -> Result<(), ConfigRefused> {
         let conflict = |wrong: bool, what| {
             if wrong {

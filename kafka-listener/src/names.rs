@@ -1,16 +1,17 @@
 //! What the catalogue says: which topics a tenant has, and which keys verify its tokens.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use felix_auth::{KeySet, PublicKey, Revocation, Revocations};
 use felix_controlplane_client::{Follower, FollowerState};
-use felix_meta::{BrokerId, Catalogue, TenantEntry};
-use felix_model::TenantId;
+use felix_meta::{Catalogue, TenantEntry};
+use felix_model::{ShardIndex, TenantId};
+use parking_lot::Mutex;
 
 use crate::limits::CATALOGUE_PAUSE;
-use crate::topics::{NewStream, Topics, place};
+use crate::topics::{NewStream, Topic, Topics, place};
 
 /// Names, through the catalogue this listener follows.
 #[derive(Debug)]
@@ -59,16 +60,26 @@ impl Names {
         self.follower.current()
     }
 
-    /// Resolves once the catalogue says that a broker is not live.
-    pub(crate) async fn broker_down(&self, id: BrokerId) {
+    /// Resolves once the catalogue meets a condition.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&Catalogue) -> bool) {
         let mut changes = self.follower.watch();
-        let has_stopped = changes
-            .wait_for(|now| !now.cluster().is_live(id))
-            .await
-            .is_err();
+        let has_stopped = changes.wait_for(|now| condition(now)).await.is_err();
         if has_stopped {
             std::future::pending::<()>().await;
         }
+    }
+
+    /// Whether half of a partition's replicas or more are down. While the control plane is silent, they may be back.
+    pub(crate) fn lacks_majority(&self, catalogue: &Catalogue, topic: &Topic, shard: u32) -> bool {
+        let cluster = catalogue.cluster();
+        let Some(assignment) = cluster.assignment(&topic.resource, ShardIndex(shard)) else {
+            return false;
+        };
+        let live = assignment
+            .replicas
+            .iter()
+            .filter(|id| cluster.is_live(**id));
+        2 * live.count() <= assignment.replicas.len() && self.state() == FollowerState::Following
     }
 
     /// The keys that verify a tenant's tokens; none for a tenant nobody knows.
@@ -108,9 +119,12 @@ impl Names {
         if names.all(|name| topics.named(name).is_some()) {
             return topics;
         }
-        let is_down = lock(&self.unreachable).is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
+        let is_down = self
+            .unreachable
+            .lock()
+            .is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
         if !is_down && !self.refresh().await {
-            *lock(&self.unreachable) = Some(Instant::now());
+            *self.unreachable.lock() = Some(Instant::now());
         }
         self.topics(tenant)
     }
@@ -119,7 +133,7 @@ impl Names {
     /// asked now.
     pub(crate) async fn catch_up(&self) -> bool {
         {
-            let mut caught_up = lock(&self.caught_up);
+            let mut caught_up = self.caught_up.lock();
             if caught_up.is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE) {
                 return false;
             }
@@ -147,7 +161,7 @@ impl Names {
     fn made(&self, tenant: &TenantId) -> Option<Made> {
         let catalogue = self.follower.current();
         let entry = catalogue.tenant(tenant.as_str())?;
-        let mut known = lock(&self.made);
+        let mut known = self.made.lock();
         if let Some(made) = known.get(tenant)
             && Arc::ptr_eq(&made.entry, entry)
         {
@@ -189,8 +203,4 @@ fn revocations(entry: &TenantEntry) -> Revocations {
         not_before_ms: record.not_before_ms,
     });
     Revocations::new(records)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -40,9 +40,6 @@ pub struct RootsRefused {
 
 impl Upstream {
     /// Reads what the configuration names.
-    ///
-    /// # Errors
-    /// [`RootsRefused`] names the file.
     pub(crate) fn read(config: &Config, near: Option<Arc<dyn Near>>) -> Result<Self, RootsRefused> {
         let read = |path: &Path| {
             read_pem(path).map_err(|source| RootsRefused {
@@ -128,9 +125,6 @@ impl Upstream {
     }
 
     /// The source of the listener's own tokens, and what keeps it fresh.
-    ///
-    /// # Errors
-    /// [`NoCredential`].
     pub(crate) fn credential(
         &self,
         given: Given,

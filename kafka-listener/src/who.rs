@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use felix_auth::{Action, Audience, Principal, Resource, verify};
 use felix_client::raw::{Raw, RawStream};
@@ -10,6 +10,7 @@ use felix_client::{CallFailed, ConnectFailed};
 use felix_controlplane_client::{Api as ControlPlane, TokenSource};
 use felix_meta::StreamRecord;
 use felix_model::{TenantId, TimeMs};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
@@ -97,9 +98,6 @@ impl Who {
     }
 
     /// Calls about the stream of a topic.
-    ///
-    /// # Errors
-    /// When no broker answers.
     pub(crate) async fn stream(
         &self,
         upstream: &Upstream,
@@ -107,13 +105,13 @@ impl Who {
         address: Option<String>,
     ) -> Result<Arc<RawStream>, CallFailed> {
         let key = (topic.id, address);
-        if let Some(stream) = lock(&self.streams).get(&key) {
+        if let Some(stream) = self.streams.lock().get(&key) {
             return Ok(Arc::clone(stream));
         }
         let (namespace, stream) = (&topic.stream.namespace, &topic.stream.stream);
         let raw = self.raw(upstream, key.1.as_deref()).await?;
         let stream = Arc::new(raw.stream(namespace.as_str(), stream.as_str())?);
-        let mut streams = lock(&self.streams);
+        let mut streams = self.streams.lock();
         if streams.len() >= STREAMS_KEPT_MAX {
             streams.clear();
         }
@@ -160,7 +158,7 @@ impl Who {
         let Some(tenant_auth) = names.tenant_auth(self.tenant()) else {
             return false;
         };
-        let mut judged = lock(&self.judged);
+        let mut judged = self.judged.lock();
         if judged
             .as_ref()
             .is_some_and(|judged| judged.is(&tenant_auth))
@@ -200,7 +198,9 @@ impl Logins {
         now: TimeMs,
     ) -> Option<Arc<Who>> {
         let digest = digest_of([tenant.as_str(), secret, ""]);
-        let who = lock(&self.credentials)
+        let who = self
+            .credentials
+            .lock()
             .get(&digest)
             .and_then(Weak::upgrade)?;
         let (from, to) = (who.principal.issued_at_ms.0, who.principal.expires_at_ms.0);
@@ -210,7 +210,7 @@ impl Logins {
     /// Remembers whom a credential was exchanged for.
     pub(crate) fn remember_credential(&self, tenant: &TenantId, secret: &str, who: &Arc<Who>) {
         let digest = digest_of([tenant.as_str(), secret, ""]);
-        let mut known = lock(&self.credentials);
+        let mut known = self.credentials.lock();
         if known.len() >= LOGINS_SHARED_MAX {
             known.retain(|_, who| who.strong_count() > 0);
         }
@@ -234,7 +234,7 @@ impl Logins {
         upstream: &Upstream,
     ) -> Arc<Who> {
         let digest = digest(principal.tenant.as_str(), &tokens);
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         if let Some(who) = known.get(&digest).and_then(Weak::upgrade) {
             return who;
         }
@@ -247,10 +247,6 @@ impl Logins {
         }
         who
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn digest(tenant: &str, tokens: &Tokens) -> [u8; 32] {

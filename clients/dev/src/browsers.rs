@@ -46,9 +46,6 @@ pub(super) struct Behind<'a> {
 }
 
 /// Starts the gateway, with the console allowed to change things: it is the developer's own node.
-///
-/// # Errors
-/// When it cannot listen.
 pub(super) async fn start(
     listen: SocketAddr,
     behind: &Behind<'_>,
@@ -98,9 +95,6 @@ fn find(name: &str) -> Option<Page> {
 }
 
 /// Sets the template of boards, unless there is one of the name: what a developer changed since is his.
-///
-/// # Errors
-/// [`TemplateFailed`].
 pub(super) async fn template(api: &Api, copies: u32) -> Result<(), TemplateFailed> {
     let tenant: TenantId = seed::TENANT.parse()?;
     let namespace: Namespace = seed::NAMESPACE.parse()?;

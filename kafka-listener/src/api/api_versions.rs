@@ -38,12 +38,16 @@ pub(crate) fn answer(call: &Call) -> Result<Answer, Unreadable> {
     Ok(Answer::of(out.freeze()))
 }
 
-/// Whether the client says that it is librdkafka or one of its bindings.
-pub(crate) fn names_librdkafka(call: &Call) -> bool {
+/// Whether the client commits the leader epoch of its last record, but never checks it when it resumes.
+///
+/// Java checks by itself. Sarama commits the epoch that it began with, so a rewind would repeat everything since.
+pub(crate) fn needs_rewind(call: &Call) -> bool {
     call.head.api.serves(call.head.version)
         && decode::<ApiVersionsRequest>(call).is_ok_and(|request| {
             let name = request.client_software_name.as_str();
-            name.contains("rdkafka") || name.starts_with("confluent-kafka")
+            name.contains("rdkafka")
+                || name.starts_with("confluent-kafka")
+                || name == "kafka-python"
         })
 }
 

@@ -1,16 +1,22 @@
 //! Sends calls to the right broker, and gives them up when the control plane declares that broker down.
+//!
+//! Kafka answers a connection's requests in order, so a call that a broker holds would stall those for other partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_client::CallFailed;
 use felix_client::raw::{Raw, RawStream};
+use felix_meta::Catalogue;
 use futures_util::future::join_all;
 
 use super::Ctx;
 use crate::routes::{Node, Routes, Target};
 use crate::topics::Topic;
-use crate::wire::codes::UNKNOWN_TOPIC_OR_PARTITION;
+use crate::wire::codes::{NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION};
+
+/// The broker to call, or the error code to answer without a call.
+pub(super) type Route = Result<Target, i16>;
 
 impl Ctx {
     pub(super) fn routes(&self) -> Routes<'_> {
@@ -18,6 +24,18 @@ impl Ctx {
             catalogue: self.shared.names.catalogue(),
             own: &self.shared.node,
         }
+    }
+
+    /// Routes to a partition's leader, unless the partition has lost its majority.
+    pub(super) fn route(&self, routes: &Routes<'_>, topic: &Topic, shard: u32) -> Route {
+        if self
+            .shared
+            .names
+            .lacks_majority(&routes.catalogue, topic, shard)
+        {
+            return Err(NOT_LEADER_OR_FOLLOWER);
+        }
+        Ok(routes.leader(topic, shard))
     }
 
     /// Calls to a broker, with the client's token.
@@ -44,12 +62,32 @@ impl Ctx {
         broker: Target,
         call: impl Future<Output = Result<T, CallFailed>>,
     ) -> Result<T, CallFailed> {
+        self.while_live_unless(broker, |_| false, call).await
+    }
+
+    /// Runs a call until its broker is declared down or its partition loses its majority.
+    pub(super) async fn while_served<T>(
+        &self,
+        broker: Target,
+        (topic, shard): (&Topic, u32),
+        call: impl Future<Output = Result<T, CallFailed>>,
+    ) -> Result<T, CallFailed> {
+        let is_lost = |now: &Catalogue| self.shared.names.lacks_majority(now, topic, shard);
+        self.while_live_unless(broker, is_lost, call).await
+    }
+
+    async fn while_live_unless<T>(
+        &self,
+        broker: Target,
+        is_lost: impl Fn(&Catalogue) -> bool,
+        call: impl Future<Output = Result<T, CallFailed>>,
+    ) -> Result<T, CallFailed> {
         let Some(id) = broker else { return call.await };
         tokio::select! {
             biased;
             reply = call => reply,
-            () = self.shared.names.broker_down(id) => {
-                let why = format!("broker {id} is down");
+            () = self.shared.names.wait_for(|now| !now.cluster().is_live(id) || is_lost(now)) => {
+                let why = format!("broker {id} is down or has no majority");
                 Err(CallFailed::Unanswered { why, changes: true })
             }
         }
@@ -58,7 +96,7 @@ impl Ctx {
     /// Makes one call to each broker with its share of `items`, all at once. Returns a result for each item, in order.
     pub(super) async fn scatter<I, O, F>(
         &self,
-        items: Vec<(Target, I)>,
+        items: Vec<(Route, I)>,
         call: impl Fn(Target, Vec<I>) -> F,
     ) -> Vec<Result<O, i16>>
     where
@@ -66,9 +104,11 @@ impl Ctx {
     {
         let mut order = Vec::with_capacity(items.len());
         let mut shares: BTreeMap<Target, Vec<I>> = BTreeMap::new();
-        for (broker, item) in items {
-            order.push(broker);
-            shares.entry(broker).or_default().push(item);
+        for (route, item) in items {
+            order.push(route);
+            if let Ok(broker) = route {
+                shares.entry(broker).or_default().push(item);
+            }
         }
         let (mut brokers, mut calls) = (Vec::new(), Vec::new());
         for (broker, share) in shares {
@@ -80,12 +120,13 @@ impl Ctx {
             .into_iter()
             .map(|reply| reply.map(Vec::into_iter));
         let mut replies: BTreeMap<_, _> = brokers.into_iter().zip(replies).collect();
-        let results = order.iter().filter_map(|broker| {
-            Some(match replies.get_mut(broker)? {
-                Ok(items) => items.next().ok_or(UNKNOWN_TOPIC_OR_PARTITION),
-                Err(failed) => Err(failed.raw_error().number()),
-            })
-        });
+        let results = order
+            .into_iter()
+            .map(|route| match replies.get_mut(&route?) {
+                Some(Ok(items)) => items.next().ok_or(UNKNOWN_TOPIC_OR_PARTITION),
+                Some(Err(failed)) => Err(failed.raw_error().number()),
+                None => Err(UNKNOWN_TOPIC_OR_PARTITION),
+            });
         results.collect()
     }
 

@@ -60,7 +60,7 @@ async fn delete(ctx: &Ctx, topic: &Topic, partition: i32, offset: i64) -> Result
         Err(_) if offset == TO_THE_END => None,
         Err(_) => return Err(OFFSET_OUT_OF_RANGE),
     };
-    let leader = ctx.routes().leader(topic, shard);
+    let leader = ctx.route(&ctx.routes(), topic, shard)?;
     let deleted = async {
         let stream = ctx.stream(topic, leader).await?;
         stream
@@ -68,7 +68,7 @@ async fn delete(ctx: &Ctx, topic: &Topic, partition: i32, offset: i64) -> Result
             .await
     };
     let deleted = ctx
-        .while_live(leader, Box::pin(deleted))
+        .while_served(leader, (topic, shard), Box::pin(deleted))
         .await
         .map_err(|failed| failed.raw_error().number())?;
     Ok(i64::try_from(deleted.start).unwrap_or(i64::MAX))

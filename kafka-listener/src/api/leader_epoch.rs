@@ -101,7 +101,7 @@ async fn look(ctx: &Ctx, topic: &Topic, asked: &[OffsetForLeaderPartition]) -> V
         generation: u64::try_from(asked.current_leader_epoch).ok(),
     });
     let asks = asks
-        .map(|ask| (ctx.routes().leader(topic, ask.shard), ask))
+        .map(|ask| (ctx.route(&ctx.routes(), topic, ask.shard), ask))
         .collect();
     let ends = ctx.scatter(asks, |broker, asks: Vec<EpochAsk>| async move {
         let stream = ctx.stream(topic, broker).await?;

@@ -116,7 +116,7 @@ fn judge(topic: &Topic, asked: &ListOffsetsPartition) -> Result<OffsetAsk, Offse
 async fn ask(ctx: &Ctx, topic: &Topic, committed: bool, asks: Vec<OffsetAsk>) -> Vec<OffsetFound> {
     let asks = asks
         .into_iter()
-        .map(|ask| (ctx.routes().leader(topic, ask.shard), ask))
+        .map(|ask| (ctx.route(&ctx.routes(), topic, ask.shard), ask))
         .collect();
     let found = ctx.scatter(asks, |broker, asks: Vec<OffsetAsk>| async move {
         let stream = ctx.stream(topic, broker).await?;

@@ -72,8 +72,8 @@ pub(crate) struct Ctx {
     /// Held while the batches of one request are put on their way, so that those of the next stay behind them.
     pub(crate) turn: tokio::sync::Mutex<()>,
     gaps: produce::Gaps,
-    /// Whether the client named librdkafka in its ApiVersions request.
-    pub(crate) is_librdkafka: AtomicBool,
+    /// Whether the listener moves committed offsets back to a cut for this client.
+    pub(crate) needs_rewind: AtomicBool,
 }
 
 /// An answer as it is sent.
@@ -106,7 +106,7 @@ impl Ctx {
             peer,
             turn: tokio::sync::Mutex::new(()),
             gaps: produce::Gaps::default(),
-            is_librdkafka: AtomicBool::new(false),
+            needs_rewind: AtomicBool::new(false),
         })
     }
 

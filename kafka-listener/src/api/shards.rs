@@ -26,7 +26,7 @@ pub(super) async fn describe(
     for topic in topics {
         partitions.extend(
             (0..topic.stream.shards)
-                .map(|shard| (routes.leader(topic, shard), (Arc::clone(topic), shard))),
+                .map(|shard| (ctx.route(routes, topic, shard), (Arc::clone(topic), shard))),
         );
     }
     let described = ctx.scatter(partitions, |broker, share| async move {
@@ -46,7 +46,7 @@ pub(super) async fn describe(
 /// Whether the leader of every partition agrees that the topic may gain partitions.
 pub(super) async fn can_grow(ctx: &Ctx, topic: &Topic) -> Result<bool, i16> {
     let shards = (0..topic.stream.shards)
-        .map(|shard| (ctx.routes().leader(topic, shard), shard))
+        .map(|shard| (ctx.route(&ctx.routes(), topic, shard), shard))
         .collect();
     let verdicts = ctx.scatter(shards, |broker, led: Vec<u32>| async move {
         let streams = Some(List::build([stream_name(topic)]).map_err(too_long)?);

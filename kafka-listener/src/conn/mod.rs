@@ -73,7 +73,7 @@ struct Conn {
     exchange: Exchange,
     /// The version of the last SaslHandshake.
     handshake_version: i16,
-    is_librdkafka: bool,
+    needs_rewind: bool,
     pending: Pending<Finished>,
     outbox: Outbox,
     clock: Clock,
@@ -108,7 +108,7 @@ impl Conn {
             ctx,
             exchange: Exchange::default(),
             handshake_version: 1,
-            is_librdkafka: false,
+            needs_rewind: false,
             pending: Pending::new(|finished| finished.answer.bytes(), UNSENT_BYTES_MAX),
             outbox: Outbox::default(),
             clock: Clock::new(),
@@ -309,7 +309,7 @@ impl Conn {
             why: why.to_string(),
         };
         if api == Api::ApiVersions {
-            self.is_librdkafka = api::api_versions::names_librdkafka(&call);
+            self.needs_rewind = api::api_versions::needs_rewind(&call);
             // In any version: that is how clients find out which ones there are.
             return api::api_versions::answer(&call)
                 .map(Begun::Now)
@@ -348,8 +348,7 @@ impl Conn {
         if !ctx.who.stands(&self.shared.names, now()) {
             return Err(Closed::Revoked);
         }
-        ctx.is_librdkafka
-            .store(self.is_librdkafka, Ordering::Relaxed);
+        ctx.needs_rewind.store(self.needs_rewind, Ordering::Relaxed);
         api::begin(ctx, call).map(Begun::Later).map_err(malformed)
     }
 

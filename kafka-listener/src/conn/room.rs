@@ -1,9 +1,10 @@
 //! Room for requests: what all connections may hold together, and of it what those of one tenant may.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use felix_model::TenantId;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::FRAME_BYTES_MAX;
@@ -56,7 +57,7 @@ impl Rooms {
 
     /// The room of a tenant's connections.
     pub(crate) fn of(&self, tenant: &TenantId) -> Room {
-        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenants.lock();
         let known = tenants.get(tenant).and_then(Weak::upgrade);
         let own = known.unwrap_or_else(|| {
             // Connections and what they took keep it.
@@ -143,6 +144,6 @@ mod tests {
         let rooms = Rooms::new(HALF);
         drop(rooms.of(&tenant("one")));
         let _other = rooms.of(&tenant("other"));
-        assert_eq!(rooms.tenants.lock().unwrap().len(), 1);
+        assert_eq!(rooms.tenants.lock().len(), 1);
     }
 }

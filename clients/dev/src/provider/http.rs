@@ -1,6 +1,6 @@
 //! The endpoints.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::rejection::{FormRejection, QueryRejection};
@@ -190,7 +190,7 @@ fn grant(state: &State, request: &Authorize, person: Person, grantable: Grantabl
         return out_of_order();
     };
     tracing::info!(who = person.name(), "the development provider signs in");
-    let mut desk = state.desk.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut desk = state.desk.lock();
     desk.give_code(&code, &sign_in, person, grantable, now());
     drop(desk);
     to(&request.granted(&state.issuer, &code))
@@ -237,11 +237,11 @@ async fn token(
         Some("authorization_code") => {
             let (code, redirect) = (text(&form.code), text(&form.redirect_uri));
             let verifier = text(&form.code_verifier);
-            let mut desk = state.desk.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut desk = state.desk.lock();
             desk.redeem(&code, &redirect, &verifier, &secret, now())
         }
         Some("refresh_token") => {
-            let mut desk = state.desk.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut desk = state.desk.lock();
             desk.refresh(&text(&form.refresh_token), &secret, now())
         }
         _ => {
@@ -296,7 +296,7 @@ async fn end_session(
     let hint = asked.id_token_hint.as_deref();
     let hint = hint.and_then(|token| state.keys.hint(&state.issuer, CLIENT_ID, token));
     if let Some(hint) = &hint {
-        let mut desk = state.desk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut desk = state.desk.lock();
         desk.end(&hint.sid);
     }
     let Some(back) = asked.post_logout_redirect_uri.as_deref() else {

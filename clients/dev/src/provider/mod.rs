@@ -23,8 +23,9 @@ mod tests;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -89,9 +90,6 @@ pub struct Provider {
 
 impl Provider {
     /// Listens, with the key of the directory, which is made at the first start and which only its owner may read.
-    ///
-    /// # Errors
-    /// [`ProviderFailed`].
     pub async fn start(address: SocketAddr, directory: &Path) -> Result<Self, ProviderFailed> {
         Self::with_life(address, directory, ID_TOKEN_SECONDS).await
     }

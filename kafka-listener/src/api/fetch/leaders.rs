@@ -9,15 +9,15 @@ use futures_util::future::{join_all, select_all};
 
 use super::Got;
 use super::request::{Request, TopicPartition, Wanted};
+use crate::api::brokers::Route;
 use crate::api::{Ctx, too_long};
 use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
-use crate::routes::Target;
 use crate::topics::Topic;
 use crate::wire::codes::{NONE, NOT_LEADER_OR_FOLLOWER};
 
 /// The partitions of a fetch that one broker leads.
 struct Share<'a> {
-    broker: Target,
+    route: Route,
     partitions: Vec<(&'a Wanted, &'a Topic)>,
     max_bytes: u32,
 }
@@ -60,11 +60,11 @@ pub(super) async fn fetch(
     let replies = shares
         .iter()
         .zip(replies)
-        .map(|(share, reply)| (share.broker, reply.into_iter()));
+        .map(|(share, reply)| (share.route, reply.into_iter()));
     let mut replies: BTreeMap<_, _> = replies.collect();
     order
         .iter()
-        .filter_map(|broker| replies.get_mut(broker)?.next())
+        .filter_map(|route| replies.get_mut(route)?.next())
         .collect()
 }
 
@@ -73,21 +73,21 @@ fn split<'a>(
     ctx: &Ctx,
     request: &Request,
     found: &[(&'a Wanted, &'a Topic)],
-) -> (Vec<Target>, Vec<Share<'a>>) {
+) -> (Vec<Route>, Vec<Share<'a>>) {
     let routes = ctx.routes();
     let mut order = Vec::with_capacity(found.len());
-    let mut shares: BTreeMap<Target, Vec<_>> = BTreeMap::new();
+    let mut shares: BTreeMap<Route, Vec<_>> = BTreeMap::new();
     for &(wanted, topic) in found {
-        let leader = routes.leader(topic, wanted.place.partition.unsigned_abs());
-        order.push(leader);
-        shares.entry(leader).or_default().push((wanted, topic));
+        let route = ctx.route(&routes, topic, wanted.place.partition.unsigned_abs());
+        order.push(route);
+        shares.entry(route).or_default().push((wanted, topic));
     }
     let max_bytes = u32::try_from(request.max_bytes)
         .unwrap_or(0)
         .min(FETCH_BYTES_MAX);
     let max_bytes = max_bytes / u32::try_from(shares.len().max(1)).unwrap_or(u32::MAX);
-    let shares = shares.into_iter().map(|(broker, partitions)| Share {
-        broker,
+    let shares = shares.into_iter().map(|(route, partitions)| Share {
+        route,
         partitions,
         max_bytes,
     });
@@ -96,6 +96,16 @@ fn split<'a>(
 
 impl Share<'_> {
     async fn fetch(&self, ctx: &Ctx, request: &Request, wait: Duration) -> Vec<Got> {
+        let places = || self.partitions.iter().map(|(wanted, _)| &wanted.place);
+        let refuse = |error| {
+            places()
+                .map(|place| Got::empty(place.clone(), error, -1))
+                .collect()
+        };
+        let broker = match self.route {
+            Ok(broker) => broker,
+            Err(error) => return refuse(error),
+        };
         let call = pin!(async {
             let fetch = RawFetch {
                 max_bytes: self.max_bytes,
@@ -106,30 +116,24 @@ impl Share<'_> {
                 committed: request.committed,
                 streams: streams(&self.partitions).map_err(too_long)?,
             };
-            ctx.raw(self.broker).await?.fetch(fetch).await
+            ctx.raw(broker).await?.fetch(fetch).await
         });
         let reply = ctx
             .shared
             .draining
-            .run_until_cancelled(ctx.while_live(self.broker, call))
+            .run_until_cancelled(ctx.while_live(broker, call))
             .await;
-        let places = self.partitions.iter().map(|(wanted, _)| &wanted.place);
-        let error = match reply {
-            Some(Ok(reply)) => {
-                return places
-                    .zip(reply.iter())
-                    .map(|(place, (shard, records))| got(place, &shard, records))
-                    .collect();
-            }
+        match reply {
+            Some(Ok(reply)) => places()
+                .zip(reply.iter())
+                .map(|(place, (shard, records))| got(place, &shard, records))
+                .collect(),
             Some(Err(why)) => {
                 tracing::debug!(%why, "a fetch failed");
-                why.raw_error().number()
+                refuse(why.raw_error().number())
             }
-            None => NOT_LEADER_OR_FOLLOWER,
-        };
-        places
-            .map(|place| Got::empty(place.clone(), error, -1))
-            .collect()
+            None => refuse(NOT_LEADER_OR_FOLLOWER),
+        }
     }
 }
 

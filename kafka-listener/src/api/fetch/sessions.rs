@@ -3,8 +3,9 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Got;
@@ -67,7 +68,7 @@ pub(super) struct Plan {
 impl FetchSessions {
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
-        self.lock().len()
+        self.sessions.lock().len()
     }
 
     /// Finds out what a request wants. Only partitions that are there are remembered.
@@ -104,7 +105,7 @@ impl FetchSessions {
         if !fits || !wanted.iter().all(is_there) {
             return Plan::whole(0, wanted);
         }
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.lock();
         if !has_room(&sessions, owner, 1, wanted.len()) {
             sessions.retain(|_, session| session.used.elapsed() < FETCH_SESSION_IDLE);
             if !has_room(&sessions, owner, 1, wanted.len()) {
@@ -141,7 +142,7 @@ impl FetchSessions {
         request: &mut Request,
         is_there: &dyn Fn(&Wanted) -> bool,
     ) -> Result<Plan, i16> {
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.lock();
         let before = sessions.get(&request.session_id);
         let added = request.wanted.iter().filter(|wanted| {
             before.is_some_and(|session| !session.partitions.contains_key(&wanted.place))
@@ -196,7 +197,7 @@ impl FetchSessions {
 
     /// Remembers what is told of each partition, and drops from the answer what was told before.
     pub(super) fn told(&self, plan: &Plan, got: &mut Vec<Got>) {
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.lock();
         let Some(session) = sessions.get_mut(&plan.session_id) else {
             return;
         };
@@ -216,17 +217,13 @@ impl FetchSessions {
     }
 
     fn end(&self, owner: &Owner, id: i32) {
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.lock();
         if sessions
             .get(&id)
             .is_some_and(|session| session.owner == *owner)
         {
             sessions.remove(&id);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<i32, Session>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -156,7 +156,7 @@ async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<Req
         (Ok(committed), None) => Ok(every(ctx, &topics, &committed)),
         (Ok(committed), Some(asked)) => {
             let mut found = pick(&topics, asked, &committed);
-            if ctx.is_librdkafka.load(Ordering::Relaxed) {
+            if ctx.needs_rewind.load(Ordering::Relaxed) {
                 // A leader that does not answer must not keep the member from its other partitions.
                 let _ = tokio::time::timeout(DESCRIBE_TIMEOUT, validate(ctx, &topics, &mut found))
                     .await;
@@ -167,8 +167,7 @@ async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<Req
     }
 }
 
-/// Checks offsets for librdkafka, which commits leader epochs but never checks them when it resumes. Other clients
-/// check by themselves or may commit a stale epoch, so they get what they committed.
+/// Moves offsets that lie in a lost tail back to the cut.
 async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [Found]) {
     for found in found {
         if let Some(topic) = topics.named(found.topic.as_str()) {

@@ -55,7 +55,7 @@ async fn call_each<A: Asks, O>(
         .iter()
         .map(|group| {
             (
-                ctx.routes().coordinator(ctx.who.tenant(), group.as_str()),
+                Ok(ctx.routes().coordinator(ctx.who.tenant(), group.as_str())),
                 told(group),
             )
         })

@@ -8,8 +8,8 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::wire::codes::{
@@ -49,11 +49,6 @@ impl Gaps {
         request: RwLockReadGuard<'_, ()>,
         errors: Vec<(PartitionId, &mut i16)>,
     ) {
-        let explained = || {
-            self.explained
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
         let mut gaps = Vec::new();
         for (partition, error) in errors {
             match *error {
@@ -61,7 +56,7 @@ impl Gaps {
                 | NOT_LEADER_OR_FOLLOWER
                 | REQUEST_TIMED_OUT
                 | KAFKA_STORAGE_ERROR => {
-                    explained().insert(partition, BATCHES_BEHIND);
+                    self.explained.lock().insert(partition, BATCHES_BEHIND);
                 }
                 OUT_OF_ORDER_SEQUENCE_NUMBER => gaps.push((partition, error)),
                 _ => {}
@@ -74,7 +69,7 @@ impl Gaps {
         // An earlier request may not have failed yet.
         drop(self.in_flight.write().await);
         for (partition, error) in gaps {
-            if let Some(left @ 1..) = explained().get_mut(&partition) {
+            if let Some(left @ 1..) = self.explained.lock().get_mut(&partition) {
                 *left -= 1;
                 *error = NOT_LEADER_OR_FOLLOWER;
             }

@@ -19,7 +19,7 @@ use self::request::{Partition, Request, RequestTopic, TopicKey};
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length};
 use crate::api::settings::batch_bytes_max;
 use crate::conn::Work;
-use crate::limits::{BATCH_BYTES_MAX, THROTTLE_MAX};
+use crate::limits::THROTTLE_MAX;
 use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
@@ -63,10 +63,16 @@ impl Done {
     }
 }
 
-enum Sent {
-    Done(Done),
-    Underway(Target, Appending),
+/// A batch that was sent, and whose outcome is not known yet.
+struct Underway {
+    leader: Target,
+    topic: Arc<Topic>,
+    shard: u32,
+    appending: Appending,
 }
+
+/// A batch that was sent, or the reason why it was not.
+type Sent = Result<Underway, Done>;
 
 /// Begins a produce request.
 ///
@@ -87,10 +93,8 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         let mut done = Vec::with_capacity(sent.len());
         for sent in sent {
             done.push(match sent {
-                Sent::Done(done) => done,
-                Sent::Underway(leader, appending) => {
-                    finish(&ctx, leader, appending, deadline).await
-                }
+                Ok(underway) => finish(&ctx, underway, deadline).await,
+                Err(refused) => refused,
             });
         }
         let errors = partitions.into_iter().zip(&mut done).filter_map(refused);
@@ -138,8 +142,8 @@ async fn send(
                 .clone()
                 .and_then(|topic| check(head, request, &topic, partition).map(|()| topic))
             {
-                Ok(topic) => put_underway(ctx, &routes, &topic, partition, early, deadline).await,
-                Err(error) => Sent::Done(Done::refused(error)),
+                Ok(topic) => put_underway(ctx, &routes, topic, partition, early, deadline).await,
+                Err(error) => Err(Done::refused(error)),
             };
             let topic = topic.as_ref().ok();
             all.push((topic.map(|topic| (topic.number, partition.index)), sent));
@@ -184,13 +188,7 @@ fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Re
     }
     let batch = asked.records.as_ref().ok_or(INVALID_RECORD)?;
     let batch = BatchHead::read(batch)?;
-    // A stream's limit is for one record, so a small one does not keep producers from batching.
-    let floor = if batch.has_one_record {
-        0
-    } else {
-        BATCH_BYTES_MAX
-    };
-    if batch.bytes > batch_bytes_max(&topic.stream).max(floor) {
+    if batch.bytes > batch_bytes_max(&topic.stream) {
         return Err(MESSAGE_TOO_LARGE);
     }
     if batch.attributes & BatchHead::TRANSACTIONAL != 0 {
@@ -206,7 +204,6 @@ fn check(head: &Head, request: &Request, topic: &Topic, asked: &Partition) -> Re
 struct BatchHead {
     bytes: usize,
     attributes: u16,
-    has_one_record: bool,
 }
 
 impl BatchHead {
@@ -241,8 +238,6 @@ impl BatchHead {
         Ok(Self {
             bytes: records.len(),
             attributes: u16::from_be_bytes(*attributes),
-            has_one_record: field(Self::BYTES - 4)
-                .is_some_and(|count| count.starts_with(&[0, 0, 0, 1])),
         })
     }
 }
@@ -250,31 +245,40 @@ impl BatchHead {
 async fn put_underway(
     ctx: &Ctx,
     routes: &Routes<'_>,
-    topic: &Topic,
+    topic: Arc<Topic>,
     partition: &Partition,
     early: bool,
     deadline: Instant,
 ) -> Sent {
+    let shard = partition.index.unsigned_abs();
+    let leader = ctx.route(routes, &topic, shard).map_err(Done::refused)?;
     let append = RawAppend {
-        shard: partition.index.unsigned_abs(),
+        shard,
         generation: None,
         early,
         batch: partition.records.clone().unwrap_or_default(),
     };
-    let leader = routes.leader(topic, append.shard);
     let sending = async {
-        let stream = ctx.stream(topic, leader).await?;
+        let stream = ctx.stream(&topic, leader).await?;
         stream.send_append(append).await
     };
-    match timeout_at(deadline, ctx.while_live(leader, pin!(sending))).await {
-        Ok(Ok(appending)) => Sent::Underway(leader, appending),
-        Ok(Err(failed)) => Sent::Done(refusal(&failed)),
-        Err(_) => Sent::Done(Done::refused(REQUEST_TIMED_OUT)),
+    let sent = timeout_at(deadline, ctx.while_live(leader, pin!(sending))).await;
+    match sent {
+        Ok(Ok(appending)) => Ok(Underway {
+            leader,
+            topic,
+            shard,
+            appending,
+        }),
+        Ok(Err(failed)) => Err(refusal(&failed)),
+        Err(_) => Err(Done::refused(REQUEST_TIMED_OUT)),
     }
 }
 
-async fn finish(ctx: &Ctx, leader: Target, appending: Appending, deadline: Instant) -> Done {
-    match timeout_at(deadline, ctx.while_live(leader, pin!(appending.answer()))).await {
+async fn finish(ctx: &Ctx, sent: Underway, deadline: Instant) -> Done {
+    let partition = (&*sent.topic, sent.shard);
+    let answer = pin!(sent.appending.answer());
+    match timeout_at(deadline, ctx.while_served(sent.leader, partition, answer)).await {
         Ok(Ok(appended)) => appended_at(&appended),
         Ok(Err(failed)) => refusal(&failed),
         Err(_) => Done::refused(REQUEST_TIMED_OUT),
