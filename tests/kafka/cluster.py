@@ -8,8 +8,6 @@ Needs tests/kafka/requirements.txt, and the Java and Go parts of tests/kafka/ins
 from __future__ import annotations
 
 import contextlib
-import dataclasses
-import json
 import os
 import signal
 import struct
@@ -19,11 +17,12 @@ from collections.abc import Iterator
 import harness
 import protocol
 import robot
-from clients.rows import fresh, until
+from clients.rows import end, fresh, until
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
+from dev import Dev, Node
 from harness import check
-from node import Node, running, scratch, wait_for
+from node import scratch
 from protocol import Member, Partition, Reader
 from robot import Wire, array, text
 
@@ -35,15 +34,8 @@ PARTITIONS = 6
 @contextlib.contextmanager
 def start() -> Iterator[list[Node]]:
     """Yields one `Node` for each broker, with its process id and the address of its listener."""
-    with scratch() as directory:
-        ready, data = directory / "ready.json", directory / "node"
-        options = ["--nodes", "3", "--data-dir", str(data), "--ready-file", str(ready), "--port-base", "0"]
-        with running(directory, ["felixctl", "dev", *options], {}) as process:
-            fields = wait_for(process, lambda: json.loads(ready.read_text()))
-            known = {key: fields[key] for key in Node.__dataclass_fields__ if key in fields}
-            whole = Node(secret_file=data / "bootstrap.secret", **known)
-            brokers = zip(fields["nodes"], whole.kafka_bootstrap.split(","), strict=True)
-            yield [dataclasses.replace(whole, pid=one["pid"], kafka_bootstrap=address) for one, address in brokers]
+    with scratch() as directory, Dev(directory, 3) as dev:
+        yield dev.nodes
 
 
 def create(wire: Wire) -> list[Partition]:
@@ -115,7 +107,7 @@ def sarama_1_38_works_with_its_defaults(nodes: list[Node]) -> None:
     node, program = nodes[0], remote.home("go") / "sarama138"
     topic = node.create_stream()
     lines = subprocess.check_output([program, node.kafka_bootstrap, topic, node.tenant, node.token], text=True)
-    assert lines.splitlines() == ["record 0", "record 1", "record 2", "committed 3"], lines
+    assert lines.splitlines() == ["record 0", "record 1", "record 2", f"committed {end(node, topic)}"], lines
 
 
 @check

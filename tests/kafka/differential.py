@@ -17,7 +17,7 @@ import apache
 import protocol
 import robot
 from clients.rows import until
-from node import start
+from harness import start
 from protocol import Member, Partition, Response
 
 Step = tuple[str, object, Response]
@@ -37,8 +37,7 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
     return lambda kafka, felix: kafka["error"] != 0 and felix["error"] in ours
 
 
-# Two more are out of reach of these requests: after a lost tail OffsetFetch gives librdkafka the cut, and a batch of
-# several records may exceed a max.message.bytes below the default.
+# One more is out of reach of these requests: after a lost tail, OffsetFetch gives librdkafka and kafka-python the cut.
 INTENDED = [
     Difference(
         "produce",
@@ -214,7 +213,7 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=300)
     options = parser.parse_args()
     failed, seen = 0, Counter[str]()
-    with apache.start() as kafka, start() as felix, robot.Wire(kafka) as theirs, robot.Wire(felix) as ours:
+    with apache.start() as kafka, start(1) as felix, robot.Wire(kafka) as theirs, robot.Wire(felix) as ours:
         for seed in range(options.first, options.first + options.seeds):
             expected, actual = (Session(wire, seed).steps(options.steps) for wire in (theirs, ours))
             if difference := compare(expected, actual, seen):

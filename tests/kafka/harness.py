@@ -1,17 +1,19 @@
-"""A node with a Kafka listener, and checks that run against it one by one."""
+"""Runs checks one by one against the brokers of dev.py."""
 
 from __future__ import annotations
 
+import contextlib
 import faulthandler
 import pathlib
 import sys
 import time
 import traceback
-from typing import Callable
+from typing import Callable, Iterator
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "conformance"))
 
-from node import Node, start  # noqa: E402
+from dev import NODES, Dev, Node  # noqa: E402
+from node import scratch  # noqa: E402
 
 SECONDS_PER_CHECK = 120
 CHECKS: list[Callable[[Node], None]] = []
@@ -41,6 +43,12 @@ def run(checks: list[Callable[[Node], None]], node: Node) -> tuple[int, int]:
         finally:
             faulthandler.cancel_dump_traceback_later()
     return passed, failed
+
+
+@contextlib.contextmanager
+def start(count: int = NODES) -> Iterator[Node]:
+    with scratch() as directory, Dev(directory, count) as dev:
+        yield dev.node
 
 
 def main(start: Callable = start) -> int:

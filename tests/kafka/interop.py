@@ -20,6 +20,8 @@ import harness
 import jvm
 from harness import check
 
+from clients import rows
+
 
 def kcat(node, *arguments: str, data: bytes = b"") -> bytes:
     command = ["kcat", "-b", node.kafka_bootstrap, "-m", "30", *arguments]
@@ -57,7 +59,7 @@ def what_kcat_publishes_is_read_by_felixctl_with_key_headers_and_time(node):
     kcat(node, "-P", "-t", topic, "-K", ":", "-H", "h=a", "-H", "h=b", data=b"key:value")
     (theirs,) = read_with_kcat(node, topic)
     line = felixctl(node, "sub", topic, "--from", "earliest", "--count", "1", "-f", "%o|%k|%v|%h|%d\\n")
-    assert line == f"0|key|value|h=a,h=b|{theirs['ts']}\n", line
+    assert line == f"{theirs['offset']}|key|value|h=a,h=b|{theirs['ts']}\n", line
 
 
 @check
@@ -67,7 +69,7 @@ def what_felixctl_publishes_is_read_by_kcat_with_key_headers_and_time(node):
     line = felixctl(node, "sub", topic, "--from", "earliest", "--count", "1", "-f", "%d\\n")
     (found,) = read_with_kcat(node, topic)
     assert (found["key"], found["payload"], found["headers"]) == ("key", "value", ["h", "a", "g", "b"]), found
-    assert found["ts"] == int(line) and found["offset"] == 0, found
+    assert found["ts"] == int(line) and [found["offset"]] == rows.offsets(node, topic), found
 
 
 @check
@@ -80,7 +82,7 @@ def the_published_python_client_reads_what_kcat_compresses_at_the_same_offsets(n
             with client.subscribe(node.tenant, node.namespace, topic, start="earliest") as reader:
                 events = [reader.next_event(timeout=30) for _ in values]
             assert [one.payload for one in events] == values, codec
-            assert [one.offset for one in events] == list(range(len(values))), codec
+            assert [one.offset for one in events] == rows.offsets(node, topic), codec
 
 
 @check
@@ -103,13 +105,15 @@ def kafkas_own_tool_reads_the_segments_that_clients_filled_compressed(node):
     for codec in codecs:
         values = b"\n".join(f"{codec} {number}".encode() * 30 for number in range(20))
         kcat(node, "-P", "-t", topic, "-z", codec, data=values)
-    (log,) = node.secret_file.parent.glob(f"**/streams/**/{topic}@*/0/data/*.log")
+    # Followers may still be writing, so the longest copy is the complete one.
+    copies = node.secret_file.parent.glob(f"**/streams/**/{topic}@*/0/data/*.log")
+    log = max(copies, key=lambda file: len(file.read_bytes().rstrip(b"\0")))
     said = jvm.tool(f"{jvm.TOOLS}.DumpLogSegments", "--deep-iteration", "--print-data-log", "--files", str(log))
     lines = said.splitlines()
     batches = [line for line in lines if line.startswith("baseOffset: ")]
     found = [line.split("compresscodec: ")[1].split(" ")[0] for line in batches]
     assert set(found) == set(codecs) and all("isvalid: true" in line for line in batches), said
-    payloads = [line.split("payload: ")[1] for line in lines if line.startswith("| offset: ")]
+    payloads = [line.split("payload: ")[1] for line in lines if line.startswith("| offset: ") and "payload: " in line]
     assert payloads == [f"{codec} {number}" * 30 for codec in codecs for number in range(20)], said
 
 

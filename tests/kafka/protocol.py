@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass
+from time import monotonic, sleep
 from typing import Any
 
 import robot
-from robot import array, blob, text, varint
+from robot import array, blob, text, varint, whole_batches
 
 Response = dict[str, Any]
 NO_PRODUCER = (-1, -1, -1)
 JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP = 11, 12, 13, 14
 CREATE_TOPICS, DELETE_RECORDS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_CONFIGS = 19, 21, 23, 32
 CREATE_PARTITIONS, INCREMENTAL_ALTER_CONFIGS = 37, 44
+OFFSET_OUT_OF_RANGE, CONTROL = 1, 1 << 5
 TIMEOUT = struct.pack(">i", 60_000)
 
 
@@ -28,13 +30,9 @@ def batch(records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_
     return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, robot.crc32c(covered)) + covered
 
 
-def whole_batches(data: bytes) -> list[bytes]:
-    """Splits fetched bytes into batches. Like a client, it drops a last one that is cut short."""
-    batches = []
-    while len(data) >= (size := 12 + int.from_bytes(data[8:12], "big")):
-        batches.append(data[:size])
-        data = data[size:]
-    return batches
+def offsets_of(batch: bytes) -> range:
+    first = int.from_bytes(batch[:8], "big")
+    return range(first, first + int.from_bytes(batch[23:27], "big") + 1)
 
 
 class Reader:
@@ -119,6 +117,26 @@ class Partition:
         reader.skip(16 * reader.number("i")).skip(4)
         return found | {"batches": whole_batches(reader.take(reader.number("i")))}
 
+    def batches(self) -> list[bytes]:
+        """Every batch that a client wrote. Waits while the partition has no leader."""
+        found, offset, deadline = [], 0, monotonic() + 60
+        while True:
+            response = self.fetch(offset)
+            if response["error"] == OFFSET_OUT_OF_RANGE:
+                offset = max(self.list_offsets(-2)["offset"], 0)
+            if response["error"]:
+                assert monotonic() < deadline, response
+                sleep(0.05)
+            elif response["batches"]:
+                found += [one for one in response["batches"] if not one[22] & CONTROL]
+                offset = offsets_of(response["batches"][-1]).stop
+            else:
+                return found
+
+    def offsets(self) -> list[int]:
+        """The offset of each record. In a replicated partition, every leader takes one more for a control record."""
+        return [offset for one in self.batches() for offset in offsets_of(one)]
+
     def list_offsets(self, time: int, epoch: int = -1) -> Response:
         body = struct.pack(">ib", -1, 0) + self.named(struct.pack(">iq", epoch, time))
         return self.ask(robot.LIST_OFFSETS, 5, body).skip(8).fields(error="h", time="q", offset="q", epoch="i")
@@ -173,6 +191,13 @@ class Member:
         body = text(self.group) + text(self.id)
         self.generation, self.id = -1, ""
         return Reader(wire.ask(LEAVE_GROUP, 2, body)).skip(4).fields(error="h")
+
+
+def listeners(wire: robot.Wire) -> list[str]:
+    """The address of every broker that Metadata lists."""
+    reader = Reader(wire.ask(robot.METADATA, 1, array()))
+    brokers = [reader.fields(id="i", host="text", port="i", rack="text") for _ in range(reader.number("i"))]
+    return [f"{one['host']}:{one['port']}" for one in brokers]
 
 
 def init_producer_id(wire: robot.Wire, producer: int = -1, epoch: int = -1) -> Response:

@@ -19,7 +19,12 @@ from harness import check
 from restartable import Machine
 from restarts import append, connect
 
-from clients import confluent, java, remote
+from clients import confluent, java, kafka_python, remote
+
+
+def one_copy(machine: Machine) -> str:
+    """Creates a stream whose tail a power cut can take."""
+    return machine.node.create_stream(replication_factor=1, consistency="Leader")
 
 
 def offsets(consumer: Consumer, last: int) -> list[int]:
@@ -32,7 +37,7 @@ def offsets(consumer: Consumer, last: int) -> list[int]:
 
 @check
 def librdkafka_and_java_read_on_after_a_kill_a_reboot_and_a_lost_tail(machine: Machine) -> None:
-    topic, client = machine.node.create_stream(), confluent.Client(machine.node)
+    topic, client = one_copy(machine), confluent.Client(machine.node)
     with contextlib.closing(java.Client(machine.node)) as jvm, contextlib.closing(client.consumer()) as consumer:
         member = jvm.join(topic, fresh("group"))
         consumer.assign([TopicPartition(topic, 0, 0)])
@@ -58,7 +63,7 @@ def librdkafka_and_java_read_on_after_a_kill_a_reboot_and_a_lost_tail(machine: M
 
 @check
 def a_group_that_committed_beyond_a_lost_tail_resumes_at_the_cut(machine: Machine) -> None:
-    log, client = connect(machine, machine.node.create_stream()), confluent.Client(machine.node)
+    log, client = connect(machine, one_copy(machine)), confluent.Client(machine.node)
     append(log, 60)
     lose = machine.checkpoint(log.topic)
     append(log, 40)
@@ -77,8 +82,34 @@ def a_group_that_committed_beyond_a_lost_tail_resumes_at_the_cut(machine: Machin
 
 
 @check
+def a_kafka_python_group_that_committed_beyond_a_lost_tail_resumes_at_the_cut(machine: Machine) -> None:
+    log, group = connect(machine, one_copy(machine)), fresh("group")
+    client = kafka_python.Client(machine.node)
+
+    def read_and_commit(last: int) -> list[int]:
+        found: list[int] = []
+        with contextlib.closing(client.consumer(group)) as consumer:
+            consumer.subscribe([log.topic])
+            until(lambda: found.extend(one.offset for one in client.polled(consumer)) or last in found)
+            consumer.commit()
+        return found
+
+    append(log, 60)
+    lose = machine.checkpoint(log.topic)
+    append(log, 40)
+    read_and_commit(99)
+    machine.cut_power(lose)
+    append(connect(machine, log.topic), 50)
+    assert read_and_commit(109) == list(range(60, 110))
+    # An epoch that ended without a loss moves nothing back.
+    machine.cut_power()
+    append(connect(machine, log.topic), 5)
+    assert read_and_commit(114) == list(range(110, 115))
+
+
+@check
 def librdkafka_reports_a_truncation_when_it_may_not_reset(machine: Machine) -> None:
-    log, client = connect(machine, machine.node.create_stream()), confluent.Client(machine.node)
+    log, client = connect(machine, one_copy(machine)), confluent.Client(machine.node)
     append(log, 60)
     lose = machine.checkpoint(log.topic)
     append(log, 40)

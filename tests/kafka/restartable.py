@@ -1,4 +1,4 @@
-"""Runs `felixctl dev` on fixed ports, so that tests can kill and restart it under connected clients."""
+"""Cuts the power of the brokers under connected clients."""
 
 from __future__ import annotations
 
@@ -6,62 +6,47 @@ import contextlib
 import json
 import pathlib
 import signal
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 
 import harness  # noqa: F401 (makes `node` importable)
 import robot
-from node import Node, free_ports, running, scratch, wait_for
+from clients.rows import until
+from dev import NODES, Dev
+from node import scratch
+from protocol import Partition
 
-PORTS = 9
 
-
-class Machine(contextlib.ExitStack):
-    """One node and its disk."""
-
-    def __init__(self, directory: pathlib.Path) -> None:
-        super().__init__()
-        self.directory, self.data, self.port_base = directory, directory / "node", free_ports(PORTS)[0]
-        self.node = self.start()
-
-    def start(self) -> Node:
-        ready = self.directory / "ready.json"
-        ready.unlink(missing_ok=True)
-        options = ["--data-dir", str(self.data), "--ready-file", str(ready), "--port-base", str(self.port_base)]
-        self.process = self.enter_context(running(self.directory, ["felixctl", "dev", *options], {}))
-        fields = wait_for(self.process, lambda: json.loads(ready.read_text()))
-        known = {key: fields[key] for key in Node.__dataclass_fields__ if key in fields}
-        return Node(secret_file=self.data / "bootstrap.secret", **known)
+class Machine(Dev):
+    """The brokers and their disks."""
 
     @contextlib.contextmanager
     def down(self, by: signal.Signals) -> Iterator[None]:
-        self.process.send_signal(by)
-        self.process.wait()
-        try:
+        with super().down(by):
             yield
-        finally:
-            self.start()
+        if self.count > 1:
+            until(self.has_leaders)
 
-    def restart(self, by: signal.Signals) -> None:
-        with self.down(by):
-            pass
+    def has_leaders(self) -> bool:
+        shards = json.loads(self.felixctl("shard", "ls", "--json"))["items"]
+        with robot.Wire(self.node) as wire:
+            partitions = (
+                Partition(wire, one["stream"].removeprefix("dev/default/"), one["shard"])
+                for one in shards
+                if one["kind"] == "stream" and one["stream"].startswith("dev/default/")
+            )
+            return all(one["state"] == "ok" for one in shards) and all(not one.metadata()["error"] for one in partitions)
 
     def cut_power(self, lose: Callable[[], None] = lambda: None) -> None:
-        """Kills the node and starts it as after a reboot: its logs were last written under another boot id."""
+        """Kills the brokers and starts them as after a reboot: their logs were last written under another boot id."""
         with self.down(signal.SIGKILL):
             lose()
-            for file in (self.data / "broker").rglob("durable.mark"):
+            for file in self.data.glob("broker*/**/durable.mark"):
                 mark = file.read_bytes()
                 mark = mark[:8] + bytes(16) + mark[24:60]
                 file.write_bytes(mark + robot.crc32c(mark).to_bytes(4, "big"))
 
-    def felixctl(self, *arguments: str) -> str:
-        home = {"XDG_CONFIG_HOME": f"{self.directory}/config", "XDG_DATA_HOME": f"{self.directory}/data"}
-        return subprocess.check_output([f"{sys.argv[1]}/felixctl", *arguments], env=home, text=True)
-
     def log_directory(self, topic: str) -> pathlib.Path:
-        marks = (self.data / "broker").rglob("durable.mark")
+        marks = self.data.glob("broker*/**/durable.mark")
         (found,) = (mark.parent for mark in marks if any(part.split("@")[0] == topic for part in mark.parts))
         return found
 
@@ -78,6 +63,6 @@ class Machine(contextlib.ExitStack):
 
 
 @contextlib.contextmanager
-def start() -> Iterator[Machine]:
-    with scratch() as directory, Machine(directory) as machine:
+def start(count: int = NODES) -> Iterator[Machine]:
+    with scratch() as directory, Machine(directory, count) as machine:
         yield machine

@@ -1,4 +1,4 @@
-"""Checks what Kafka requests see across stops, kills and power cuts. Needs only Python.
+"""Checks what Kafka requests see across stops, kills and power cuts of a single broker. Needs only Python.
 
 python tests/kafka/restarts.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 """
@@ -157,4 +157,4 @@ def metadata_creates_no_logs(machine: Machine) -> None:
 
 
 if __name__ == "__main__":
-    raise SystemExit(harness.main(restartable.start))
+    raise SystemExit(harness.main(lambda: restartable.start(1)))

@@ -28,7 +28,7 @@ class Wire:
     """A connection that sends what it is told."""
 
     def __init__(self, node):
-        host, port = node.kafka_bootstrap.rsplit(":", 1)
+        host, port = node.kafka_bootstrap.split(",")[0].rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)), timeout=20)
         self.correlation = 0
 
@@ -282,14 +282,15 @@ def a_batch_is_taken_once_and_read_back_as_it_was(node):
     topic = node.create_stream()
     batch = batch_of(2, record(b"one") + record(b"two", 1))
     with Wire(node) as wire:
-        assert produced(wire.ask(PRODUCE, 7, produce(topic, batch)), topic) == (0, 0)
-        assert produced(wire.ask(PRODUCE, 7, produce(topic, batch)), topic) == (0, 2)
-        records = fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[2]
-        assert records[:8] == struct.pack(">q", 0) and records[16:21] == batch[16:21]
+        first = first_offset(wire, topic)
+        assert produced(wire.ask(PRODUCE, 7, produce(topic, batch)), topic) == (0, first)
+        assert produced(wire.ask(PRODUCE, 7, produce(topic, batch)), topic) == (0, first + 2)
+        records = fetched(wire.ask(FETCH, 11, fetch(topic, first)), topic)[2]
+        assert records[:8] == struct.pack(">q", first) and records[16:21] == batch[16:21]
         assert records[21 : len(batch)] == batch[21:]
         # From inside the first batch the whole of it comes.
-        records = fetched(wire.ask(FETCH, 11, fetch(topic, 1)), topic)[2]
-        assert records[:8] == struct.pack(">q", 0)
+        records = fetched(wire.ask(FETCH, 11, fetch(topic, first + 1)), topic)[2]
+        assert records[:8] == struct.pack(">q", first)
 
 
 def fetch(
@@ -309,11 +310,26 @@ def fetched(answer: bytes, topic: str) -> tuple[int, int, bytes]:
     return error, high, answer[at + 38 : at + 38 + length]
 
 
+def whole_batches(data: bytes) -> list[bytes]:
+    """Splits fetched bytes into batches. Like a client, it drops a last one that is cut short."""
+    batches = []
+    while len(data) >= (size := 12 + int.from_bytes(data[8:12], "big")):
+        batches.append(data[:size])
+        data = data[size:]
+    return batches
+
+
+def first_offset(wire: Wire, topic: str) -> int:
+    """Where the first record of an empty topic will be: behind the control record of a replicated one."""
+    return len(whole_batches(fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[2]))
+
+
 @check
 def an_empty_fetch_is_answered_with_empty_records_and_never_null(node):
     topic = node.create_stream()
     with Wire(node) as wire:
-        assert fetched(wire.ask(FETCH, 11, fetch(topic, 0, wait=50)), topic) == (0, 0, b"")
+        first = first_offset(wire, topic)
+        assert fetched(wire.ask(FETCH, 11, fetch(topic, first, wait=50)), topic) == (0, first, b"")
         assert fetched(wire.ask(FETCH, 11, fetch(topic, 7)), topic)[0] == 1
         assert fetched(wire.ask(FETCH, 11, fetch("no-such-topic", 0)), "no-such-topic")[0] == 3
 
@@ -338,35 +354,38 @@ def a_fetch_gives_at_least_one_whole_batch(node):
     topic = node.create_stream()
     batch = batch_of(1, record(b"x" * 10_000))
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         wire.ask(PRODUCE, 7, produce(topic, batch))
-        assert len(fetched(wire.ask(FETCH, 11, fetch(topic, 0, most=100)), topic)[2]) == len(batch)
+        assert len(fetched(wire.ask(FETCH, 11, fetch(topic, first, most=100)), topic)[2]) == len(batch)
 
 
 @check
 def a_fetch_waits_for_records_and_is_answered_when_they_come(node):
     topic = node.create_stream()
     with Wire(node) as reader, Wire(node) as writer:
-        sent = reader.send(FETCH, 11, fetch(topic, 0, wait=20_000))
+        first = first_offset(reader, topic)
+        sent = reader.send(FETCH, 11, fetch(topic, first, wait=20_000))
         writer.ask(PRODUCE, 7, produce(topic, batch_of(1, record(b"a"))))
         correlation, answer = reader.receive()
         error, high, records = fetched(answer, topic)
-        assert correlation == sent and (error, high) == (0, 1) and records, (error, high, records)
+        assert correlation == sent and (error, high) == (0, first + 1) and records, (error, high, records)
 
 
 @check
 def a_repeated_batch_of_an_idempotent_producer_has_its_first_offset(node):
     topic = node.create_stream()
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         answer = wire.ask(INIT_PRODUCER_ID, 1, text(None) + struct.pack(">i", 0))
         error, producer, epoch = struct.unpack(">hqh", answer[4:16])
         assert error == 0
         batches = [batch_of(1, record(b"x"), producer=(producer, epoch, number)) for number in range(8)]
         for number in range(5):
-            assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[number])), topic) == (0, number)
+            assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[number])), topic) == (0, first + number)
         for number in range(5):
-            assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[number])), topic) == (0, number)
+            assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[number])), topic) == (0, first + number)
         assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[6])), topic)[0] == 45
-        assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[5])), topic) == (0, 5)
+        assert produced(wire.ask(PRODUCE, 7, produce(topic, batches[5])), topic) == (0, first + 5)
         old = batch_of(1, record(b"x"), producer=(producer, epoch - 1, 9)) if epoch else None
         assert old is None or produced(wire.ask(PRODUCE, 7, produce(topic, old)), topic)[0] == 47
 
@@ -375,10 +394,11 @@ def a_repeated_batch_of_an_idempotent_producer_has_its_first_offset(node):
 def an_unknown_producer_may_begin_anywhere(node):
     topic = node.create_stream()
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         answer = wire.ask(INIT_PRODUCER_ID, 1, text(None) + struct.pack(">i", 0))
         producer, epoch = struct.unpack(">qh", answer[6:16])
         late = batch_of(1, record(b"x"), producer=(producer, epoch, 4711))
-        assert produced(wire.ask(PRODUCE, 7, produce(topic, late)), topic) == (0, 0)
+        assert produced(wire.ask(PRODUCE, 7, produce(topic, late)), topic) == (0, first)
 
 
 @check
@@ -390,6 +410,7 @@ def damaged_and_old_batches_are_refused_by_code(node):
     internal = batch_of(1, record(b"a"), attributes=1 << 8)
     transactional = batch_of(1, record(b"a"), attributes=1 << 4)
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         for batch, codes in (
             (damaged, (2,)),
             (good + good, (87,)),
@@ -402,7 +423,7 @@ def damaged_and_old_batches_are_refused_by_code(node):
         ):
             error, _ = produced(wire.ask(PRODUCE, 7, produce(topic, batch)), topic)
             assert error in codes, (error, codes)
-        assert fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic) == (0, 0, b"")
+        assert fetched(wire.ask(FETCH, 11, fetch(topic, first)), topic) == (0, first, b"")
 
 
 @check
@@ -427,9 +448,10 @@ def a_fetch_of_what_is_not_there_begins_no_session(node):
 def fetches_behind_one_that_waits_are_answered_in_their_order(node):
     quiet, topic = node.create_stream(), node.create_stream()
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         wire.ask(PRODUCE, 7, produce(topic, batch_of(1, record(b"a"))))
-        sent = [wire.send(FETCH, 11, fetch(quiet, 0, wait=500))]
-        sent += [wire.send(FETCH, 11, fetch(topic, 0)) for _ in range(70)]
+        sent = [wire.send(FETCH, 11, fetch(quiet, first_offset(wire, quiet), wait=500))]
+        sent += [wire.send(FETCH, 11, fetch(topic, first)) for _ in range(70)]
         received = [wire.receive() for _ in sent]
     assert [correlation for correlation, _ in received] == sent
     assert all(fetched(answer, topic)[2] for _, answer in received[1:])
@@ -451,9 +473,10 @@ def a_member_of_the_first_version_of_the_consumer_protocol_gets_its_id(node):
 def acks_0_is_not_answered_and_an_error_ends_the_connection(node):
     topic = node.create_stream()
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         wire.send(PRODUCE, 7, produce(topic, batch_of(1, record(b"a")), acks=0))
         wire.ask(API_VERSIONS, 0, b"")
-        assert fetched(wire.ask(FETCH, 11, fetch(topic, 0, wait=20_000)), topic)[2]
+        assert fetched(wire.ask(FETCH, 11, fetch(topic, first, wait=20_000)), topic)[2]
         wire.send(PRODUCE, 7, produce("no-such-topic", batch_of(1, record(b"a")), acks=0))
         assert wire.is_closed()
     with Wire(node) as wire:
@@ -476,6 +499,7 @@ def the_record_of_a_time_is_found_inside_its_batch_whatever_the_order_of_times(n
         return struct.pack(">qi", 0, len(head) + len(covered)) + head + covered
 
     with Wire(node) as wire:
+        first = first_offset(wire, topic)
         for batch in (timed(100, 300, 200), timed(50, 60), timed(250, 400)):
             error, _ = produced(wire.ask(PRODUCE, 7, produce(topic, batch)), topic)
             assert error == 0, error
@@ -486,11 +510,11 @@ def the_record_of_a_time_is_found_inside_its_batch_whatever_the_order_of_times(n
             where = 4 + 4 + 2 + len(topic) + 4 + 4
             return struct.unpack(">hqq", answer[where : where + 18])
 
-        assert at(-1) == (0, -1, 7) and at(-2) == (0, -1, 0)
-        assert at(0) == (0, 100, 0)
-        assert at(101) == (0, 300, 1)
-        assert at(300) == (0, 300, 1)
-        assert at(301) == (0, 400, 6)
+        assert at(-1) == (0, -1, first + 7) and at(-2) == (0, -1, 0)
+        assert at(0) == (0, 100, first)
+        assert at(101) == (0, 300, first + 1)
+        assert at(300) == (0, 300, first + 1)
+        assert at(301) == (0, 400, first + 6)
         assert at(401) == (0, -1, -1)
 
 

@@ -24,8 +24,13 @@ SET, DEFAULT = 1, 5
 
 def create(machine: Machine, configs: dict[str, str] | None = None, name: str = "") -> Partition:
     log = connect(machine, name or fresh("topic"))
-    assert log.create(configs=configs) == OK
+    assert log.create(replicas=-1, configs=configs) == OK
     return log
+
+
+def records_before_one_more(log: Partition) -> int:
+    offset = append(log, 1)
+    return log.offsets().index(offset)
 
 
 def shown(log: Partition, name: str) -> tuple[str, int]:
@@ -42,12 +47,13 @@ def names_may_begin_with_an_underscore_and_have_249_characters(machine: Machine)
     machine.restart(signal.SIGKILL)
 
     def found_on_disk() -> set[str]:
-        shards = send("GET", f"{machine.node.broker_admin_url}/shards", None, {})["shards"]
+        lists = (send("GET", f"{node.broker_admin_url}/shards", None, {})["shards"] for node in machine.nodes)
+        shards = [one for of_broker in lists for one in of_broker]
         return {one["stream"].rsplit("/", 1)[-1] for one in shards if one["state"] == "open"}
 
     until(lambda: found_on_disk() >= set(names))
     machine.node.delete_stream(names.pop())
-    assert [append(connect(machine, name), 1) for name in names] == [1, 2, 3, 4, 5]
+    assert [records_before_one_more(connect(machine, name)) for name in names] == [1, 2, 3, 4, 5]
 
 
 @check
@@ -75,6 +81,14 @@ def settings_read_back_as_they_were_set(machine: Machine) -> None:
 
 
 @check
+def the_size_limit_holds_for_a_batch_of_several_records(machine: Machine) -> None:
+    log = create(machine, {"max.message.bytes": "2000"})
+    sizes = ([5000, 1], [1000, 1000], [900, 900])
+    batches = [protocol.batch([(1, bytes(size)) for size in of_batch]) for of_batch in sizes]
+    assert [log.produce(one)["error"] for one in batches] == [10, 10, 0]
+
+
+@check
 def a_namespace_sets_the_retention_of_new_topics(machine: Machine) -> None:
     machine.felixctl("namespace", "create", "shop")
     old = create(machine, name="shop.old")
@@ -94,9 +108,10 @@ def a_topic_is_compacted_and_expires_too(machine: Machine) -> None:
         assert log.produce(protocol.batch([(1, value)], key=b"key"))["error"] == 0
     # A fetch may still get the old value from memory, so this looks at the log.
     until(lambda: json.loads(machine.felixctl("stream", "info", "windows", "--json"))["records"] == 1)
-    assert b"newnew" in b"".join(log.fetch(0)["batches"])
+    assert b"newnew" in b"".join(log.batches())
+    end = log.list_offsets(-1)["offset"]
     assert log.alter("retention.ms", "1") == OK
-    until(lambda: log.list_offsets(-2)["offset"] == 2)
+    until(lambda: log.list_offsets(-2)["offset"] == end)
 
 
 @check
@@ -112,7 +127,7 @@ def added_partitions_take_records_and_old_ones_keep_theirs(machine: Machine) -> 
     assert [log.grow(count)["error"] for count in (4, 3, -1, 2**20)] == [37] * 4
     machine.restart(signal.SIGKILL)
     wire = connect(machine, log.topic).wire
-    assert [append(Partition(wire, log.topic, index), 1) for index in range(4)] == [5, 2, 0, 4]
+    assert [records_before_one_more(Partition(wire, log.topic, index)) for index in range(4)] == [5, 2, 0, 4]
 
 
 @check

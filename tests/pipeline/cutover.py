@@ -28,7 +28,7 @@ import jvm
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 from harness import check
-from node import running, scratch, start
+from node import running, scratch
 
 GUIDE = pathlib.Path(__file__).resolve().parents[2] / "docs/guides/leaving-kafka.md"
 
@@ -62,26 +62,27 @@ class Mirror(Pipeline):
     def cutover(self, *flags: str, code: int = 0) -> str:
         return self.command("cutover", more=(self.group, *flags), code=code)
 
-    def read_at_source(self, offset: int) -> None:
-        commit(self.old, self.group, self.source, offset)
+    def read_at_source(self, count: int) -> None:
+        self.old.commit(self.group, behind(self.old, self.source, count))
+
+    def commit_at_source(self, offset: int) -> None:
+        self.old.commit(self.group, [TopicPartition(self.source, index, offset) for index in range(3)])
 
     def offsets(self) -> list[int]:
         return self.new.committed(self.group, self.copy)
 
     def passed(self) -> list[int]:
-        """How many records lie before the group in each partition. A replicated copy also has control records."""
-        offsets = self.offsets()
-        passed = [one.partition() for one in self.new.read(self.copy) if one.offset() < offsets[one.partition()]]
-        return [passed.count(index) for index in range(3)]
+        return self.new.passed(self.group, self.copy)
 
 
-def commit(kafka: Kafka, group: str, topic: str, offset: int) -> None:
-    kafka.commit(group, [TopicPartition(topic, index, offset) for index in range(3)])
+def behind(kafka: Kafka, topic: str, count: int) -> list[TopicPartition]:
+    """The offset of the record that follows the first `count` in each partition."""
+    return [TopicPartition(topic, index, kafka.offsets(topic, index)[count]) for index in range(3)]
 
 
-def delete_records(kafka: Kafka, topic: str, before: int) -> None:
+def delete_records(kafka: Kafka, before: list[TopicPartition]) -> None:
     admin = AdminClient({"bootstrap.servers": kafka.bootstrap, **QUIET})
-    for deleted in admin.delete_records([TopicPartition(topic, index, before) for index in range(3)]).values():
+    for deleted in admin.delete_records(before).values():
         deleted.result(SECONDS)
 
 
@@ -123,8 +124,9 @@ def follow_the_guide(old: Kafka, new: Kafka) -> None:
     run, status, cutover = "".join(re.findall(r"```sh\n(.*?)```", guide, re.S)).splitlines()
     old.topic(name="payments", **{"retention.ms": "86400000"})
     old.numbered("payments", range(450))
-    delete_records(old, "payments", 100)
-    commit(old, "billing", "payments", 100)
+    start = behind(old, "payments", 100)
+    delete_records(old, start)
+    old.commit("billing", start)
     first_half = consume(old, "billing", "payments")
     old.numbered("payments", range(450, 570))
 
@@ -189,7 +191,8 @@ def a_group_that_reads_the_copy_is_never_moved_back_or_from_under_its_members(si
             assert mirror.passed() == [5] * 3
             consumer.commit(asynchronous=False)
         rows = [json.loads(line) for line in mirror.cutover("--json").splitlines()]
-        assert [(row["source_offset"], row["offset"]) for row in rows] == [(10, at) for at in mirror.offsets()]
+        read = sides.old.committed(mirror.group, mirror.source)
+        assert [(row["source_offset"], row["offset"]) for row in rows] == list(zip(read, mirror.offsets(), strict=True))
         assert mirror.passed() == [20] * 3
 
 
@@ -198,7 +201,7 @@ def what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.copy_all(range(30))
         assert "no_offsets" in mirror.cutover(code=1)
-        mirror.read_at_source(99)
+        mirror.commit_at_source(99)
         assert "offset_out_of_range" in mirror.cutover(code=1)
         sides.old.numbered(mirror.source, range(30, 60))
         mirror.read_at_source(15)
@@ -215,18 +218,19 @@ def what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
 def a_copy_that_lost_unread_records_moves_no_group_unless_told_to(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.copy_all(range(30))
-        delete_records(sides.new, mirror.copy, 6)
+        start = behind(sides.new, mirror.copy, 6)
+        delete_records(sides.new, start)
         mirror.read_at_source(4)
-        assert f"has not read {mirror.source}/0/4" in mirror.cutover(code=1)
+        assert f"has not read {sides.old.place(mirror.source, 0, 4)}" in mirror.cutover(code=1)
         assert mirror.offsets() == [0] * 3
         mirror.cutover("--allow-missing")
-        assert mirror.offsets() == [6] * 3
+        assert mirror.offsets() == [one.offset for one in start]
 
 
 @check
 def settings_that_the_copy_lacks_or_ignores_are_named(sides: Sides) -> None:
     with Mirror(sides, **{"retention.bytes": "1000000000", "min.compaction.lag.ms": "5000"}) as mirror:
-        mirror.read_at_source(0)
+        mirror.commit_at_source(0)
         said = mirror.cutover("--deny-warnings", code=3)
         assert re.search(r"retention.bytes.*setting_differs", said), said
         assert re.search(r"min.compaction.lag.ms.*setting_ignored", said), said
@@ -250,7 +254,7 @@ def transaction_markers_and_aborted_records_shift_no_group(sides: Sides) -> None
         instance = mirror.start()
         until(lambda: instance.metric("records_delivered_total") == 60)
         for source, copy in ((11, 10), (25, 13), (33, 20)):
-            mirror.read_at_source(source)
+            mirror.commit_at_source(source)
             mirror.cutover()
             assert mirror.passed() == [copy] * 3
 
@@ -260,8 +264,8 @@ def the_guide_moves_a_group_that_has_read_half_a_topic(sides: Sides) -> None:
 
 
 @contextlib.contextmanager
-def one_node() -> Iterator[Sides]:
-    with start() as node:
+def felix() -> Iterator[Sides]:
+    with harness.start() as node:
         yield Sides(Kafka(node.kafka_bootstrap), Kafka(node.kafka_bootstrap))
 
 
@@ -274,7 +278,7 @@ def apache_and_cluster() -> Iterator[Sides]:
 
 def main() -> int:
     if "--apache" not in sys.argv:
-        return harness.main(one_node)
+        return harness.main(felix)
     sys.argv.remove("--apache")
     if not jvm.is_there():
         print("SKIPPED: Apache Kafka is not installed")

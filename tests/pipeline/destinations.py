@@ -240,7 +240,7 @@ def only_the_skip_token_skips_a_record(machine: Machine) -> None:
     kafka = Kafka(machine.node.kafka_bootstrap)
     source = kafka.topic(1)
     kafka.produce(source, [{"value": "poison"}])
-    admin, record = {"listen": "127.0.0.1:0", "token_file": "read"}, f"{source}/0/0"
+    admin, record = {"listen": "127.0.0.1:0", "token_file": "read"}, kafka.place(source, 0, 0)
     file = {"source": {"stream": source}, "destinations": [{"file": "out", "filter": "value.ok"}], "admin": admin}
     with Pipeline(machine.node, drain_timeout="1ms", **file) as pipeline:
         (pipeline.directory / "read").write_text("reader")

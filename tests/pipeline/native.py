@@ -14,6 +14,7 @@ import re
 import signal
 import sys
 import urllib.request
+from bisect import bisect_left
 
 from rig import SECONDS, Kafka, Pipeline, environment_of, tally, until, webhook
 
@@ -33,8 +34,11 @@ def between_streams(machine: Machine, source: str, destinations: list[dict], **m
 
 
 def await_commit(pipeline: Pipeline, count: int) -> None:
+    kafka = Kafka(pipeline.node.kafka_bootstrap)
+
     def committed() -> int:
-        return sum(row["committed"] or 0 for row in json.loads(pipeline.command("status", "--json"))["partitions"])
+        rows = json.loads(pipeline.command("status", "--json"))["partitions"]
+        return sum(bisect_left(kafka.offsets(row["topic"], row["partition"]), row["committed"] or 0) for row in rows)
 
     until(lambda: committed() == count, f"a commit of {count} records")
 
@@ -86,7 +90,7 @@ def effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(machi
 
         def wanted() -> int:
             """A partition that starts late commits its lineage, and with it what the others have finished."""
-            return min(600, len(ALL) - sum(kafka.committed(pipeline.name, source)))
+            return min(600, len(ALL) - sum(kafka.passed(pipeline.name, source)))
 
         for _ in range(2):
             instance = pipeline.start()
@@ -149,9 +153,9 @@ def a_halted_partition_shows_in_the_status_cache_until_its_record_is_skipped(mac
     with between_streams(machine, source, [{"stream": copy, "filter": "value.n >= 0"}], felix=status) as pipeline:
         instance = pipeline.start()
         await_commit(pipeline, 70)
-        until(lambda: f"blocked at {source}/1/10" in pipeline.command("status"), "the status")
-        pipeline.command("skip", more=(f"{source}/1/11", "--admin", instance.admin), code=1)
-        pipeline.command("skip", more=(f"{source}/1/10", "--admin", instance.admin))
+        until(lambda: f"blocked at {kafka.place(source, 1, 10)}" in pipeline.command("status"), "the status")
+        pipeline.command("skip", more=(kafka.place(source, 1, 11), "--admin", instance.admin), code=1)
+        pipeline.command("skip", more=(kafka.place(source, 1, 10), "--admin", instance.admin))
         await_commit(pipeline, 90)
         assert instance.metric("dropped_total") == 1
     assert tally(kafka.read(copy), set(ALL[:90]) - {31}).lost == 0
@@ -166,7 +170,8 @@ def the_guide_leads_to_a_dead_letter_and_its_replay(machine: Machine) -> None:
         pipeline.file.write_text(file + "admin: {listen: '127.0.0.1:0'}")
         pipeline.start()
         kafka.produce("orders", [{"value": value} for value in re.findall(r"'({.*?})'", guide)[:3]])
-        assert until(lambda: pipeline.command("dlq", "ls")) in guide
+        # The guide shows the offsets of a single broker.
+        assert until(lambda: pipeline.command("dlq", "ls")).replace(kafka.place("orders", 0, 2), "orders/0/2") in guide
         pipeline.file.write_text(file.replace("value.total > 100", re.search(r"filter to `(.*?)`", guide)[1]))
         pipeline.command("dlq", "replay", "--all")
         assert pipeline.command("dlq", "ls") == ""

@@ -51,7 +51,7 @@ class Brokers:
         return Pipeline(**file | more)
 
     def await_commit(self, pipeline: Pipeline, source: str, count: int) -> None:
-        until(lambda: sum(self.near.committed(pipeline.name, source)) == count, f"a commit of {count} records")
+        until(lambda: sum(self.near.passed(pipeline.name, source)) == count, f"a commit of {count} records")
 
 
 def on(cluster: str, topic: str, **more: object) -> dict:
@@ -72,8 +72,8 @@ def a_stopped_destination_holds_the_commit_and_loses_nothing(brokers: Brokers) -
             until(lambda: instance.metric("lane_blocked") == 3, "the alarm")
             until(lambda: instance.metric("committed_lag") == 600, "the lag")
             assert instance.metric("in_flight") <= 3 * IN_FLIGHT
-            assert brokers.near.committed(pipeline.name, source) == [100] * 3
-            assert f"blocked at {source}/0/100" in pipeline.command("status", more=("--admin", instance.admin))
+            assert brokers.near.passed(pipeline.name, source) == [100] * 3
+            assert f"blocked at {brokers.near.place(source, 0, 100)}" in pipeline.command("status", more=("--admin", instance.admin))
         brokers.await_commit(pipeline, source, len(ALL))
         assert instance.metric("records_delivered_total") == len(ALL)
     result = tally(brokers.far.read(copy), set(ALL))
@@ -89,7 +89,7 @@ def a_kill_between_delivery_and_commit_repeats_only_what_was_in_flight(brokers: 
         brokers.near.numbered(source, ALL[:120])
         until(lambda: instance.metric("records_delivered_total") == 120)
         instance.kill()
-        assert brokers.near.committed(pipeline.name, source) == [0] * 3
+        assert brokers.near.passed(pipeline.name, source) == [0] * 3
         brokers.near.numbered(source, ALL[120:])
         pipeline.edit(commit_interval="200ms")
         pipeline.start()
@@ -109,11 +109,11 @@ def unreachable_dead_letters_block_their_partition_and_drop_nothing(brokers: Bro
         with brokers.far_is_down():
             brokers.near.numbered(source, ALL[:120], poison)
             until(lambda: [blocked["destination"] for blocked in instance.blocked()] == ["dead_letters"], "the alarm")
-            until(lambda: brokers.near.committed(pipeline.name, source) == [0, 40, 40], "the other partitions")
+            until(lambda: brokers.near.passed(pipeline.name, source) == [0, 40, 40], "the other partitions")
         brokers.await_commit(pipeline, source, 120)
         assert instance.metric("dlq_total") == 3
         listed = pipeline.command("dlq", "ls").splitlines()
-        assert sorted(line.split()[0] for line in listed) == [f"{source}/0/{n // 3}" for n in poison]
+        assert sorted(line.split()[0] for line in listed) == sorted(brokers.near.place(source, 0, n // 3) for n in poison)
     letters = brokers.far.read(dead)
     assert sorted((letter.key(), letter.value()) for letter in letters) == sorted(
         (f"k{n % 12}".encode(), b"poison") for n in poison
@@ -137,14 +137,15 @@ def a_rolling_restart_of_three_instances_repeats_nothing(brokers: Brokers) -> No
             sent += 150
             shares = {1: [3], 2: [1, 2], 3: [1, 1, 1]}[len(running)]
             until(lambda shares=shares: sorted(len(one.lanes()) for one in running) == shares, "a balance")
-        until(lambda: sum(lane["position"] or 0 for one in running for lane in one.lanes()) == len(ALL))
+        last = [brokers.near.offsets(source, index)[-1] for index in range(3)]
+        until(lambda: sum((lane["position"] or 0) > last[lane["partition"]] for one in running for lane in one.lanes()) == 3)
         for instance in running:
             instance.stop()
         logs = "".join(instance.log() for instance in pipeline.instances)
         assert "partitions lost" not in logs
         # Each of the twelve starts and stops takes partitions from an instance at most twice.
         assert logs.count("partitions revoked") <= 2 * 12
-        assert sum(brokers.near.committed(pipeline.name, source)) == len(ALL)
+        assert sum(brokers.near.passed(pipeline.name, source)) == len(ALL)
     result = tally(brokers.near.read(copy), set(ALL))
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
 
@@ -161,7 +162,7 @@ def a_restart_goes_on_from_the_committed_offsets(brokers: Brokers) -> None:
         instance = pipeline.start()
         until(lambda: instance.metric("records_delivered_total") > 0)
         instance.stop()
-        assert sum(brokers.near.committed(pipeline.name, source)) == 30 + len(brokers.near.read(copy))
+        assert sum(brokers.near.passed(pipeline.name, source)) == 30 + len(brokers.near.read(copy))
         pipeline.start()
         brokers.await_commit(pipeline, source, len(ALL))
     result = tally(brokers.near.read(copy), set(ALL[30:]))
@@ -196,9 +197,9 @@ def a_mirror_changes_no_byte_and_partitions_as_kafka_producers_do(brokers: Broke
         pipeline.start()
         brokers.await_commit(pipeline, source, len(records))
 
-    def contents(kafka: Kafka, topic: str) -> dict:
-        read = kafka.read(topic)
-        return {(m.partition(), m.offset()): (m.key(), m.value(), m.headers(), m.timestamp()) for m in read}
+    def contents(kafka: Kafka, topic: str) -> list:
+        read = sorted(kafka.read(topic), key=lambda m: (m.partition(), m.offset()))
+        return [(m.partition(), m.key(), m.value(), m.headers(), m.timestamp()) for m in read]
 
     assert contents(brokers.far, copy) == contents(brokers.near, source)
 
@@ -214,9 +215,9 @@ def a_record_that_the_topic_refuses_is_the_only_dead_letter(brokers: Brokers) ->
         pipeline.start()
         brokers.await_commit(pipeline, source, 301)
         (line,) = pipeline.command("dlq", "ls").splitlines()
-        assert line.startswith(f"{source}/0/50")
+        assert line.startswith(brokers.near.place(source, 0, 50))
         assert "too_large" in line
-        pipeline.command("dlq", "drop", more=(f"{source}/0/50",))
+        pipeline.command("dlq", "drop", more=(brokers.near.place(source, 0, 50),))
         assert pipeline.command("dlq", "ls") == ""
     result = tally(brokers.near.read(copy), set(ALL[:300]))
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
@@ -254,7 +255,7 @@ def felix() -> Iterator[Brokers]:
 def apache_kafka() -> Iterator[Brokers]:
     """A JVM starts slowly, so one plays both sides, and is frozen while Felix holds the source."""
     check(a_group_that_has_read_half_a_topic_moves_to_felix_by_the_guide)
-    with restartable.start() as other, apache.start() as broker:
+    with restartable.start(1) as other, apache.start() as broker:
         kafka = Kafka(broker.kafka_bootstrap)
         yield Brokers(kafka, kafka, frozen_jvm, Kafka(other.node.kafka_bootstrap))
 

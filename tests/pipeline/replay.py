@@ -59,9 +59,9 @@ def a_replay_into_a_cache_keeps_newer_values_and_deletions(machine: Machine) -> 
             pipeline.edit(destinations=[{"cache": cache, "value": MENDED}])
             assert pipeline.command("dlq", "replay", "--all", "--dry-run", code=1).count("(superseded)") == 2
             assert entries(machine, cache) == {"tea": "5", "milk": "1"}
-            assert f"{source}/0/1 is newer" in pipeline.command("dlq", "replay", "--all", code=1)
+            assert f"{kafka.place(source, 0, 1)} is newer" in pipeline.command("dlq", "replay", "--all", code=1)
             assert entries(machine, cache) == {"tea": "5", "milk": "4"}
-            pipeline.command("dlq", "replay", "--overwrite", more=(f"{source}/0/0",))
+            pipeline.command("dlq", "replay", "--overwrite", more=(kafka.place(source, 0, 0),))
             assert entries(machine, cache) == {"tea": "3", "milk": "4"}
 
 
@@ -77,7 +77,7 @@ def a_replay_into_a_compacted_log_finds_a_newer_key_in_another_partition(machine
         with reading(machine, kind, source, {kind: copy, "key": "value.id", "value": STRICT}) as pipeline:
             run_through(pipeline, len(values))
             pipeline.edit(destinations=[{kind: copy, "key": "value.id", "value": MENDED}])
-            assert f"{source}/1/1 is newer" in pipeline.command("dlq", "replay", "--all", code=1)
+            assert f"{kafka.place(source, 1, 1)} is newer" in pipeline.command("dlq", "replay", "--all", code=1)
         assert {record.key(): record.value() for record in kafka.read(copy)} == {b"milk": b"2", b"tea": b"5"}
 
 
@@ -131,7 +131,7 @@ def a_record_too_large_for_the_dead_letters_is_shortened_and_replayed_from_the_s
             run_through(pipeline, 3)
             assert pipeline.command("dlq", "ls").count("shortened") == 2
             pipeline.edit(destinations=[{kind: copy, "remove": ["padding"]}])
-            pipeline.command("dlq", "replay", more=(f"{source}/0/1",))
+            pipeline.command("dlq", "replay", more=(kafka.place(source, 0, 1),))
             machine.felixctl("stream", "purge", source, "--yes")
             assert "record_gone" in pipeline.command("dlq", "replay", "--all", code=1)
         assert [record.value() for record in kafka.read(copy)] == [b'{"n":2}', b'{"n":1}']
@@ -152,7 +152,7 @@ def dead_letters_are_listed_and_dropped_quietly_with_a_listed_broker_down(machin
         for words in (["ls"], ["drop", "--all"]):
             command = [f"{sys.argv[1]}/felix-pipeline", "dlq", *words, pipeline.file]
             done = subprocess.run(command, env=pipeline.environment, capture_output=True, text=True, timeout=SECONDS)
-            assert (done.returncode, done.stdout.split()[:1], done.stderr) == (0, [f"{source}/0/0"], "")
+            assert (done.returncode, done.stdout.split()[:1], done.stderr) == (0, [kafka.place(source, 0, 0)], "")
 
 
 @check

@@ -14,10 +14,12 @@ import sys
 import threading
 import time
 import urllib.request
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "kafka"))
 
@@ -25,6 +27,8 @@ import harness  # noqa: F401 (makes `node` importable)
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from node import Node, running, scratch
+from protocol import Partition
+from robot import Wire
 
 SECONDS = 100
 NAMES = itertools.count()
@@ -44,7 +48,8 @@ class Kafka:
     """Any Kafka broker, as its clients see it."""
 
     bootstrap: str
-    replicas: int = 1
+    # The broker's default, which is three copies on three Felix brokers.
+    replicas: int = -1
 
     def topic(self, partitions: int = 3, name: str = "", **config: str) -> str:
         name = name or f"topic{next(NAMES)}"
@@ -105,6 +110,19 @@ class Kafka:
             asked = [TopicPartition(topic, index) for index in self.partitions(topic)]
             return [max(found.offset, 0) for found in consumer.committed(asked, SECONDS)]
 
+    def offsets(self, topic: str, partition: int = 0) -> list[int]:
+        """The offset of each record. They are not consecutive in a replicated partition."""
+        with Wire(SimpleNamespace(kafka_bootstrap=self.bootstrap)) as wire:
+            return Partition(wire, topic, partition).offsets()
+
+    def place(self, topic: str, partition: int, index: int) -> str:
+        """How pipelines name the record with this index."""
+        return f"{topic}/{partition}/{self.offsets(topic, partition)[index]}"
+
+    def passed(self, group: str, topic: str) -> list[int]:
+        """How many records of each partition lie before the group's offset."""
+        return [bisect_left(self.offsets(topic, index), at) for index, at in enumerate(self.committed(group, topic))]
+
 
 class NoTopic:
     partitions = ()
@@ -143,6 +161,7 @@ class Pipeline(contextlib.ExitStack):
         self.file = self.directory / "pipeline.yaml"
         self.settings = {"name": self.name, "commit_interval": "200ms", "admin": {"listen": "127.0.0.1:0"}}
         self.environment = environment_of(node) if node else {}
+        self.node = node
         self.instances: list[Instance] = []
         self.edit(**file)
 

@@ -66,7 +66,7 @@ class Flow(Pipeline):
 
     def finish(self, *failures: str) -> list[list[Message]]:
         """Waits for the last record, compares the dead letters' codes, and returns each destination's records."""
-        until(lambda: self.kafka.committed(self.name, self.source) == [self.produced], "the commit", seconds=60)
+        until(lambda: self.kafka.passed(self.name, self.source) == [self.produced], "the commit", seconds=60)
         letters = [dict(letter.headers()) for letter in self.kafka.read(self.dead)]
         codes = sorted(letter["x-felix-error-kind"].decode() for letter in letters)
         assert codes == sorted(failures), [(codes, letter["x-felix-error-message"]) for letter in letters]
@@ -524,7 +524,7 @@ def a_partition_halted_by_an_unknown_id_goes_on_once_the_schema_exists(servers: 
     with Flow(servers, {"on_error": "halt", **encode(**AS_SOURCE)}) as flow:
         flow.produce(known, data, known)
         await_block(flow.start(), "unknown_schema")
-        assert servers.kafka.committed(flow.name, flow.source)[0] <= 1
+        assert servers.kafka.passed(flow.name, flow.source)[0] <= 1
         assert codec.write(ORDER) == data
         assert values(*flow.finish()) == [known, data, known]
 
@@ -536,7 +536,7 @@ def skipping_an_unknown_id_leaves_other_destinations_their_dead_letters(servers:
         flow.produce(ahead_of_the_registry(servers.url)[1], known)
         instance = flow.start()
         await_block(instance, "unknown_schema")
-        flow.command("skip", more=(f"{flow.source}/0/0", "--admin", instance.admin))
+        flow.command("skip", more=(servers.kafka.place(flow.source, 0, 0), "--admin", instance.admin))
         assert [values(copy) for copy in flow.finish("unknown_schema")] == [[known], [known]]
 
 
@@ -588,7 +588,7 @@ def a_registry_outage_is_waited_out(servers: Servers) -> None:
         instance = flow.start()
         await_block(instance, "registry_unavailable")
         until(lambda: instance.metric("retries_total") > 3, "more retries than `retry.attempts`")
-        assert servers.kafka.committed(flow.name, flow.source) == [0]
+        assert servers.kafka.passed(flow.name, flow.source) == [0]
         mock.is_down = False
         assert values(*flow.finish()) == written
         until(lambda: instance.metric("lane_blocked") == 0, "the end of the block")

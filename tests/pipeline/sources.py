@@ -135,7 +135,7 @@ def is_healthy(instance: Instance) -> bool:
 
 
 def copy_and_stop(broker: Broker, source: str, pipelines: list[Pipeline]) -> None:
-    """Leaves each group at offset 10."""
+    """Leaves each group behind the tenth record."""
     broker.write(source, range(10))
     instances = [pipeline.start() for pipeline in pipelines]
     await_copy(pipelines, 9)
@@ -184,7 +184,7 @@ def an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broke
 @only_on("felix")
 @check
 def a_source_that_was_truncated_during_a_stop_is_read_from_the_cut(broker: Broker) -> None:
-    source = broker.kafka.topic(1)
+    source = Kafka(broker.kafka.bootstrap, replicas=1).topic(1)
     broker.write(source, range(50, 55))
     undo = broker.machine.checkpoint(source)
     # Felix moves librdkafka's offsets to the cut. Under another name it must ask for itself, as on Apache Kafka.
@@ -222,7 +222,7 @@ def records_that_were_removed_unread_are_counted_and_shown(broker: Broker) -> No
     with broker.readers(source) as pipelines:
         copy_and_stop(broker, source, pipelines)
         broker.write(source, range(10, 100))
-        broker.trim(source, 90)
+        broker.trim(source, broker.kafka.offsets(source)[90])
         assert all("80 records were removed" in pipeline.command("status") for pipeline in pipelines)
         instances = [pipeline.start() for pipeline in pipelines]
         await_copy(pipelines, 99)
@@ -239,14 +239,15 @@ def on_data_loss_halt_blocks_until_an_operator_skips_the_removed_records(broker:
     with broker.readers(source, {"on_data_loss": "halt"}) as pipelines:
         copy_and_stop(broker, source, pipelines)
         broker.write(source, range(10, 100))
-        broker.trim(source, 100)
+        unread = broker.kafka.place(source, 0, 10)
+        broker.trim(source, broker.kafka.offsets(source)[-1] + 1)
         for instance in start_and_await_halt(pipelines):
             instance.stop()
         broker.write(source, range(100, 101))
         instances = start_and_await_halt(pipelines)
         for pipeline, instance in zip(pipelines, instances, strict=True):
             assert copied(pipeline) == list(range(10))
-            pipeline.command("skip", more=(f"{source}/0/10", "--admin", instance.admin))
+            pipeline.command("skip", more=(unread, "--admin", instance.admin))
             await_copy([pipeline], 100)
             assert instance.metric("records_lost_total") == 90
 
@@ -390,7 +391,7 @@ def a_topic_that_appears_later_and_would_loop_is_blocked(broker: Broker) -> None
 @slow_check
 def a_mirror_between_two_felix_clusters_keeps_the_name_of_its_topic(broker: Broker) -> None:
     source = broker.kafka.topic(1)
-    with restartable.start() as other:
+    with restartable.start(1) as other:
         clusters = {"main": {"brokers": broker.kafka.bootstrap}, "other": {"brokers": other.node.kafka_bootstrap}}
         Kafka(other.node.kafka_bootstrap).topic(1, source)
         for reads in ({"topic": source, "cluster": "main"}, {"stream": source}):
@@ -433,7 +434,7 @@ def the_small_records_of_a_batch_that_is_too_large_arrive(broker: Broker) -> Non
         until(lambda: broker.settings(copy)["max.message.bytes"] == "200000")
         with frozen(instance.process.pid):
             broker.kafka.produce(source, records)
-        until(lambda: broker.kafka.committed(pipeline.name, source) == [30], "a commit of every record")
+        until(lambda: broker.kafka.passed(pipeline.name, source) == [30], "a commit of every record")
         assert instance.metric("dropped_total") == 1
     arrived = [(record.key(), int(record.value())) for record in broker.kafka.read(copy)]
     assert {number for _, number in arrived} == set(range(30)) - {7}
@@ -442,7 +443,7 @@ def the_small_records_of_a_batch_that_is_too_large_arrive(broker: Broker) -> Non
 
 @contextlib.contextmanager
 def felix() -> Iterator[Broker]:
-    with restartable.start() as machine:
+    with restartable.start(1) as machine:
         yield Broker(Kafka(machine.node.kafka_bootstrap), machine)
 
 

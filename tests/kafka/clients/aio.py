@@ -147,13 +147,14 @@ class Client(Logins):
             async with AIOKafkaProducer(**self.base) as producer:
                 for number in range(10):
                     await producer.send_and_wait(topic, str(number).encode(), partition=1)
-            assert [one.offset for one in await self.read(topic, 7, partition=1, offset=3)] == list(range(3, 10))
+            wanted = rows.offsets(self.node, topic, 1)[3:]
+            assert [one.offset for one in await self.read(topic, 7, partition=1, offset=wanted[0])] == wanted
 
         asyncio.run(run())
 
     def waits_at_the_end(self):
         relay.waits_at_the_end(
-            self.node, lambda node, topic: asyncio.run(Client(node).read(topic, 1, offset=1))[0].offset
+            self.node, lambda node, topic, end: asyncio.run(Client(node).read(topic, 1, offset=end))[0].offset
         )
 
     def seeks_by_time(self):
@@ -165,7 +166,7 @@ class Client(Logins):
                     await producer.send_and_wait(topic, b"v", timestamp_ms=at)
             async with self.consumer() as consumer:
                 found = (await consumer.offsets_for_times({place: 2500}))[place]
-                assert (found.offset, found.timestamp) == (1, 3000), found
+                assert (found.offset, found.timestamp) == (rows.offsets(self.node, topic)[1], 3000), found
 
         asyncio.run(run())
 
@@ -175,7 +176,7 @@ class Client(Logins):
             place = TopicPartition(topic, 0)
             await self.produce(topic)
             async with self.consumer() as consumer:
-                assert await consumer.end_offsets([place]) == {place: len(rows.VALUES)}
+                assert await consumer.end_offsets([place]) == {place: rows.end(self.node, topic)}
 
         asyncio.run(run())
 
@@ -204,7 +205,7 @@ class Client(Logins):
                 await asyncio.to_thread(self.machine.cut_power)
                 await self.produce(topic)
                 found += [await member.getone() for _ in rows.VALUES]
-                assert [one.offset for one in found] == list(range(len(found)))
+                assert [one.offset for one in found] == rows.offsets(self.node, topic)
 
         asyncio.run(run())
 

@@ -139,10 +139,11 @@ class Client(Logins):
         for number in range(10):
             producer.produce(topic, str(number).encode(), partition=1)
         assert producer.flush(30) == 0
-        assert [one.offset() for one in self.read(topic, 7, partition=1, offset=3)] == list(range(3, 10))
+        wanted = rows.offsets(self.node, topic, 1)[3:]
+        assert [one.offset() for one in self.read(topic, 7, partition=1, offset=wanted[0])] == wanted
 
     def waits_at_the_end(self):
-        relay.waits_at_the_end(self.node, lambda node, topic: Client(node).read(topic, 1, offset=1)[0].offset())
+        relay.waits_at_the_end(self.node, lambda node, topic, end: Client(node).read(topic, 1, offset=end)[0].offset())
 
     def seeks_by_time(self):
         topic = self.node.create_stream()
@@ -152,19 +153,19 @@ class Client(Logins):
             assert producer.flush(30) == 0
         consumer = self.consumer()
         found = consumer.offsets_for_times([TopicPartition(topic, 0, 2500)], timeout=30)
-        assert found[0].offset == 1, found
+        assert found[0].offset == rows.offsets(self.node, topic)[1], found
         consumer.close()
 
     def sees_the_ends(self):
         topic, group = self.node.create_stream(), rows.fresh("group")
         self.produce(topic)
         consumer = self.consumer(group)
-        assert consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=30) == (0, len(rows.VALUES))
+        assert consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=30) == (0, rows.end(self.node, topic))
         consumer.close()
         # The client must outlive what it was asked.
         admin = AdminClient(self.base)
         latest = admin.list_offsets({TopicPartition(topic, 0): OffsetSpec.latest()})
-        assert [one.result(30).offset for one in latest.values()] == [len(rows.VALUES)]
+        assert [one.result(30).offset for one in latest.values()] == [rows.end(self.node, topic)]
 
     def commits_and_resumes(self):
         self.resumes({})
@@ -189,17 +190,18 @@ class Client(Logins):
     def resumes(self, settings):
         topic, group = self.node.create_stream(), rows.fresh("group")
         self.produce(topic)
+        offset = rows.offsets(self.node, topic)[20]
         first = self.consumer(group, **settings)
         first.subscribe([topic])
         found = []
         rows.until(lambda: found.extend(self.good(first.consume(20, 0.5))) or len(found) >= 20)
-        first.commit(offsets=[TopicPartition(topic, 0, 20)], asynchronous=False)
+        first.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
         first.close()
         second = self.consumer(group, **settings)
         second.subscribe([topic])
         message = rows.until(lambda: self.good(second.consume(1, 0.5)))[0]
-        assert message.offset() == 20, message.offset()
-        assert second.committed([TopicPartition(topic, 0)], timeout=30)[0].offset == 20
+        assert message.offset() == offset, message.offset()
+        assert second.committed([TopicPartition(topic, 0)], timeout=30)[0].offset == offset
         second.close()
 
     def members(self, topic: str, group: str, count: int, **settings) -> list[Consumer]:
@@ -330,10 +332,11 @@ class Client(Logins):
     def deletes_records(self):
         topic = self.node.create_stream()
         self.produce(topic)
+        offset = rows.offsets(self.node, topic)[20]
         admin = AdminClient(self.base)
-        deleted = admin.delete_records([TopicPartition(topic, 0, 20)])
-        assert [one.result(30).low_watermark for one in deleted.values()] == [20]
-        assert self.read(topic, 1, offset=20)[0].offset() == 20
+        deleted = admin.delete_records([TopicPartition(topic, 0, offset)])
+        assert [one.result(30).low_watermark for one in deleted.values()] == [offset]
+        assert self.read(topic, 1, offset=offset)[0].offset() == offset
 
     def describes_groups(self):
         topic, group = self.node.create_stream(), rows.fresh("group")

@@ -41,7 +41,8 @@ class Member:
 
     def poll(self) -> None:
         while not self.ends:
-            self.consumer.poll(timeout_ms=200)
+            # kafka-python drops the outcome of a join that ends between two polls, so the polls are long.
+            self.consumer.poll(timeout_ms=2000)
             self.held = self.consumer.assignment()
         self.consumer.close()
 
@@ -174,10 +175,11 @@ class Client(Logins):
         for number in range(10):
             producer.send(topic, str(number).encode(), partition=1).get(30)
         producer.close()
-        assert [one.offset for one in self.read(topic, 7, partition=1, offset=3)] == list(range(3, 10))
+        wanted = rows.offsets(self.node, topic, 1)[3:]
+        assert [one.offset for one in self.read(topic, 7, partition=1, offset=wanted[0])] == wanted
 
     def waits_at_the_end(self):
-        relay.waits_at_the_end(self.node, lambda node, topic: Client(node).read(topic, 1, offset=1)[0].offset)
+        relay.waits_at_the_end(self.node, lambda node, topic, end: Client(node).read(topic, 1, offset=end)[0].offset)
 
     def seeks_by_time(self):
         topic, place = self.node.create_stream(), None
@@ -188,7 +190,7 @@ class Client(Logins):
         producer.close()
         consumer = self.consumer()
         found = consumer.offsets_for_times({place: 2500})[place]
-        assert (found.offset, found.timestamp) == (1, 3000), found
+        assert (found.offset, found.timestamp) == (rows.offsets(self.node, topic)[1], 3000), found
         consumer.close()
 
     def sees_the_ends(self):
@@ -197,7 +199,7 @@ class Client(Logins):
         self.produce(topic)
         consumer = self.consumer()
         assert consumer.beginning_offsets([place]) == {place: 0}
-        assert consumer.end_offsets([place]) == {place: len(rows.VALUES)}
+        assert consumer.end_offsets([place]) == {place: rows.end(self.node, topic)}
         consumer.close()
 
     def commits_and_resumes(self):
@@ -213,7 +215,7 @@ class Client(Logins):
         second = self.consumer(group, max_poll_records=1)
         second.subscribe([topic])
         message = rows.until(lambda: self.polled(second))[0]
-        assert message.offset == place, (message.offset, place)
+        assert message.offset == min(one for one in rows.offsets(self.node, topic) if one >= place), (message.offset, place)
         second.close()
 
     def survives_a_crash(self) -> None:

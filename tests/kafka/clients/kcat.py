@@ -86,7 +86,7 @@ class Client(Logins):
         listed = json.loads(self.kcat("-L", "-J"))
         found = [one for one in listed["topics"] if one["topic"] == topic]
         assert found and len(found[0]["partitions"]) == 3, listed
-        assert listed["brokers"][0]["name"] == self.node.kafka_bootstrap
+        assert sorted(one["name"] for one in listed["brokers"]) == sorted(one.kafka_bootstrap for one in self.machine.nodes)
 
     def produces_plain(self):
         self.produces("none")
@@ -138,12 +138,12 @@ class Client(Logins):
         topic = self.node.create_stream(shards=2)
         self.kcat("-P", "-t", topic, "-p", "1", data=b"one\ntwo")
         assert self.consume(topic, "-p", "1", "-o", "beginning") == [b"one", b"two"]
-        assert self.consume(topic, "-p", "1", "-o", "1") == [b"two"]
+        assert self.consume(topic, "-p", "1", "-o", str(rows.offsets(self.node, topic, 1)[1])) == [b"two"]
         assert self.consume(topic, "-p", "1", "-o", "-1") == [b"two"]
 
     def waits_at_the_end(self):
         options = ["-C", "-o", "end", "-c", "1", "-f", "%o"]
-        relay.waits_at_the_end(self.node, lambda node, topic: int(Client(node).kcat(*options, "-t", topic)))
+        relay.waits_at_the_end(self.node, lambda node, topic, _: int(Client(node).kcat(*options, "-t", topic)))
 
     def seeks_by_time(self):
         topic = self.node.create_stream()
@@ -156,7 +156,7 @@ class Client(Logins):
         topic = self.node.create_stream()
         self.produce(topic)
         found = self.kcat("-Q", "-t", f"{topic}:0:-1").decode()
-        assert f"offset {len(rows.VALUES)}" in found, found
+        assert f"offset {rows.end(self.node, topic)}" in found, found
 
     def commits_and_resumes(self):
         topic, group = self.node.create_stream(), rows.fresh("group")

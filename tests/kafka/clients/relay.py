@@ -1,4 +1,4 @@
-"""Relays a client's connections to the listener and counts the fetches that are answered."""
+"""Relays a client's connections to the listeners and counts the fetches that are answered."""
 
 from __future__ import annotations
 
@@ -13,27 +13,39 @@ from collections.abc import Callable, Iterator
 
 import robot
 from node import Node
+from protocol import listeners
 
 from clients import rows
 
 
-def waits_at_the_end(node: Node, read_one: Callable[[Node, str], int]) -> None:
+def waits_at_the_end(node: Node, read_one: Callable[[Node, str, int], int]) -> None:
     """A client at the end of a topic gets empty answers, and then the next record.
 
-    `read_one` reads from offset 1 and returns the offset of the first record.
+    `read_one` reads from the given offset and returns the offset of the first record.
     """
     topic = node.create_stream()
     append(node, topic)
-    with Relay(node.kafka_bootstrap) as relay, concurrent.futures.ThreadPoolExecutor(1) as pool:
-        threading.Thread(target=relay.serve_forever, daemon=True).start()
-        reading = pool.submit(read_one, dataclasses.replace(node, kafka_bootstrap=relay.address), topic)
+    with relayed(node) as relays, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        entry = dataclasses.replace(node, kafka_bootstrap=relays[node.kafka_bootstrap].address)
+        reading = pool.submit(read_one, entry, topic, rows.end(node, topic))
         try:
-            rows.until(lambda: relay.fetches >= 2 or reading.done())
+            rows.until(lambda: sum(relay.fetches for relay in relays.values()) >= 2 or reading.done())
             assert not reading.done(), reading.result()
-            append(node, topic)
-            assert reading.result() == 1
         finally:
-            relay.shutdown()
+            append(node, topic)
+        assert reading.result() == rows.offsets(node, topic)[1]
+
+
+@contextlib.contextmanager
+def relayed(node: Node) -> Iterator[dict[str, Relay]]:
+    """A relay for each listener, by that listener's address."""
+    relays: dict[str, Relay] = {}
+    with robot.Wire(node) as wire, contextlib.ExitStack() as stack:
+        for listener in listeners(wire):
+            relay = relays[listener] = stack.enter_context(Relay(listener, relays))
+            threading.Thread(target=relay.serve_forever, args=[0.05], daemon=True).start()
+            stack.callback(relay.shutdown)
+        yield relays
 
 
 def append(node: Node, topic: str) -> None:
@@ -43,14 +55,14 @@ def append(node: Node, topic: str) -> None:
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Puts its own port in place of the listener's in every answer, so that the client comes back to it."""
+    """Puts the relays' ports in place of the listeners' in every answer, so that the client comes back to them."""
 
     daemon_threads = True
 
-    def __init__(self, listener: str) -> None:
+    def __init__(self, listener: str, relays: dict[str, Relay]) -> None:
         host, port = listener.rsplit(":", 1)
         super().__init__((host, 0), Connection)
-        self.listener, self.fetches = (host, int(port)), 0
+        self.listener, self.relays, self.fetches = (host, int(port)), relays, 0
         self.address = f"{host}:{self.server_address[1]}"
         self.theirs, self.ours = (host.encode() + struct.pack(">i", one) for one in (int(port), self.server_address[1]))
 
@@ -72,7 +84,10 @@ class Connection(socketserver.BaseRequestHandler):
         with contextlib.suppress(OSError):
             for frame in frames(upstream):
                 self.server.fetches += frame[4:8] in self.fetches
-                self.request.sendall(frame.replace(self.server.theirs, self.server.ours))
+                rewritten = frame
+                for relay in self.server.relays.values():
+                    rewritten = rewritten.replace(relay.theirs, relay.ours)
+                self.request.sendall(rewritten)
 
 
 def frames(source: socket.socket) -> Iterator[bytes]:

@@ -181,13 +181,14 @@ class Remote(Logins):
     def consumes_assigned(self):
         topic = self.node.create_stream(shards=2)
         self.produce(topic, [{"value": str(number), "partition": 1} for number in range(10)])
-        found = self.read(topic, 7, partition=1, offset=3)
-        assert [one["offset"] for one in found] == list(range(3, 10)), found
+        wanted = rows.offsets(self.node, topic, 1)[3:]
+        found = self.read(topic, 7, partition=1, offset=wanted[0])
+        assert [one["offset"] for one in found] == wanted, found
 
     def waits_at_the_end(self):
-        def read_one(node, topic):
+        def read_one(node, topic, end):
             at = {"bootstrap": node.kafka_bootstrap}
-            return self.driver.ask("read", at=at, topic=topic, partition=0, offset=1, count=1)[0]["offset"]
+            return self.driver.ask("read", at=at, topic=topic, partition=0, offset=end, count=1)[0]["offset"]
 
         relay.waits_at_the_end(self.node, read_one)
 
@@ -196,13 +197,13 @@ class Remote(Logins):
         for at in (1000, 3000, 2000, 4000):
             self.produce(topic, [{"value": "v", "time": at}])
         found = self.ask("at_time", topic=topic, partition=0, time=2500)
-        assert found == 1, found
+        assert found == rows.offsets(self.node, topic)[1], found
 
     def sees_the_ends(self):
         topic = self.node.create_stream()
         self.produce(topic)
         found = self.ask("ends", topic=topic, partition=0)
-        assert found == [0, len(rows.VALUES)], found
+        assert found == [0, rows.end(self.node, topic)], found
 
     # Groups.
 
@@ -217,7 +218,7 @@ class Remote(Logins):
         self.produce(topic)
         member = self.join(topic, rows.fresh("group"))
         rows.until(lambda: member.taken() == count)
-        member.commit(topic, count)
+        member.commit(topic, rows.end(self.node, topic))
         self.machine.cut_power()
         self.produce(topic, idempotent=True)
         rows.until(lambda: member.taken() == 2 * count)
@@ -226,14 +227,15 @@ class Remote(Logins):
     def resumes(self, **settings):
         topic, group = self.node.create_stream(), rows.fresh("group")
         self.produce(topic)
+        offset = rows.offsets(self.node, topic)[20]
         first = self.join(topic, group, **settings)
         rows.until(lambda: first.taken() >= 20)
-        first.commit(topic, 20)
+        first.commit(topic, offset)
         first.leave()
-        assert self.ask("committed", group=group, topic=topic, partition=0) == 20
+        assert self.ask("committed", group=group, topic=topic, partition=0) == offset
         second = self.join(topic, group, **settings)
         rows.until(lambda: second.taken() >= 1)
-        assert second.look()["first"] == 20, second.look()
+        assert second.look()["first"] == offset, second.look()
         second.leave()
 
     def shares(self, **settings):
@@ -330,8 +332,9 @@ class Remote(Logins):
     def deletes_records(self):
         topic = self.node.create_stream()
         self.produce(topic)
+        end = rows.end(self.node, topic)
         self.ask("delete_records", topic=topic, partition=0, offset=20)
-        assert self.ask("ends", topic=topic, partition=0) == [20, len(rows.VALUES)]
+        assert self.ask("ends", topic=topic, partition=0) == [20, end]
 
     def describes_groups(self):
         topic, group = self.node.create_stream(), rows.fresh("group")

@@ -9,6 +9,7 @@ import uuid
 
 import robot
 from node import stream_of
+from protocol import Partition
 
 # The name of the method that tries it, and what it is in the table.
 ROWS = {
@@ -73,30 +74,35 @@ def until(attempt, seconds: float = PATIENCE):
     raise AssertionError(f"nothing after {seconds} s")
 
 
-def batches(node, topic: str) -> bytes:
-    """What is in the log of a topic's only partition."""
+def first_batch(node, topic: str) -> bytes:
     with robot.Wire(node) as wire:
-        error, _, records = robot.fetched(wire.ask(robot.FETCH, 11, robot.fetch(topic, 0)), topic)
-    assert error == 0, error
-    return records
+        return Partition(wire, topic).batches()[0]
+
+
+def offsets(node, topic: str, partition: int = 0) -> list[int]:
+    """The offset of each record of a partition."""
+    with robot.Wire(node) as wire:
+        return Partition(wire, topic, partition).offsets()
 
 
 def stored_codec(node, topic: str) -> str:
     """How the first batch in the log is compressed."""
-    return CODECS[batches(node, topic)[22] & 7]
+    return CODECS[first_batch(node, topic)[22] & 7]
 
 
 def producer_id(node, topic: str) -> int:
     """The idempotent producer of the first batch in the log; -1 for none."""
-    return int.from_bytes(batches(node, topic)[43:51], "big", signed=True)
+    return int.from_bytes(first_batch(node, topic)[43:51], "big", signed=True)
 
 
 def count(node, topic: str) -> int:
-    """How many records a topic's only partition has had."""
-    with robot.Wire(node) as wire:
-        error, high, _ = robot.fetched(wire.ask(robot.FETCH, 11, robot.fetch(topic, 0)), topic)
-    assert error == 0, error
-    return high
+    """How many records a topic's only partition has."""
+    return len(offsets(node, topic))
+
+
+def end(node, topic: str) -> int:
+    """The offset behind the last record of a topic's only partition."""
+    return offsets(node, topic)[-1] + 1
 
 
 @contextlib.contextmanager
@@ -105,7 +111,7 @@ def slow_topic(node):
     namespace = f"slow{next(NUMBERS)}"
     tenant = f"/v1/tenants/{node.tenant}"
     node.request("POST", f"{tenant}/namespaces", {"namespace": namespace})
-    node.request("POST", f"{tenant}/namespaces/{namespace}/streams", stream_of("stream", {}))
+    node.request("POST", f"{tenant}/namespaces/{namespace}/streams", stream_of("stream", node.replicated()))
     quota = f"{tenant}/quotas/namespaces/{namespace}"
     node.request("PUT", quota, {"publish_bytes_per_second": 20_000})
     yield f"{namespace}.stream"
