@@ -11,12 +11,13 @@ import * as felix from "@felix/node";
 const client = await felix.connect();
 after(() => client.close());
 
-let count = 0;
-function create(kind) {
-  const name = `node-${kind}-${++count}`;
-  execFileSync(process.env.FELIXCTL, [kind, "create", name], { stdio: "ignore" });
-  return name;
+/** Calls a method of the cluster in harness.py. */
+function dev(...words) {
+  const [python, ...harness] = JSON.parse(process.env.HARNESS);
+  return JSON.parse(execFileSync(python, [...harness, ...words]));
 }
+const create = (...words) => dev("create", ...words);
+const offsetsOf = (stream) => dev("offsets", stream).map(BigInt);
 
 test("import and require give the same classes", () => {
   assert.equal(createRequire(import.meta.url)("@felix/node").FelixError, felix.FelixError);
@@ -36,7 +37,7 @@ test("bad arguments reject with the usual errors and write nothing", async () =>
   await assert.rejects(client.group(stream, "g").worker(() => {}, { concurrency: 0 }).run(), RangeError);
   await assert.rejects(felix.connect({ context: "missing" }), RangeError);
   await assert.rejects(client.subscribe("missing").started(), { name: "RefusedError", code: "not_found" });
-  assert.equal(await client.publish(stream, new Uint8Array(300_000).buffer), 0n);
+  assert.deepEqual([await client.publish(stream, new Uint8Array(300_000).buffer)], offsetsOf(stream));
 });
 
 test("closing finishes publishes and ends readers, and later calls fail", async () => {
@@ -45,7 +46,7 @@ test("closing finishes publishes and ends readers, and later calls fail", async 
   await events.started();
   const [ended, offsets] = [events.next(), Array.from({ length: 3000 }, () => own.publish(stream, "x"))];
   await own[Symbol.asyncDispose]();
-  assert.equal((await Promise.all(offsets)).at(-1), 2999n);
+  assert.deepEqual(await Promise.all(offsets), offsetsOf(stream));
   assert.equal((await ended).done, true);
   await assert.rejects(own.publish(stream, "x"), felix.ClosedError);
 });
@@ -58,10 +59,10 @@ test("an aborted read or poll loses no record", async () => {
   await assert.rejects(events.next({ signal: AbortSignal.timeout(50) }), timedOut);
   await assert.rejects(group.poll(0, { waitMs: 60_000, visibilityMs: 3.6e6, signal: AbortSignal.timeout(50) }), timedOut);
   await assert.rejects(client.publish(stream, "never", { signal: AbortSignal.abort() }), { name: "AbortError" });
-  await client.publish(stream, "ünïcödé");
+  const offset = await client.publish(stream, "ünïcödé");
   assert.equal((await events.next()).value.text(), "ünïcödé");
   const [job] = await group.poll(0, { waitMs: 120_000 });
-  assert.deepEqual([job.offset, job.attempts], [0n, 1]);
+  assert.deepEqual([job.offset, job.attempts], [offset, 1]);
   const waiting = events.next();
   stop.abort();
   await assert.rejects(waiting, { name: "AbortError" });
@@ -71,18 +72,19 @@ test("a slow consumer uses bounded memory", async () => {
   const [stream, payload] = [create("stream"), new Uint8Array(256 * 1024)];
   const events = client.subscribe(stream);
   await events.started();
-  const before = process.memoryUsage.rss();
+  const [before, first] = [process.memoryUsage.rss(), await client.publish(stream, "first")];
   for (let index = 0; index < 400; index++) {
     await client.publish(stream, payload);
     if (index % 20 === 0) globalThis.gc();
   }
-  assert.equal((await events.next()).value.offset, 0n);
+  assert.equal((await events.next()).value.offset, first);
   assert.ok(process.memoryUsage.rss() - before < 60 * 2 ** 20, "100 MiB of events are not buffered");
   events.close();
 });
 
 test("conditions, pages and times", async () => {
-  const [stream, cache] = [create("stream"), client.cache(create("cache"))];
+  // With one copy, only the test's records take offsets.
+  const [stream, cache] = [create("stream", "--shards", "1", "--replication", "1"), client.cache(create("cache"))];
   assert.equal(await client.publishBatch(stream, ["a", "b"], { atOffset: 0 }), 0n);
   await assert.rejects(client.publishBatch(stream, ["c"], { atOffset: 0n }), { name: "ConflictError", nextOffset: 2n });
   const commit = () => client.commit(stream, "e", "x", { state: { k: "v" }, ifVersions: { k: null } });
@@ -99,7 +101,7 @@ test("conditions, pages and times", async () => {
 });
 
 test("a worker records failures, and gives back what outlasts the grace", async () => {
-  const [stream, stop] = [create("stream"), new AbortController()];
+  const [stream, stop] = [create("stream", "--shards", "1"), new AbortController()];
   const group = client.group(stream, "g");
   await group.setRetryPolicy({ attempts: 1 });
   await group.configure({ shared: true, maxRunning: 5, rate: { jobs: 100, perMs: 1000 } });
@@ -119,7 +121,7 @@ test("a worker records failures, and gives back what outlasts the grace", async 
   assert.deepEqual([job.text(), job.attempts], ["stuck", 1]);
   await group.ack(job);
   assert.equal(await group.discard(letter), 1);
-  assert.equal((await group.describe())[0].committed, 2n);
+  assert.ok(dev("is_finished", stream, "g"));
 });
 
 test("a token function is asked again, and its error is reported", async () => {

@@ -44,7 +44,7 @@ def test_bad_arguments_raise_the_usual_errors_and_write_nothing(dev):
         ):
             with raises(kind):
                 call()
-        assert [client.publish(stream, it) for it in (bytearray(b"a"), memoryview(b"b"), "")] == [0, 1, 2]
+        assert [client.publish(stream, it) for it in (bytearray(b"a"), memoryview(b"b"), "")] == dev.offsets(stream)
 
 
 def test_closing_finishes_publishes_and_ends_readers_and_later_calls_fail(dev):
@@ -54,7 +54,7 @@ def test_closing_finishes_publishes_and_ends_readers_and_later_calls_fail(dev):
         reader.start()
         receipts = [client.send(stream, b"x") for _ in range(6000)]
     reader.join()
-    assert [receipt.result() for receipt in receipts] == list(range(6000))
+    assert [receipt.result() for receipt in receipts] == dev.offsets(stream)
     for call in (client.publish, client.send):
         with raises(felix.ClosedError):
             call(stream, b"x")
@@ -72,8 +72,7 @@ for _ in range(500):
 """
     ended = run_python(program, stream)
     assert (ended.returncode, ended.stderr) == (0, ""), ended
-    with felix.connect() as client:
-        assert client.publish(stream, "x") == 500
+    assert len(dev.offsets(stream)) == 500
 
 
 def test_ctrl_c_interrupts_a_wait_and_loses_no_event(dev):
@@ -117,16 +116,16 @@ def test_a_slow_consumer_uses_bounded_memory(dev):
     stream, count = dev.stream(), 400
     with felix.connect() as client, client.subscribe(stream) as events:
         before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        for _ in range(count):
-            client.publish(stream, bytes(256 * 1024))
-        assert [next(events).offset for _ in range(count)] == list(range(count))
+        offsets = [client.publish(stream, bytes(256 * 1024)) for _ in range(count)]
+        assert [next(events).offset for _ in range(count)] == offsets
         grown_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
     assert grown_kib < 50 * 1024, f"100 MiB of events took {grown_kib} KiB"
     dev.felixctl("stream", "rm", stream, "--yes")
 
 
 def test_batches_commits_times_and_pages(dev):
-    stream, name = dev.stream(), dev.cache()
+    # With one copy, only the test's records take offsets.
+    stream, name = dev.stream("--shards", 1, "--replication", 1), dev.cache()
     with felix.connect() as client:
         assert client.publish_batch(stream, ["a", "b"], at_offset=0) == 0
         with raises(felix.ConflictError) as caught:
@@ -163,7 +162,8 @@ def test_a_group_is_polled_settled_and_managed(dev):
         group.set_aside(third, "unreadable")
         (letter,) = group.dead_letters()
         assert (letter.payload, letter.reason, group.redrive(letter), group.discard()) == (b"c", "unreadable", 1, 0)
-        assert [(it.committed, it.owed) for it in group.describe()] == [(1, 2)]
+        standing = group.describe()[0]
+        assert first.offset < standing.committed <= second.offset and standing.owed == 2
         group.seek("earliest")
         assert len(group.poll(0)) == 3
         group.delete()
@@ -183,13 +183,13 @@ async def test_a_cancelled_read_or_poll_loses_no_record(dev):
         group = client.group(stream, "g")
         await cancelled(events.next_event())
         await cancelled(group.poll(0, wait=60, visibility=3600))
-        assert await asyncio.create_task(client.publish(stream, "x")) == 0
-        assert (await events.next_event(PATIENCE)).offset == 0
-        assert [(it.offset, it.attempts) for it in await group.poll(0, wait=PATIENCE)] == [(0, 1)]
+        offset = await asyncio.create_task(client.publish(stream, "x"))
+        assert (await events.next_event(PATIENCE)).offset == offset
+        assert [(it.offset, it.attempts) for it in await group.poll(0, wait=PATIENCE)] == [(offset, 1)]
 
 
 async def test_an_async_worker_records_failures_and_gives_back_what_outlasts_the_grace(dev):
-    stream, stuck = dev.stream(), asyncio.Event()
+    stream, stuck = dev.stream("--shards", 1), asyncio.Event()
 
     async def handle(job):
         if job.text() == "bad":
@@ -217,7 +217,7 @@ async def test_an_async_token_provider_is_asked_again_and_its_error_is_reported(
         return tokens.pop(0)
 
     async with await felix.connect_async(token_provider=provider) as client:
-        assert await client.shards(dev.stream()) == 1
+        assert await client.shards(dev.stream()) == 3
     with raises(felix.AuthError, "IndexError"):
         await felix.connect_async(token_provider=provider)
 

@@ -3,9 +3,10 @@
     python tests/clients/run.py PROGRAMS                 packages the libraries in PROGRAMS and runs every check
     python tests/clients/run.py PROGRAMS --from-source   builds the packages as users do, and runs the guides
 
-FELIX_CHECK selects checks by name. FELIX_PROFILE picks Cargo's profile for --from-source.
+FELIX_CHECK selects checks by name, and harness.py describes the cluster. FELIX_PROFILE picks Cargo's profile for --from-source.
 """
 
+import json
 import os
 import re
 import shutil
@@ -30,7 +31,8 @@ def programs_of(guide, language):
 def the_programs_of_the_guide_run(guide, language, interpreter, file):
     """Each block is a whole program. The last one is a worker, which runs until SIGTERM."""
     *programs, worker = programs_of(guide, language)
-    with start_dev() as dev:
+    # The guides begin with one broker.
+    with start_dev(brokers=1) as dev:
         run = {"args": [interpreter, file], "cwd": file.parent, "env": dev.environment, "text": True}
         for program in programs:
             file.write_text(program)
@@ -81,10 +83,13 @@ def test_installed(checks, work):
     with start_dev() as dev:
         for language, command in commands.items():
             checks.run_module(scenarios, dev, partial(scenarios.Driver, command, dev.environment), label=language)
-        environment = dev.environment | {"FELIXCTL": str(PROGRAMS / "felixctl"), "READY": str(dev.home / "ready.json")}
+        harness = [sys.executable, str(HERE / "harness.py"), str(PROGRAMS), str(dev.home)]
+        environment = dev.environment | {"HARNESS": json.dumps(harness), "READY": str(dev.home / "ready.json")}
         tests = shutil.copy(HERE / "node.test.mjs", project)
         checks.run(checks_pass, ["node", "--expose-gc", tests], environment, label="node package")
-    with start_dev("--nodes", "3") as cluster:
+    with start_dev(brokers=1) as dev:
+        checks.run_module(scenarios, dev, partial(scenarios.Driver, commands["rust"], dev.environment), label="one broker")
+    with start_dev(brokers=3, moves=False) as cluster:
         checks.run(scenarios.killing_the_leader_loses_and_repeats_nothing, cluster, commands)
     for label, script, *options in (
         ("python package", HERE / "python_package.py"),

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import re
 import signal
 import subprocess
 from datetime import datetime
@@ -67,13 +66,14 @@ def numbers(start, end):
 def test_pipelined_records_keep_their_order_keys_and_headers(dev, start):
     stream = dev.stream()
     with start() as client:
-        assert client("publish", name=stream, key="k", values=" ".join(numbers(0, 5000))) == numbers(0, 5000)
+        offsets = client("publish", name=stream, key="k", values=" ".join(numbers(0, 5000)))
+        assert list(map(int, offsets)) == dev.offsets(stream)
         client("subscribe", name=stream)
         assert client("read", count=5000)["events"] == [[value, "k", "t1"] for value in numbers(0, 5000)]
 
 
 def test_a_stored_position_resumes_every_shard_without_a_gap_or_a_repeat(dev, start):
-    stream = dev.stream("--shards", 3)
+    stream = dev.stream()
     with start() as client:
         for key in range(10):
             client("publish", name=stream, key=key, values=" ".join(numbers(key * 10, key * 10 + 10)))
@@ -116,8 +116,9 @@ def test_a_watch_gives_current_values_and_then_changes(dev, start):
 def test_a_commit_writes_its_event_and_its_state(dev, start):
     stream = dev.stream()
     with start() as client:
-        assert [client("commit", name=stream, key="order", value=value) for value in ("paid", "sent")] == ["0", "1"]
-        assert client("state", name=stream, key="order") == ["sent", "1"]
+        offsets = [client("commit", name=stream, key="order", value=value) for value in ("paid", "sent")]
+        assert list(map(int, offsets)) == dev.offsets(stream)
+        assert client("state", name=stream, key="order") == ["sent", offsets[1]]
 
 
 def test_schedules_run_once_or_recur_until_cancelled(dev, start):
@@ -141,7 +142,7 @@ def test_errors_have_the_same_codes_and_the_client_goes_on(dev, start):
         assert client.error("publish", name="missing", values="x") == "not_found"
         assert client.error("get", name="missing", key="k") == "not_found"
         assert client.error("publish", name=stream, values="x" * 1_100_000) == "limit_exceeded"
-        assert client("publish", name=stream, values="x") == ["0"]
+        assert client("publish", name=stream, values="x") == list(map(str, dev.offsets(stream)))
 
 
 def test_an_error_in_a_handler_is_the_reason_of_the_dead_letter(dev, start):
@@ -164,7 +165,7 @@ def test_a_long_job_keeps_its_claim_and_sigterm_waits_for_the_running_one(dev, s
         assert [client.line(), client.line()] == [{"started": "long", "attempts": 1}, {"finished": "long"}]
         assert client.line() == {"started": "last", "attempts": 1}
         assert client.stop_worker() == [{"finished": "last"}]
-    assert re.search(r'"committed": ?2\b', dev.felixctl("group", "describe", stream, "workers"))
+    assert dev.is_finished(stream, "workers")
 
 
 def test_the_job_of_a_killed_worker_runs_again(dev, start):
@@ -181,7 +182,7 @@ def test_the_job_of_a_killed_worker_runs_again(dev, start):
 
 def killing_the_leader_loses_and_repeats_nothing(cluster, commands):
     """All clients are connected to the leader, and are publishing, reading and working when it dies."""
-    stream, jobs = cluster.stream(), {language: cluster.stream() for language in commands}
+    stream, jobs = cluster.stream("--shards", 1), {language: cluster.stream() for language in commands}
     name = eventually(lambda: json.loads(cluster.felixctl("shard", "info", stream))["leader"])
     (leader,) = (node for node in cluster.ready["nodes"] if node["name"] == name)
     settings = {"BROKERS": leader["address"], "AUTH_TENANT": "dev", "AUTH_TOKEN": cluster.ready["token"]}

@@ -29,12 +29,12 @@ def working(stream, handler, workers, concurrency=1):
         yield
 
 
-def finish(group, count):
-    eventually(lambda: group.describe()[0].committed == count)
+def finish(dev, stream):
+    eventually(lambda: dev.is_finished(stream, "g"))
 
 
 def test_eight_workers_share_one_shard_and_keep_the_order_of_each_key(dev):
-    stream, together, log = dev.stream(), threading.Barrier(8, timeout=PATIENCE), []
+    stream, together, log = dev.stream("--shards", 1), threading.Barrier(8, timeout=PATIENCE), []
 
     def handle(job):
         log.append((job.key, job.text(), "start"))
@@ -46,14 +46,14 @@ def test_eight_workers_share_one_shard_and_keep_the_order_of_each_key(dev):
         for key in range(8):
             client.publish_batch(stream, [str(number) for number in range(10)], key=str(key))
         with working(stream, handle, workers=8):
-            finish(client.group(stream, "g"), 80)
+            finish(dev, stream)
     expected = [(str(number), step) for number in range(10) for step in ("start", "end")]
     for key in range(8):
         assert [entry[1:] for entry in log if entry[0] == b"%d" % key] == expected
 
 
 def test_a_retry_holds_back_its_own_key_only(dev):
-    stream, log = dev.stream(), []
+    stream, log = dev.stream("--shards", 1), []
 
     def handle(job):
         if job.text() == "a1" and "b1" not in log:
@@ -66,12 +66,12 @@ def test_a_retry_holds_back_its_own_key_only(dev):
         for payload in ("a1", "a2", "b1"):
             client.publish(stream, payload, key=payload[0])
         with working(stream, handle, workers=1):
-            finish(group, 3)
+            finish(dev, stream)
     assert log == ["b1", "a1", "a2"]
 
 
 def test_a_group_that_was_polled_first_is_not_shared(dev):
-    stream = dev.stream()
+    stream = dev.stream("--shards", 1)
     with felix.connect() as client:
         client.publish_batch(stream, ["a", "b"], key="k")
         assert len(client.group(stream, "g").poll(0)) == 2
@@ -79,7 +79,7 @@ def test_a_group_that_was_polled_first_is_not_shared(dev):
 
 
 def test_no_more_jobs_run_at_once_than_the_limit(dev):
-    stream, running, peaks, together = dev.stream(), set(), [], threading.Barrier(3, timeout=PATIENCE)
+    stream, running, peaks, together = dev.stream("--shards", 1), set(), [], threading.Barrier(3, timeout=PATIENCE)
 
     def handle(job):
         running.add(job.offset)
@@ -92,28 +92,28 @@ def test_no_more_jobs_run_at_once_than_the_limit(dev):
         group.configure(max_running=3)
         client.publish_batch(stream, ["x"] * 30)
         with working(stream, handle, workers=2, concurrency=8):
-            finish(group, 30)
+            finish(dev, stream)
     assert max(peaks) == 3, peaks
 
 
 def test_the_rate_limit_holds_back_jobs_until_it_is_lifted(dev):
-    stream = dev.stream()
+    stream = dev.stream("--shards", 1)
     with felix.connect() as client:
         group = client.group(stream, "g")
         group.configure(rate=(4, 3600))
-        client.publish_batch(stream, ["x"] * 10)
+        fifth = client.publish_batch(stream, ["x"] * 10) + 4
         with working(stream, id, workers=2, concurrency=8):
-            finish(group, 4)
-            assert (group.poll(0, wait=0.5), group.describe()[0].committed) == ([], 4)
+            eventually(lambda: group.describe()[0].committed == fifth)
+            assert (group.poll(0, wait=0.5), group.describe()[0].committed) == ([], fifth)
             group.configure(rate=(0, 0))
-            finish(group, 10)
+            finish(dev, stream)
 
 
 def runs_around(*times):
     """Starts a node at each time, killing it in between. Returns when a daily 02:30 schedule ran, in Berlin."""
     with nodes.scratch() as home:
         for now in (datetime.fromisoformat(text).timestamp() for text in times):
-            with start_dev(home=home, **faketime.clock_at(now)) as dev:
+            with start_dev(brokers=1, home=home, **faketime.clock_at(now)) as dev:
                 known = {name: dev.ready[name] for name in ("tenant", "token", "ca_file")}
                 with felix.connect(dev.ready["brokers"], **known) as client:
                     schedule = client.schedule("orders")
