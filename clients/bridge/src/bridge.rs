@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::mem::{ManuallyDrop, take};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use felix_client::{Client, IdempotentProducer};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -223,7 +224,7 @@ impl Handles {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, (Object, CancellationToken)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -21,6 +21,7 @@ pub struct Answer {
 /// A queue of answers.
 #[derive(Default)]
 pub struct Results {
+    // Not `parking_lot`: its global table of waiting threads would be wrong in a forked child.
     answers: Mutex<Vec<Answer>>,
     filled: Condvar,
     wake: Option<Box<dyn Fn() + Send + Sync>>,

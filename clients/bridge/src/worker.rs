@@ -1,9 +1,10 @@
 //! Runs the Rust worker with a handler in the language. The language takes jobs in batches and reports each outcome.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use felix_client::{CallFailed, Client, GroupRecord, WorkerOptions};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -82,7 +83,7 @@ impl Worker {
             .await
             .recv_many(&mut messages, usize::MAX)
             .await;
-        let (mut running, mut jobs) = (self.running(), Vec::new());
+        let (mut running, mut jobs) = (self.running.lock(), Vec::new());
         for message in messages {
             match message {
                 Message::Job(record, done) => {
@@ -100,7 +101,7 @@ impl Worker {
     /// Finishes job `id`, or fails it if there is a `reason`.
     pub(crate) fn done(&self, mut args: Args) -> Outcome {
         let (id, reason) = (args.required("id")?, args.optional("reason")?);
-        if let Some(done) = self.running().jobs.remove(&id) {
+        if let Some(done) = self.running.lock().jobs.remove(&id) {
             let _ = done.send(reason.map_or(Ok(()), Err));
         }
         Ok(Value::Null)
@@ -108,9 +109,5 @@ impl Worker {
 
     pub(crate) fn stop(&self) {
         self.stop.cancel();
-    }
-
-    fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,6 @@
 //! The brokers a client knows, the connections it has to them, and how it comes by another when one is lost.
 //!
-//! The broker that answered first is the entry broker; everything goes there unless a redirect says otherwise.
+//! The broker that answered first is the entry broker; requests go there unless a route or a redirect says otherwise.
 //! Brokers given by the user stay candidates for good; those learned from a broker are replaced by what is learned
 //! next. A broker that failed is tried last.
 
@@ -10,26 +10,30 @@ mod over;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use felix_wire::error::Code;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::Extension;
 use felix_wire::negotiate::Features;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::Connection;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::over::{Connected, Way};
 use crate::address::Address;
 use crate::backoff::{self, Backoff};
-use crate::builder::Config;
 use crate::candidates::{Candidate, Candidates};
-use crate::error::{Attempt, ConnectFailed};
+use crate::config::Config;
+use crate::error::{Attempt, CallFailed, ConnectFailed};
 use crate::flight::{Finally, Flight};
 use crate::link::{Link, PUBLISHES, PipeLimits};
-use crate::publish::{Pipe, TokenUsed};
-use crate::session::{NotAsked, Opened, is_about_token, open};
+use crate::publish::Pipe;
+use crate::session::{Granted, NotAsked, Opened, is_about_token, open, with_token};
+use crate::token::TokenUsed;
 use crate::transport::{Transport, judgement};
 
 /// Pause before the next address is dialled beside one that has not answered.
@@ -41,6 +45,7 @@ pub(crate) struct Brokers {
     pub(crate) config: Config,
     way: Way,
     state: Mutex<State>,
+    is_direct: AtomicBool,
     /// Every address that the cluster has listed as live at some time.
     advertised: watch::Sender<BTreeSet<Address>>,
 }
@@ -85,6 +90,7 @@ impl Brokers {
             config,
             way: Way::Dial(Box::new(transport)),
             state,
+            is_direct: AtomicBool::new(false),
             advertised: watch::Sender::default(),
         })
     }
@@ -114,19 +120,81 @@ impl Brokers {
             }))
     }
 
-    /// The connection that [`Self::entry`] would return at once.
-    pub(crate) fn open_entry(&self, slot: usize) -> Option<Arc<Link>> {
+    /// The live connection to a broker, or else to the entry broker, if there is one.
+    pub(crate) fn open_link(&self, at: Option<&Address>, slot: usize) -> Option<Arc<Link>> {
         let state = self.lock();
-        let link = state.entry.get(&slot);
-        link.filter(|link| !state.closed && link.is_alive())
-            .cloned()
+        match at {
+            Some(address) => state.live_link(address, slot),
+            None => state.entry.get(&slot).filter(|it| it.is_alive()).cloned(),
+        }
     }
 
-    /// The first connection: every candidate is tried once.
-    pub(crate) async fn first(self: &Arc<Self>) -> Made {
-        let link = self.pass(0).await?;
-        self.entered(0, &link);
-        Ok(link)
+    /// A connection for a request: to `at`, or to the entry broker, which may know who took over from it.
+    pub(crate) async fn reach(
+        self: &Arc<Self>,
+        at: Option<Address>,
+        slot: usize,
+        deadline: Instant,
+    ) -> Result<Arc<Link>, CallFailed> {
+        if let Some(link) = self.open_link(at.as_ref(), slot) {
+            return Ok(link);
+        }
+        let reach = async {
+            match at {
+                Some(address) => match self.to(address, slot).await {
+                    Err(failed) if failed.may_pass() => self.entry(slot).await,
+                    reached => reached,
+                },
+                None => self.entry(slot).await,
+            }
+        };
+        let reached = Box::pin(timeout_at(deadline, reach)).await;
+        Ok(reached.map_err(|_| CallFailed::NotSent {
+            why: "no broker answered in time".to_owned(),
+        })??)
+    }
+
+    /// What the entry broker grants.
+    pub(crate) async fn granted(self: &Arc<Self>, slot: usize) -> Result<Granted, CallFailed> {
+        let deadline = Instant::now() + self.config.request_timeout;
+        Ok(self.reach(None, slot, deadline).await?.granted)
+    }
+
+    /// Makes the first connection. Every candidate is tried once.
+    pub(crate) async fn first(self: &Arc<Self>) -> Result<(), ConnectFailed> {
+        let candidates = self.lock().candidates.in_order();
+        let link = self.pass(candidates, 0).await?;
+        let Granted {
+            features,
+            extensions,
+            ..
+        } = link.granted;
+        // Only brokers with the `requests` extension forward every kind of write.
+        let may_be_direct = !self.config.forward
+            && features.contains(Features::TOPOLOGY | Features::SHARD_OWNERS)
+            && extensions.contains(Extension::Requests);
+        let mut live = None;
+        if may_be_direct {
+            let asked = timeout(self.config.detour_timeout(), self.topology(&link)).await;
+            live = asked.ok().flatten();
+            let is_alone = live.as_ref().is_some_and(|live| live.len() < 2);
+            self.is_direct.store(!is_alone, Ordering::Relaxed);
+        }
+        let Some(live) = live else {
+            self.entered(0, &link);
+            return Ok(());
+        };
+        let (link, live) = Box::pin(self.confirm_entry(link, live)).await;
+        let mut state = self.lock();
+        state.candidates.prefer(&link.broker);
+        state.candidates.learn(live);
+        state.entry.insert(0, link);
+        Ok(())
+    }
+
+    /// Whether requests are routed to their leaders. It is decided once, because a change could reorder writes.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.is_direct.load(Ordering::Relaxed)
     }
 
     /// A connection to one broker, for a redirect. Tried once.
@@ -187,9 +255,6 @@ impl Brokers {
         let mut backoff = Backoff::new(self.config.reconnect);
         loop {
             let link = self.entry(slot).await?;
-            if let Some(pipe) = link.open_pipe() {
-                return Ok(pipe);
-            }
             let attempt = match self.pipe_on(&link).await {
                 Ok(pipe) => return Ok(pipe),
                 Err(DialFailed::Final(failed)) => return Err(failed),
@@ -203,38 +268,18 @@ impl Brokers {
         }
     }
 
-    async fn pipe_on(&self, link: &Link) -> Result<Pipe, DialFailed> {
-        let mut refused = None;
-        loop {
-            let token = self.token(refused.as_deref()).await?;
-            let key = TokenUsed {
-                source: self.config.token.clone(),
-                token: Arc::clone(&token),
-            };
-            match link.pipe(self.config.tenant.as_str(), key).await {
-                Ok(pipe) => return Ok(pipe),
-                Err(NotAsked::Unwelcome(failure))
-                    if refused.is_none() && is_about_token(&failure) =>
-                {
-                    if !self.config.token.invalidate(&token) {
-                        return Err(DialFailed::Final(ConnectFailed::Refused(failure.into())));
-                    }
-                    refused = Some(token);
-                }
-                Err(error) => return Err(failed_at(&link.broker, error)),
-            }
-        }
+    /// The publish stream to one broker, if it can be opened.
+    pub(crate) async fn pipe_to(&self, link: &Link) -> Option<Pipe> {
+        self.pipe_on(link).await.ok()
     }
 
-    /// A token, which must be another than the one refused before.
-    async fn token(&self, refused: Option<&str>) -> Result<Arc<str>, DialFailed> {
-        let token = self.config.token.token().await;
-        let token = token.map_err(|failed| DialFailed::Final(failed.into()))?;
-        if refused == Some(&*token) {
-            let failure = felix_wire::Failure::new(Code::Unauthenticated, "the token was refused");
-            return Err(DialFailed::Final(ConnectFailed::Refused(failure.into())));
+    async fn pipe_on(&self, link: &Link) -> Result<Pipe, DialFailed> {
+        if let Some(pipe) = link.open_pipe() {
+            return Ok(pipe);
         }
-        Ok(token)
+        let Config { token, tenant, .. } = &self.config;
+        let opened = with_token(token, |key| link.pipe(tenant.as_str(), key)).await;
+        opened.map_err(|error| failed_at(&link.broker, error))
     }
 
     async fn seek(self: Arc<Self>, slot: usize) -> Made {
@@ -245,7 +290,8 @@ impl Brokers {
             if self.lock().closed {
                 return Err(ConnectFailed::Closed);
             }
-            let failed = match self.pass(slot).await {
+            let candidates = self.lock().candidates.in_order();
+            let failed = match self.pass(candidates, slot).await {
                 Ok(link) => {
                     self.entered(slot, &link);
                     return Ok(link);
@@ -261,8 +307,7 @@ impl Brokers {
     }
 
     /// Tries every candidate once, each a little after the one before or as soon as that one failed.
-    async fn pass(self: &Arc<Self>, slot: usize) -> Made {
-        let candidates = self.lock().candidates.in_order();
+    async fn pass(self: &Arc<Self>, candidates: Vec<Candidate>, slot: usize) -> Made {
         let mut left = candidates.into_iter();
         let mut dials = JoinSet::new();
         let mut attempts = Vec::new();
@@ -354,13 +399,13 @@ impl Brokers {
             match transport.dial(remote, name).await {
                 Ok(connection) => {
                     let authenticated = self.authenticate(address, &connection).await;
-                    let (opened, token) =
+                    let (opened, key) =
                         authenticated.map_err(|failed| failed.explained(&connection))?;
                     return Ok(Connected {
                         connection,
                         carrier: None,
                         opened,
-                        token,
+                        key,
                     });
                 }
                 Err(error) => {
@@ -380,22 +425,12 @@ impl Brokers {
         &self,
         address: &Address,
         connection: &Connection,
-    ) -> Result<(Opened, Arc<str>), DialFailed> {
-        let mut refused: Option<Arc<str>> = None;
-        loop {
-            let token = self.token(refused.as_deref()).await?;
-            let auth = PUBLISHES.auth(self.config.tenant.as_str(), &token);
-            match open(connection, auth).await {
-                Ok(opened) => return Ok((opened, token)),
-                Err(NotAsked::Unwelcome(failure)) if is_about_token(&failure) => {
-                    if refused.is_some() || !self.config.token.invalidate(&token) {
-                        return Err(DialFailed::Final(ConnectFailed::Refused(failure.into())));
-                    }
-                    refused = Some(token);
-                }
-                Err(error) => return Err(failed_at(address, error)),
-            }
-        }
+    ) -> Result<(Opened, TokenUsed), DialFailed> {
+        let opened = with_token(&self.config.token, |key| async move {
+            let auth = PUBLISHES.auth(self.config.tenant.as_str(), &key.token);
+            Ok((open(connection, auth).await?, key))
+        });
+        opened.await.map_err(|error| failed_at(address, error))
     }
 
     fn entered(self: &Arc<Self>, slot: usize, link: &Arc<Link>) {
@@ -449,23 +484,16 @@ impl Brokers {
 
     /// The entry broker at this moment, if its connection lives.
     pub(crate) fn current(&self) -> Option<Address> {
-        let state = self.lock();
-        state
-            .entry
-            .get(&0)
-            .filter(|link| link.is_alive())
-            .map(|link| link.broker.clone())
+        Some(self.open_link(None, 0)?.broker.clone())
     }
 
     /// Which connection to the entry broker it is at this moment; another number after every reconnection.
     pub(crate) fn current_connection(&self) -> Option<usize> {
-        let state = self.lock();
-        let link = state.entry.get(&0).filter(|link| link.is_alive())?;
-        Some(link.connection.stable_id())
+        Some(self.open_link(None, 0)?.connection.stable_id())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -499,6 +527,11 @@ fn failed_at(address: &Address, error: NotAsked) -> DialFailed {
             DialFailed::Final(ConnectFailed::Refused(failure.into()))
         }
         NotAsked::Unwelcome(failure) => attempt(address, failure.to_string()),
+        NotAsked::SameToken(_) => {
+            let failure = Failure::new(Code::Unauthenticated, "the token was refused");
+            DialFailed::Final(ConnectFailed::Refused(failure.into()))
+        }
+        NotAsked::NoToken(failed) => DialFailed::Final(failed.into()),
         NotAsked::Lost { why, .. } => attempt(address, why),
         NotAsked::Protocol { what } => attempt(address, what),
     }

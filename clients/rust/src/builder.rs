@@ -11,9 +11,9 @@ use std::time::Duration;
 use felix_model::{Namespace, TenantId};
 
 pub use self::environment::connect;
-use crate::address::Address;
 use crate::backoff::ReconnectPolicy;
 use crate::client::Client;
+use crate::config::{BadConfig, Config};
 use crate::error::ConnectFailed;
 use crate::identity::ClientIdentity;
 use crate::in_process::Near;
@@ -21,62 +21,6 @@ use crate::limits::{INFLIGHT_BYTES, SUBSCRIPTION_WINDOW_BYTES};
 use crate::tls;
 use crate::token::TokenSource;
 use crate::transport::Transport;
-
-/// Why a configuration cannot work. Nothing was sent.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum BadConfig {
-    /// There is nothing to connect to.
-    #[error("no broker address was given")]
-    NoBroker,
-    /// An address is not `host:port`.
-    #[error("{address:?} is not an address of the form host:port")]
-    Address {
-        /// As it was given.
-        address: String,
-    },
-    /// A tenant or namespace that cannot exist.
-    #[error("{what} {name:?} is not a name: {why}")]
-    Name {
-        /// `tenant` or `namespace`.
-        what: &'static str,
-        /// As it was given.
-        name: String,
-        /// For people.
-        why: String,
-    },
-    /// Neither a token nor a provider was given.
-    #[error("pass a token, or a provider to fetch one")]
-    NoToken,
-    /// The certificates to trust could not be read.
-    #[error("no certificates from {source_name}: {why}")]
-    Certificates {
-        /// Where they should have come from.
-        source_name: String,
-        /// For people.
-        why: String,
-    },
-    /// The certificate to present, or its key, could not be read.
-    #[error("no client certificate from {source_name}: {why}")]
-    Identity {
-        /// Where it should have come from.
-        source_name: String,
-        /// For people.
-        why: String,
-    },
-    /// The TLS library refused the configuration.
-    #[error("TLS: {why}")]
-    Tls {
-        /// For people.
-        why: String,
-    },
-    /// The environment or the `felixctl` context is incomplete or cannot be read.
-    #[error("{why}")]
-    Environment {
-        /// What is wrong, and what to do.
-        why: String,
-    },
-}
 
 /// Collects what a client needs; made by [`Client::builder`](crate::Client::builder).
 #[derive(Clone)]
@@ -94,6 +38,7 @@ pub struct Builder {
     connections: usize,
     inflight_bytes: u32,
     subscription_window: u32,
+    forward: bool,
     near: Option<Arc<dyn Near>>,
 }
 
@@ -112,21 +57,12 @@ enum Presented {
     Files { chain: PathBuf, key: PathBuf },
 }
 
-/// What every part of a client reads.
-#[derive(Clone, Debug)]
-pub(crate) struct Config {
-    pub(crate) brokers: Vec<Address>,
-    pub(crate) tenant: TenantId,
-    pub(crate) namespace: Namespace,
-    pub(crate) token: TokenSource,
-    pub(crate) server_name: Option<String>,
-    pub(crate) connect_timeout: Duration,
-    pub(crate) request_timeout: Duration,
-    pub(crate) reconnect: ReconnectPolicy,
-    pub(crate) connections: usize,
-    pub(crate) inflight_bytes: u32,
-    /// The entry broker of calls, where it is in this process.
-    pub(crate) near: Option<Arc<dyn Near>>,
+impl Client {
+    /// Begins to describe a connection.
+    #[must_use]
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
 }
 
 impl Default for Builder {
@@ -145,6 +81,7 @@ impl Default for Builder {
             connections: 1,
             inflight_bytes: INFLIGHT_BYTES,
             subscription_window: SUBSCRIPTION_WINDOW_BYTES,
+            forward: false,
             near: None,
         }
     }
@@ -300,6 +237,14 @@ impl Builder {
         self
     }
 
+    /// Sends publishes and cache calls through the entry broker, which forwards them. By default they go to the leader
+    /// of their shard, and are forwarded only while it cannot be reached.
+    #[must_use]
+    pub fn forward(mut self, always: bool) -> Self {
+        self.forward = always;
+        self
+    }
+
     /// Sends calls to a broker in this process without a connection; those that belong elsewhere follow its redirects.
     /// Publishes and subscriptions use connections all the same, which are made when first needed.
     #[must_use]
@@ -371,6 +316,7 @@ impl Builder {
             reconnect: self.reconnect,
             connections: self.connections,
             inflight_bytes: self.inflight_bytes,
+            forward: self.forward,
             near: self.near,
         })
     }

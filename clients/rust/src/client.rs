@@ -1,21 +1,22 @@
 //! The client: what a program holds.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use felix_model::{Namespace, StreamName};
+use felix_wire::error::{Code, Failure};
+use felix_wire::message::Message;
+use felix_wire::negotiate::Features;
+use felix_wire::publish::Names;
 use tokio::time::timeout;
 
 use crate::brokers::Brokers;
-use crate::builder::{BadConfig, Builder, Config};
-use crate::error::{ConnectFailed, PublishFailed};
+use crate::calls::{MessageCall, Routes};
+use crate::config::{BadConfig, Config};
+use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
-use crate::publish::{Published, Publisher, Target};
-use crate::record::Record;
-use crate::requests::Widths;
-use crate::subscribe::{Subscribe, SubscribeAll};
+use crate::line::Line;
 use crate::token::TokenSource;
 use crate::transport::Transport;
 
@@ -34,29 +35,21 @@ pub struct Client {
 pub(crate) struct Inner {
     pub(crate) brokers: Arc<Brokers>,
     /// The line to the broker in this process, once there was one to send.
-    pub(crate) near: tokio::sync::Mutex<Option<crate::rpc::Line>>,
-    pub(crate) widths: Mutex<Widths>,
-    requests: AtomicU64,
+    pub(crate) near: tokio::sync::Mutex<Option<Line>>,
+    pub(crate) routes: Routes,
     slots: AtomicUsize,
 }
 
 impl Client {
-    /// Begins to describe a connection.
-    #[must_use]
-    pub fn builder() -> Builder {
-        Builder::default()
-    }
-
     pub(crate) async fn connect(
         config: Config,
         transport: Transport,
     ) -> Result<Self, ConnectFailed> {
         let namespace = config.namespace.clone();
         let brokers = Brokers::new(config, transport);
-        match &brokers.config.near {
-            // Whether the token is good is seen by the first call.
-            Some(_) => {}
-            None => drop(brokers.first().await?),
+        // With a broker in this process, the first call checks the token.
+        if brokers.config.near.is_none() {
+            brokers.first().await?;
         }
         Ok(Self {
             inner: Arc::new(Inner::new(brokers)),
@@ -66,7 +59,8 @@ impl Client {
 
     /// The same client for somebody else: it shares this one's connections, and what it asks is asked with tokens of
     /// `source`. This is for gateways: a broker judges each stream by its own token, so many people can be served over
-    /// few connections. Closing or dropping it ends what is its own and no connection.
+    /// few connections. Its publishes and cache calls are [forwarded](crate::Builder::forward).
+    /// Closing or dropping it ends what is its own and no connection.
     ///
     /// # Errors
     /// [`ConnectFailed`] when the broker does not accept the token, or cannot be reached.
@@ -95,62 +89,7 @@ impl Client {
         })
     }
 
-    /// Publishes one record and waits for the answer. A [`Publisher`] does the same with less work for each, and
-    /// with many in flight.
-    ///
-    /// # Errors
-    /// [`PublishFailed`] says whether it may have been appended.
-    pub async fn publish(
-        &self,
-        stream: &str,
-        record: impl Into<Record>,
-    ) -> Result<Published, PublishFailed> {
-        self.publisher_on(stream, 0)?.publish(record).await
-    }
-
-    /// Publishes records of one key as one batch: contiguous offsets, one answer.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish); all of it is appended or nothing.
-    pub async fn publish_batch<I>(
-        &self,
-        stream: &str,
-        records: I,
-    ) -> Result<Published, PublishFailed>
-    where
-        I: IntoIterator<Item: Into<Record>>,
-    {
-        self.publisher_on(stream, 0)?.publish_batch(records).await
-    }
-
-    /// A handle for publishing to one stream. Whether the stream exists is seen by the first publish.
-    ///
-    /// # Errors
-    /// When no stream can have this name.
-    pub fn publisher(&self, stream: &str) -> Result<Publisher, PublishFailed> {
-        self.publisher_on(stream, self.inner.next_slot())
-    }
-
-    fn publisher_on(&self, stream: &str, slot: usize) -> Result<Publisher, PublishFailed> {
-        let target = self.target(stream)?;
-        Ok(Publisher::new(
-            Arc::clone(&self.inner),
-            Arc::new(target),
-            slot,
-        ))
-    }
-
-    /// Begins a subscription to one shard of a stream: the first, and the newest records, unless said otherwise.
-    pub fn subscribe(&self, stream: &str) -> Subscribe {
-        Subscribe::new(self.clone(), stream)
-    }
-
-    /// Begins a subscription to all shards of a stream, merged.
-    pub fn subscribe_all(&self, stream: &str) -> SubscribeAll {
-        SubscribeAll::new(self.clone(), stream)
-    }
-
-    /// The broker everything goes to at this moment, `host:port`; `None` while there is no connection.
+    /// The entry broker at this moment, `host:port`; `None` while there is no connection.
     #[must_use]
     pub fn broker(&self) -> Option<String> {
         self.inner
@@ -174,13 +113,33 @@ impl Client {
         let _ = timeout(GOODBYE_TIMEOUT, self.inner.brokers.said_goodbye()).await;
     }
 
-    pub(crate) fn target(&self, stream: &str) -> Result<Target, PublishFailed> {
-        let tenant = self.inner.brokers.config.tenant.clone();
-        let stream = StreamName::new(stream).map_err(|why| PublishFailed::Malformed {
+    /// The full name of a stream to publish to.
+    pub(crate) fn target(&self, stream: &str) -> Result<Names, PublishFailed> {
+        StreamName::new(stream).map_err(|why| PublishFailed::Malformed {
             what: "the stream's name",
             why: why.to_string(),
         })?;
-        Ok(Target::new(tenant, self.namespace.clone(), stream))
+        let tenant = self.inner.brokers.config.tenant.as_str();
+        Ok(Names::new(tenant, self.namespace.as_str(), stream)?)
+    }
+
+    /// The full name of a stream or cache to ask about. An invalid name is not found.
+    pub(crate) fn named(&self, name: &str) -> Result<Names, CallFailed> {
+        self.target(name).map_err(|why| {
+            let failure = Failure::new(Code::NotFound, format!("no such stream: {why}"));
+            CallFailed::Refused(failure.with_retry(felix_wire::Retry::Fatal).into())
+        })
+    }
+
+    /// Sends a message that may be repeated to a broker with these features, and returns its answer.
+    pub(crate) async fn query(
+        &self,
+        request: impl Into<Message>,
+        features: Features,
+        name: &'static str,
+    ) -> Result<Message, CallFailed> {
+        let call = MessageCall::new(&self.inner.brokers, request);
+        call.needs(features, name).answer().await
     }
 }
 
@@ -197,17 +156,11 @@ impl fmt::Debug for Client {
 impl Inner {
     fn new(brokers: Arc<Brokers>) -> Self {
         Self {
+            routes: Routes::new(Arc::clone(&brokers)),
             brokers,
             near: tokio::sync::Mutex::default(),
-            widths: Mutex::new(BTreeMap::new()),
-            requests: AtomicU64::new(1),
             slots: AtomicUsize::new(0),
         }
-    }
-
-    /// A number for a request that is answered by number.
-    pub(crate) fn next_request(&self) -> u64 {
-        self.requests.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Which of several connections the next publisher or subscription uses.

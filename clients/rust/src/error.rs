@@ -11,7 +11,7 @@ use std::time::Duration;
 use felix_wire::Failure;
 
 pub use self::readings::{CacheFailed, CommitFailed, SettleFailed};
-use crate::builder::BadConfig;
+use crate::config::BadConfig;
 use crate::token::TokenFailed;
 
 /// What trying again may do. The names are those of the wire.

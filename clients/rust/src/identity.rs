@@ -1,15 +1,16 @@
 //! The certificate a client presents.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::builder::BadConfig;
+use crate::config::BadConfig;
 use crate::tls::plain_pem;
 
 /// A chain and its key, as they are shown in the next handshake.
@@ -49,13 +50,13 @@ impl ClientIdentity {
     fn look(&self) -> Arc<CertifiedKey> {
         if let Some(files) = &self.files {
             match files.read() {
-                Ok(read) => *self.shown.write().unwrap_or_else(PoisonError::into_inner) = read,
+                Ok(read) => *self.shown.write() = read,
                 Err(error) => {
                     tracing::warn!(%error, "the client certificate on disk is not usable; the one read before is shown");
                 }
             }
         }
-        Arc::clone(&self.shown.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.shown.read())
     }
 }
 

@@ -6,7 +6,7 @@
 //! and metrics.
 //!
 //! Begin with [`connect`] or [`Client::builder`]; then [`Client::publish`] and [`Client::subscribe`]. Inside, read `publish/pipe.rs`
-//! for the way out, `rpc/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for the way in, and `brokers.rs` for what happens
+//! for the way out, `calls/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for the way in, and `brokers.rs` for what happens
 //! when a connection is lost.
 //!
 //! ```no_run
@@ -20,6 +20,7 @@ mod builder;
 mod calls;
 mod candidates;
 mod client;
+mod config;
 mod error;
 mod flight;
 mod frames;
@@ -29,13 +30,13 @@ mod in_process;
 mod keeper;
 mod keyed;
 mod limits;
+mod line;
 mod link;
 mod publish;
+mod queries;
 pub mod raw;
 mod record;
-mod requests;
 mod router;
-mod rpc;
 mod session;
 mod subscribe;
 mod tls;
@@ -52,8 +53,10 @@ pub use felix_wire::message::{
 };
 
 pub use self::backoff::ReconnectPolicy;
-pub use self::builder::{BadConfig, Builder, connect};
+pub use self::builder::{Builder, connect};
+pub use self::calls::Width;
 pub use self::client::Client;
+pub use self::config::BadConfig;
 pub use self::error::{
     Attempt, CacheFailed, CallFailed, CertificateRefused, CommitFailed, ConnectFailed, Error,
     PublishFailed, ReadFailed, Refused, Retry, SettleFailed,
@@ -70,8 +73,8 @@ pub use self::keyed::{
     WatchFrom, WatchSignal, WatchStart, Watched,
 };
 pub use self::publish::{Ack, IdempotentProducer, Published, Publisher, Receipt};
+pub use self::queries::{Page, PageLimits, Subscriptions};
 pub use self::record::Record;
-pub use self::requests::{Page, PageLimits, Subscriptions, Width};
 pub use self::subscribe::{
     Batch, Event, MergedSubscription, ShardFailed, Signal, Start, Subscribe, SubscribeAll,
     Subscription,

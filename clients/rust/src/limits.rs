@@ -79,8 +79,8 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long `close` waits until the broker has heard that the connection is gone.
 pub(crate) const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The width and routing of a stream are asked for again after this long.
-pub(crate) const WIDTH_TTL: Duration = Duration::from_secs(5);
+/// A stream's width and leaders are asked for again after this long, and an unreachable leader is dialled again.
+pub(crate) const METADATA_TTL: Duration = Duration::from_secs(5);
 
 /// Calls that may be unanswered on one connection. Below what a broker allows, so that it is this client that waits.
 pub(crate) const CALLS_UNANSWERED: usize = 2_048;

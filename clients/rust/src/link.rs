@@ -1,20 +1,22 @@
 //! One live connection to a broker.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use felix_wire::message::Auth;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, VarInt};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::address::Address;
 use crate::flight::Flight;
-use crate::publish::{Pipe, TokenUsed};
+use crate::line::Line;
+use crate::publish::Pipe;
 use crate::router::Router;
-use crate::rpc::Line;
 use crate::session::{Granted, NotAsked, Opened, Wants, open};
+use crate::token::TokenUsed;
 
 /// Close code of a client that goes away in good order.
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
@@ -214,7 +216,7 @@ impl PipeSlot {
     }
 
     fn lock(&self) -> MutexGuard<'_, PipeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -8,18 +8,19 @@
 mod leaders;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use felix_wire::extension::raw::*;
 pub use felix_wire::extension::requests::{Asks, List, Text};
 use felix_wire::publish::Names;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::Address;
+use crate::calls::{Dispatched, How, Repeat};
 use crate::client::Client;
 use crate::error::{CallFailed, ConnectFailed, Retry};
-use crate::rpc::{Dispatched, How, Repeat};
 
 /// Raw calls in the name of the client's tenant. Cheap to make and to clone.
 #[derive(Clone, Debug)]
@@ -118,17 +119,11 @@ impl Raw {
     }
 
     /// Describes streams and their shards.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn describe(&self, describe: RawDescribe) -> Result<RawDescribed, CallFailed> {
         self.ask(describe, Repeat::Always, Duration::ZERO).await
     }
 
     /// A producer id of one's own, or the next epoch of one.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn producer_id(&self, ask: RawProducerId) -> Result<RawProducerGiven, CallFailed> {
         self.ask(ask, Repeat::Always, Duration::ZERO).await
     }
@@ -155,11 +150,8 @@ impl Raw {
     }
 
     async fn send<A: Asks>(&self, names: &Names, ask: A, how: How) -> Result<A::Reply, CallFailed> {
-        let inner = &self.client.inner;
-        match self.broker.clone() {
-            Some(broker) => inner.ask_at(broker, names, ask, how).await,
-            None => inner.ask(names, ask, how).await,
-        }
+        let at = self.broker.clone();
+        self.client.inner.ask_at(at, names, ask, how).await
     }
 
     fn how(&self, repeat: Repeat, patience: Duration) -> How {
@@ -190,9 +182,6 @@ impl RawStream {
 
     /// Puts a batch on its way behind those before it, as soon as there is room for it. While an earlier batch of its shard
     /// goes on to another broker, it waits for that one's answer.
-    ///
-    /// # Errors
-    /// [`CallFailed`]; nothing was sent.
     pub async fn send_append(&self, append: RawAppend) -> Result<Appending, CallFailed> {
         let how = self.raw.how(Repeat::Never, Duration::ZERO);
         let inner = &self.raw.client.inner;
@@ -225,9 +214,6 @@ impl RawStream {
     }
 
     /// Forgets the records below an offset.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn delete_records(
         &self,
         ask: RawDeleteRecords,
@@ -260,7 +246,10 @@ impl Appending {
             let _until_answered = (gate, flight);
             let RawStream { raw, names, .. } = &stream;
             let how = raw.how(Repeat::Never, Duration::ZERO);
-            raw.client.inner.ask_at(leader, names, append, how).await
+            raw.client
+                .inner
+                .ask_at(Some(leader), names, append, how)
+                .await
         });
         redirected.await.unwrap_or_else(|error| {
             let why = error.to_string();
@@ -272,7 +261,7 @@ impl Appending {
 impl Underway {
     async fn begin(&self, shard: u32) -> Flight {
         let (flight, redirected) = {
-            let mut shards = self.shards();
+            let mut shards = self.0.lock();
             let of_shard = shards.entry(shard).or_default();
             of_shard.unanswered += 1;
             of_shard.begun += 1;
@@ -288,16 +277,12 @@ impl Underway {
         }
         flight
     }
-
-    fn shards(&self) -> MutexGuard<'_, HashMap<u32, OfShard>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Flight {
     /// Holds back later appends until the result is dropped. `None` if another append was on its way at the same time.
     fn redirect(&self) -> Option<watch::Sender<()>> {
-        let mut shards = self.underway.shards();
+        let mut shards = self.underway.0.lock();
         let of_shard = shards.get_mut(&self.shard)?;
         (self.is_first && of_shard.begun == 1).then(|| {
             let (gate, redirected) = watch::channel(());
@@ -309,7 +294,7 @@ impl Flight {
 
 impl Drop for Flight {
     fn drop(&mut self) {
-        let mut shards = self.underway.shards();
+        let mut shards = self.underway.0.lock();
         if let Some(of_shard) = shards.get_mut(&self.shard) {
             of_shard.unanswered -= 1;
             if of_shard.unanswered == 0 {

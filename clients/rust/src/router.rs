@@ -4,15 +4,17 @@
 //! holds up no other. From then on the subscription reads the stream itself: events pass through nobody's hands.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use felix_wire::error::Code;
 use felix_wire::message::Message;
+use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::error::CallFailed;
 use crate::frames::Frames;
 use crate::limits::{HELLO_TIMEOUT, UNCLAIMED_STREAMS_MAX};
 
@@ -26,7 +28,7 @@ pub(crate) struct Router {
 
 /// A stream that is there, or will be.
 #[derive(Debug)]
-pub(crate) enum Claim<T> {
+enum Claim<T> {
     Here(T),
     /// Fails when the connection is lost.
     Later(oneshot::Receiver<T>),
@@ -59,8 +61,19 @@ impl Router {
     }
 
     /// The stream of a subscription; its hello may come before or after the broker's answer.
-    pub(crate) fn claim(&self, subscription_id: u64) -> Claim<Frames> {
-        self.routes().claim(subscription_id)
+    pub(crate) async fn events(&self, id: u64, limit: Duration) -> Result<Frames, CallFailed> {
+        let lost = |why: &str| CallFailed::Unanswered {
+            why: why.to_owned(),
+            changes: false,
+        };
+        let claim = self.routes.lock().claim(id);
+        match claim {
+            Claim::Here(frames) => Ok(frames),
+            Claim::Later(later) => timeout(limit, later)
+                .await
+                .map_err(|_| lost("the event stream did not come in time"))?
+                .map_err(|_| lost("the connection was lost before the event stream came")),
+        }
     }
 
     async fn accept(self: Arc<Self>, connection: Connection) {
@@ -68,14 +81,15 @@ impl Router {
             let router = Arc::clone(&self);
             tokio::spawn(async move { router.hear(Frames::new(stream, false)).await });
         }
-        self.routes().close();
+        self.routes.lock().close();
     }
 
     async fn hear(&self, mut frames: Frames) {
         match timeout(HELLO_TIMEOUT, frames.message()).await {
             Ok(Ok(Some(Message::EventStreamHello(hello)))) => {
                 frames.allow_extensions();
-                self.routes()
+                self.routes
+                    .lock()
                     .arrive(hello.subscription_id, frames, Instant::now());
             }
             Ok(Ok(Some(Message::Error(notice)))) if notice.code() == Some(Code::Draining) => {
@@ -86,10 +100,6 @@ impl Router {
             Ok(Err(error)) => tracing::debug!(%error, "a stream of the broker ended early"),
             Err(_) => tracing::debug!("a stream of the broker sent no hello"),
         }
-    }
-
-    fn routes(&self) -> MutexGuard<'_, Routes<Frames>> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Streams to a broker: each begins with the token, and the broker says what it grants.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::{Extension, Extensions};
@@ -8,8 +10,10 @@ use felix_wire::message::{Auth, Message};
 use felix_wire::negotiate::{Features, NotWelcome, Offer, Welcome};
 use quinn::{Connection, SendStream};
 
+use crate::error::{CallFailed, ConnectFailed, Refused};
 use crate::frames::{Frames, FramesEnded};
 use crate::limits::PUBLISH_WINDOW;
+use crate::token::{TokenFailed, TokenSource, TokenUsed};
 
 /// What a stream is meant to carry besides what every stream may.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -114,10 +118,27 @@ pub(crate) struct Opened {
 pub(crate) enum NotAsked {
     /// The broker refused the token, or anybody's.
     Unwelcome(Failure),
+    /// The broker refused the token, and its source has no other.
+    SameToken(Failure),
+    /// There was no token to show.
+    NoToken(TokenFailed),
     /// The connection or the stream was lost.
     Lost { sent: bool, why: String },
     /// The broker answered something that is no answer.
     Protocol { what: String },
+}
+
+impl NotAsked {
+    /// The error of a request, which `changes` something or not.
+    pub(crate) fn into_failure(self, changes: bool) -> CallFailed {
+        match self {
+            Self::Unwelcome(failure) | Self::SameToken(failure) => Refused::from(failure).into(),
+            Self::NoToken(failed) => ConnectFailed::from(failed).into(),
+            Self::Lost { sent: false, why } => CallFailed::NotSent { why },
+            Self::Lost { sent: true, why } => CallFailed::Unanswered { why, changes },
+            Self::Protocol { what } => CallFailed::Protocol { what },
+        }
+    }
 }
 
 impl From<FramesEnded> for NotAsked {
@@ -130,6 +151,32 @@ impl From<FramesEnded> for NotAsked {
             FramesEnded::Refused(_) | FramesEnded::Message(_) => Self::Protocol {
                 what: ended.to_string(),
             },
+        }
+    }
+}
+
+/// Runs `attempt` with the current token. If the broker refuses that, runs it once more with a different one.
+pub(crate) async fn with_token<T, F: Future<Output = Result<T, NotAsked>>>(
+    source: &TokenSource,
+    attempt: impl Fn(TokenUsed) -> F,
+) -> Result<T, NotAsked> {
+    let mut refused: Option<(Arc<str>, Failure)> = None;
+    loop {
+        let token = source.token().await.map_err(NotAsked::NoToken)?;
+        if let Some((_, failure)) = refused.take_if(|(rejected, _)| *rejected == token) {
+            return Err(NotAsked::SameToken(failure));
+        }
+        let key = TokenUsed {
+            source: source.clone(),
+            token: Arc::clone(&token),
+        };
+        match attempt(key).await {
+            Err(NotAsked::Unwelcome(failure))
+                if refused.is_none() && is_about_token(&failure) && source.invalidate(&token) =>
+            {
+                refused = Some((token, failure));
+            }
+            outcome => return outcome,
         }
     }
 }
@@ -154,13 +201,12 @@ pub(crate) async fn ask(
     connection: &Connection,
     auth: Auth,
     request: Message,
-) -> Result<(Granted, Message), NotAsked> {
+) -> Result<Message, NotAsked> {
     let (mut send, mut frames) = begin(connection, &[auth.into(), request]).await?;
     // A stream the broker has stopped reading still delivers its answer.
     let _ = send.finish();
-    let granted = welcome(&mut frames).await?;
-    let answer = frames.message().await?.ok_or_else(ended_early)?;
-    Ok((granted, answer))
+    welcome(&mut frames).await?;
+    frames.message().await?.ok_or_else(ended_early)
 }
 
 async fn begin(

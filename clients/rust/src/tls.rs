@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{CipherSuite, RootCertStore};
 
-use crate::builder::BadConfig;
+use crate::config::BadConfig;
 use crate::identity::ClientIdentity;
 
 /// The application protocol offered in every handshake.

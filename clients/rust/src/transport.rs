@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
@@ -122,10 +123,7 @@ impl Transport {
     /// Waits until every closed connection has been said goodbye to.
     pub(crate) async fn drained(&self) {
         let endpoints = {
-            let endpoints = self
-                .endpoints
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let endpoints = self.endpoints.lock();
             [endpoints.v4.clone(), endpoints.v6.clone()]
         };
         for endpoint in endpoints.into_iter().flatten() {
@@ -134,10 +132,7 @@ impl Transport {
     }
 
     fn endpoint(&self, v6: bool) -> io::Result<Endpoint> {
-        let mut endpoints = self
-            .endpoints
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut endpoints = self.endpoints.lock();
         let endpoint = if v6 {
             &mut endpoints.v6
         } else {

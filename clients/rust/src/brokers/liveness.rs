@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Brokers;
 use crate::address::Address;
-use crate::candidates::Candidate;
+use crate::candidates::{Candidate, Candidates};
 use crate::link::Link;
 use crate::session::{Wants, ask};
 
@@ -30,8 +30,7 @@ impl Brokers {
         let token = self.config.token.token().await.ok()?;
         let auth = Wants::default().auth(self.config.tenant.as_str(), &token);
         let asked = ask(&link.connection, auth, Message::Topology);
-        let Ok(Ok((_, Message::TopologyView(view)))) =
-            timeout(self.config.request_timeout, asked).await
+        let Ok(Ok(Message::TopologyView(view))) = timeout(self.config.request_timeout, asked).await
         else {
             return None;
         };
@@ -40,6 +39,43 @@ impl Brokers {
         self.advertised
             .send_modify(|advertised| advertised.extend(live.iter().cloned()));
         Some(live)
+    }
+
+    /// Asks a second configured broker about the first, and takes that one if the first is marked down. A broker that
+    /// is cut off from its cluster still accepts clients, and still believes that it leads its shards.
+    pub(super) async fn confirm_entry(
+        self: &Arc<Self>,
+        first: Arc<Link>,
+        live: Vec<Address>,
+    ) -> (Arc<Link>, Vec<Address>) {
+        let name = self.listed_name(&first.broker, &first.connection);
+        if live.len() < 2 || !live.contains(&name) {
+            return (first, live);
+        }
+        // Those before it in the list have not answered.
+        let given = self.config.brokers.iter();
+        let later = given.skip_while(|it| **it != first.broker).skip(1);
+        let later = Candidates::given(&later.cloned().collect::<Vec<_>>());
+        let asked = async {
+            let second = self.pass(later.in_order(), 0).await.ok()?;
+            Some((self.topology(&second).await?, second))
+        };
+        match timeout(self.config.detour_timeout(), asked).await {
+            Ok(Some((theirs, second))) if !theirs.is_empty() && !theirs.contains(&name) => {
+                tracing::info!(broker = %first.broker, "the broker is marked down; using the next");
+                (second, theirs)
+            }
+            Ok(_) | Err(_) => (first, live),
+        }
+    }
+
+    /// The cluster's name for a broker, which the user may have called by another.
+    fn listed_name(&self, broker: &Address, connection: &Connection) -> Address {
+        if self.advertised.borrow().contains(broker) {
+            broker.clone()
+        } else {
+            connection.remote_address().into()
+        }
     }
 
     /// Closes the connection when its broker is silent and marked down. Sleeps while only one broker is known.
@@ -122,13 +158,7 @@ async fn until_dead(
             continue;
         }
         let brokers = brokers.upgrade()?;
-        // The user may have called the broker by another name than the cluster does.
-        let listed = brokers.advertised.borrow().contains(broker);
-        let name = if listed {
-            broker.clone()
-        } else {
-            connection.remote_address().into()
-        };
+        let name = brokers.listed_name(broker, connection);
         if brokers.is_marked_down(&name, slot, &mut unanswered).await
             && silence.lasts(Traffic::of(connection))
         {

@@ -1,21 +1,21 @@
 //! Connections that several clients share, each with streams under its own token.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use felix_wire::extension::Extension;
+use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::sync::watch;
 
 use super::{Brokers, DialFailed, State, attempt};
 use crate::address::Address;
-use crate::builder::Config;
 use crate::candidates::Candidate;
+use crate::config::Config;
 use crate::error::{Attempt, ConnectFailed};
 use crate::keeper;
 use crate::link::{Carrier, Link, Place};
-use crate::publish::TokenUsed;
 use crate::session::Opened;
-use crate::token::TokenSource;
+use crate::token::{TokenSource, TokenUsed};
 use crate::transport::Transport;
 
 /// How a connection is come by.
@@ -32,7 +32,7 @@ pub(super) struct Connected {
     /// Whose connection it is, if it is not our own.
     pub(super) carrier: Option<Arc<Link>>,
     pub(super) opened: Opened,
-    pub(super) token: Arc<str>,
+    pub(super) key: TokenUsed,
 }
 
 impl Brokers {
@@ -46,6 +46,8 @@ impl Brokers {
         Arc::new(Self {
             config: Config {
                 token,
+                // Each user would otherwise keep routes, and streams to every broker.
+                forward: true,
                 ..carrier.config.clone()
             },
             way: Way::Over(Arc::clone(carrier)),
@@ -53,6 +55,7 @@ impl Brokers {
                 candidates,
                 ..State::default()
             }),
+            is_direct: false.into(),
             advertised: watch::Sender::default(),
         })
     }
@@ -78,12 +81,12 @@ impl Brokers {
             | ConnectFailed::Token(_)
             | ConnectFailed::Closed) => attempt(address, failed.to_string()),
         })?;
-        let (opened, token) = self.authenticate(address, &link.connection).await?;
+        let (opened, key) = self.authenticate(address, &link.connection).await?;
         Ok(Connected {
             connection: link.connection.clone(),
             carrier: Some(link),
             opened,
-            token,
+            key,
         })
     }
 
@@ -92,7 +95,7 @@ impl Brokers {
             connection,
             carrier,
             opened,
-            token,
+            key,
         } = connected;
         let keeper = opened
             .granted
@@ -103,10 +106,6 @@ impl Brokers {
                 keeper::start(connection.clone(), tenant, self.config.token.clone())
             })
             .flatten();
-        let key = TokenUsed {
-            source: self.config.token.clone(),
-            token,
-        };
         let carrier = carrier.map(|link| Carrier { link, keeper });
         Link::new(
             Place {

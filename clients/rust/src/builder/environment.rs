@@ -7,8 +7,9 @@ use std::process::{Command, Stdio};
 
 use toml::{Table, Value};
 
-use super::{BadConfig, Builder, Presented, Trust};
+use super::{Builder, Presented, Trust};
 use crate::client::Client;
+use crate::config::BadConfig;
 use crate::error::ConnectFailed;
 use crate::token::TokenSource;
 

@@ -7,9 +7,10 @@
 //! In a shared group, a worker claims from every shard, and the broker keeps the order of each key.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -158,7 +159,7 @@ impl Assignment {
 
     /// The state, without shards whose assignment has expired.
     fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.expires.is_some_and(|at| at <= Instant::now()) {
             state.assigned.clear();
         }

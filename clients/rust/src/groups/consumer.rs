@@ -30,10 +30,12 @@ pub struct ConsumerOptions {
     prefetch: usize,
 }
 
-impl ConsumerOptions {
-    pub(super) fn new(group: Group, name: &str) -> Self {
-        Self {
-            group,
+impl Group {
+    /// Begins to describe a worker of the group. The name stands for it across restarts: what it held comes back to
+    /// it first.
+    pub fn consumer(&self, name: &str) -> ConsumerOptions {
+        ConsumerOptions {
+            group: self.clone(),
             name: name.to_owned(),
             visibility: Duration::from_secs(30),
             wait: Duration::from_secs(5),
@@ -42,7 +44,9 @@ impl ConsumerOptions {
             prefetch: 32,
         }
     }
+}
 
+impl ConsumerOptions {
     /// How long a record may be worked on before it is handed to another; 30 s unless said otherwise.
     pub fn visibility(mut self, visibility: Duration) -> Self {
         self.visibility = visibility;

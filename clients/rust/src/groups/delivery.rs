@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::settle::{Op, Outstanding, Settle, Settler};
-use super::{Claim, GroupRecord};
+use super::{Claim, Group, GroupRecord};
 use crate::error::{CallFailed, SettleFailed};
 
 /// A record to work on, and to settle: [`ack`](Self::ack), [`nack`](Self::nack) or [`set_aside`](Self::set_aside).
@@ -102,6 +102,31 @@ impl Delivery {
             offset: self.record.offset,
             attempts: self.record.attempts,
         }
+    }
+}
+
+/// Acknowledges a worker's jobs of one shard in batches. Its task ends when it is dropped and they are answered.
+#[derive(Debug)]
+pub(super) struct Acks {
+    settler: Arc<Settler>,
+    _alive: oneshot::Sender<()>,
+}
+
+impl Acks {
+    pub(super) fn start(group: Group, shard: u32, worker: String) -> Arc<Self> {
+        let (_alive, dropped) = oneshot::channel();
+        let settler = Arc::<Settler>::default();
+        let running = Arc::clone(&settler);
+        tokio::spawn(async move {
+            let work = async { dropped.await.unwrap_or_default() };
+            running.run_during(&group, shard, &worker, work).await;
+        });
+        Arc::new(Self { settler, _alive })
+    }
+
+    pub(super) fn ack(&self, claim: Claim) -> Settled {
+        let outstanding = Outstanding::new(&self.settler);
+        push(&self.settler, claim, Settle::Ack, outstanding)
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::acks::Acks;
 use super::assignment::ShardGuard;
+use super::delivery::Acks;
 use super::retry::{AfterFailure, settled};
 use super::worker::{PAUSE, WorkerOptions};
 use super::{Claim, GroupRecord};
@@ -27,7 +27,7 @@ pub struct Job {
     claim: Claim,
     worker: Arc<WorkerOptions>,
     renewal: JoinHandle<()>,
-    acks: Acks,
+    acks: Arc<Acks>,
     _shard: Arc<ShardGuard>,
 }
 
@@ -36,7 +36,7 @@ impl Job {
         record: GroupRecord,
         worker: Arc<WorkerOptions>,
         shard: Arc<ShardGuard>,
-        acks: Acks,
+        acks: Arc<Acks>,
     ) -> Self {
         let (offset, attempts) = (record.offset, record.attempts);
         let claim = Claim { offset, attempts };

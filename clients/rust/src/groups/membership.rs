@@ -7,10 +7,10 @@ use felix_wire::extension::requests::{
     List, MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberList, Text,
 };
 
-use super::{Group, millis_u32};
+use super::Group;
+use crate::calls::millis_u32;
 use crate::error::{CallFailed, Refused};
 use crate::keyed::unsendable;
-use crate::rpc::{How, Repeat};
 
 /// Shortest time between two heartbeats, whatever the broker says.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
@@ -29,9 +29,6 @@ pub struct GroupMember {
 
 impl Group {
     /// The group's members, ordered by name.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn members(&self) -> Result<Vec<GroupMember>, CallFailed> {
         let listed = self
             .ask(MemberList {
@@ -152,9 +149,7 @@ impl Membership {
             session_ms: millis_u32(self.session),
             held: List::build(held.iter().copied()).map_err(unsendable)?,
         };
-        let inner = &self.group.client.inner;
-        let how = How::new(Repeat::Always);
-        inner.ask(&self.group.names, ask, how).await
+        self.group.ask(ask).await
     }
 
     async fn heartbeat(
@@ -168,9 +163,7 @@ impl Membership {
             generation,
             held: List::build(held.iter().copied()).map_err(unsendable)?,
         };
-        let inner = &self.group.client.inner;
-        let how = How::new(Repeat::Always);
-        inner.ask(&self.group.names, ask, how).await
+        self.group.ask(ask).await
     }
 
     async fn alone(&self) -> Result<Assigned, CallFailed> {
@@ -192,9 +185,7 @@ impl Membership {
             group: self.group.name.clone(),
             member: self.member.clone(),
         };
-        let inner = &self.group.client.inner;
-        let how = How::new(Repeat::Always);
-        if let Err(failed) = inner.ask(&self.group.names, ask, how).await {
+        if let Err(failed) = self.group.ask(ask).await {
             tracing::debug!(%failed, "leaving the group failed; the session ends by itself");
         }
     }

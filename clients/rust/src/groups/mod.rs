@@ -3,7 +3,6 @@
 //! [`Group`] is the plain calls, shard by shard. [`Worker`] runs jobs: it claims records when asked, and renews the
 //! claims. [`Consumer`] is for quick work in bulk: it fetches ahead and settles in batches.
 
-mod acks;
 mod assignment;
 mod consumer;
 mod delivery;
@@ -37,10 +36,10 @@ pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, PollOptions, Position, Unsettled,
 };
 pub use self::worker::{KeyOrder, Worker, WorkerOptions};
+use crate::calls::{How, Repeat, millis_u32};
 use crate::client::Client;
 use crate::error::CallFailed;
 use crate::keyed::{headers, unsendable};
-use crate::rpc::{How, Repeat};
 use crate::subscribe::Start;
 
 /// A group of a stream of the client's namespace. Cheap to make and to clone.
@@ -61,22 +60,19 @@ impl Client {
     pub fn group(&self, stream: &str, group: &str) -> Result<Group, CallFailed> {
         Ok(Group {
             client: self.clone(),
-            names: self.object(stream)?,
+            names: self.named(stream)?,
             stream: stream.to_owned(),
             name: group.into(),
         })
     }
 
     /// The groups of one shard of a stream, by name. Needs a broker with the `requests` extension.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn groups(
         &self,
         stream: &str,
         shard: u32,
     ) -> Result<Vec<(String, GroupStanding)>, CallFailed> {
-        let names = self.object(stream)?;
+        let names = self.named(stream)?;
         let mut groups: Vec<(String, GroupStanding)> = Vec::new();
         loop {
             let last = groups.last();
@@ -107,18 +103,12 @@ impl Group {
     }
 
     /// How many shards its stream has.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn shards(&self) -> Result<u32, CallFailed> {
         Ok(self.client.stream_shards(&self.stream).await?.shards)
     }
 
     /// Takes records of a shard to work on; none after the wait is normal. A poll whose answer was lost is
     /// repeated: what it had claimed comes again when its claims lapse.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn poll(
         &self,
         shard: u32,
@@ -162,9 +152,6 @@ impl Group {
     }
 
     /// Gives records back, to be handed out again after a delay.
-    ///
-    /// # Errors
-    /// As [`ack`](Self::ack).
     pub async fn nack(
         &self,
         shard: u32,
@@ -183,9 +170,6 @@ impl Group {
     }
 
     /// Prolongs claims to this long from now. Answers what was granted, and the claims that no longer stand.
-    ///
-    /// # Errors
-    /// As [`ack`](Self::ack).
     pub async fn extend(
         &self,
         shard: u32,
@@ -207,9 +191,6 @@ impl Group {
 
     /// Sets records aside as ones that cannot be processed. When an answer was lost and the request repeated, a record
     /// that is finished by then counts as set aside.
-    ///
-    /// # Errors
-    /// As [`ack`](Self::ack).
     pub async fn set_aside(
         &self,
         shard: u32,
@@ -230,9 +211,6 @@ impl Group {
 
     /// At most this many records of a shard that were set aside, ascending, after this offset. Keys, headers and
     /// values come where the broker has the `requests` extension.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn dead_letters(
         &self,
         shard: u32,
@@ -278,9 +256,6 @@ impl Group {
     }
 
     /// Drops records that were set aside; all of them without a choice.
-    ///
-    /// # Errors
-    /// As [`redrive`](Self::redrive).
     pub async fn discard(
         &self,
         shard: u32,
@@ -304,9 +279,6 @@ impl Group {
     }
 
     /// Creates the group on a shard where it shall begin; a group that has begun stays where it is.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn create(&self, shard: u32, at: Start) -> Result<Position, CallFailed> {
         self.position(shard, at, true).await
     }
@@ -359,9 +331,6 @@ impl Group {
     }
 
     /// How the group is doing on a shard.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn describe(&self, shard: u32) -> Result<GroupStanding, CallFailed> {
         let group = self.name.clone();
         let described = self.ask(GroupDescribe { shard, group }).await?;
@@ -377,12 +346,6 @@ impl Group {
         let group = self.name.clone();
         let ask = GroupDelete { shard, group };
         Ok(self.ask_with(ask, Repeat::Unapplied).await?.existed)
-    }
-
-    /// Begins to describe a worker of the group. The name stands for it across restarts: what it held comes back to
-    /// it first.
-    pub fn consumer(&self, name: &str) -> ConsumerOptions {
-        ConsumerOptions::new(self.clone(), name)
     }
 
     /// For calls that may happen twice: settling what is settled changes nothing.
@@ -450,8 +413,4 @@ fn unsettled(list: &List<wire::Unsettled>) -> Vec<Unsettled> {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-pub(crate) fn millis_u32(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::consumer::{ConsumerOptions, is_set};
 use super::delivery::Delivery;
-use super::settle::{Closing, Settler};
+use super::settle::Settler;
 use crate::backoff::{self, Backoff, ReconnectPolicy};
 use crate::error::{CallFailed, Retry};
 
@@ -47,18 +47,11 @@ impl Poller {
     /// The shard may be given back then.
     pub(super) async fn run(mut self) {
         let settler = Arc::new(Settler::default());
-        let _closing = Closing(&settler);
-        let options = Arc::clone(&self.options);
-        let settling = settler.run(&options.group, self.shard, &options.name);
-        let polling = async {
-            self.poll_on(&settler).await;
-            // A claim that has lapsed is not this consumer's any more, so there is nothing to wait for.
-            settler.finish().await;
-        };
-        tokio::select! {
-            () = settling => {}
-            () = polling => {}
-        }
+        let (options, shard) = (Arc::clone(&self.options), self.shard);
+        let polling = self.poll_on(&settler);
+        settler
+            .run_during(&options.group, shard, &options.name, polling)
+            .await;
     }
 
     /// Polls until it is told to stop.

@@ -24,9 +24,6 @@ pub enum AfterFailure {
 
 impl Group {
     /// The group's retry policy on a shard; `None` when the defaults apply.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn retry_policy(&self, shard: u32) -> Result<Option<RetryPolicy>, CallFailed> {
         let group = self.name.clone();
         Ok(self.ask(GroupPolicyGet { shard, group }).await?.policy)
@@ -52,9 +49,6 @@ impl Group {
     }
 
     /// Gives records back at once, without counting their attempts. A broker without retry policies does count them.
-    ///
-    /// # Errors
-    /// As [`ack`](Self::ack).
     pub async fn release(
         &self,
         shard: u32,
@@ -77,9 +71,6 @@ impl Group {
 
     /// Reports a failed attempt. The record is retried after `delay`, or else after the policy's backoff. After the
     /// last attempt it becomes a dead letter with the first 512 bytes of `reason`.
-    ///
-    /// # Errors
-    /// [`SettleFailed`].
     pub async fn fail(
         &self,
         shard: u32,

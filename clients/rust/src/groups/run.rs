@@ -36,9 +36,6 @@ impl WorkerOptions {
     /// worker.run(async |job| job.value.map(|value| println!("{value:?}")).ok_or("no value")).await
     /// # }
     /// ```
-    ///
-    /// # Errors
-    /// As [`run_until`](Self::run_until).
     pub async fn run<F, E>(
         self,
         handler: impl Fn(GroupRecord) -> F + Send + Sync + 'static,

@@ -8,9 +8,6 @@ use crate::error::CallFailed;
 
 impl Group {
     /// The group's settings. An unused group has [`GroupSettings::SHARED`], which its first worker would give it.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn settings(&self) -> Result<GroupSettings, CallFailed> {
         Ok(self.find_settings().await?.0)
     }

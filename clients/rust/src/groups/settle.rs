@@ -1,10 +1,11 @@
 //! Settling in batches: whatever has gathered while the last request was under way goes in the next one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use felix_wire::Code;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -12,7 +13,7 @@ use super::{Claim, Group, Unsettled};
 use crate::error::{CallFailed, SettleFailed};
 
 /// Claims settled in one request.
-pub(super) const CLAIMS_PER_REQUEST: usize = 1_000;
+const CLAIMS_PER_REQUEST: usize = 1_000;
 
 /// What to do with a delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,6 +44,9 @@ pub(super) struct Settler {
     quieter: Notify,
 }
 
+// The public `Delivery` must stay unwind-safe, which a `parking_lot` mutex does not declare.
+impl std::panic::RefUnwindSafe for Settler {}
+
 #[derive(Debug, Default)]
 struct State {
     waiting: Vec<Op>,
@@ -55,9 +59,9 @@ struct State {
     closed: bool,
 }
 
-/// Closes a settler when it goes, however its poller ends.
+/// Closes a settler when it goes, however its task ends.
 #[derive(Debug)]
-pub(super) struct Closing<'a>(pub(super) &'a Settler);
+struct Closing<'a>(&'a Settler);
 
 impl Drop for Closing<'_> {
     fn drop(&mut self) {
@@ -130,7 +134,7 @@ impl Settler {
 
     /// Waits until nothing is out, or everything that is out has lapsed and what was asked before is answered.
     /// Nothing is settled after that. Cancel-safe.
-    pub(super) async fn finish(&self) {
+    async fn finish(&self) {
         while let Some(lapses) = self.close_if_finished() {
             let quieter = self.quieter.notified();
             match lapses {
@@ -149,8 +153,26 @@ impl Settler {
         (!state.closed).then_some(lapses)
     }
 
-    /// Settles what comes, until it is dropped.
-    pub(super) async fn run(&self, group: &Group, shard: u32, consumer: &str) {
+    /// Settles claims while `work` runs, and then until the outstanding ones are settled or have lapsed.
+    pub(super) async fn run_during(
+        &self,
+        group: &Group,
+        shard: u32,
+        consumer: &str,
+        work: impl Future<Output = ()>,
+    ) {
+        let _closing = Closing(self);
+        let finished = async {
+            work.await;
+            self.finish().await;
+        };
+        tokio::select! {
+            () = self.run(group, shard, consumer) => {}
+            () = finished => {}
+        }
+    }
+
+    async fn run(&self, group: &Group, shard: u32, consumer: &str) {
         loop {
             self.work.notified().await;
             loop {
@@ -210,7 +232,7 @@ impl Settler {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -247,13 +269,13 @@ fn tell(ops: Vec<Op>, outcome: Result<Vec<Unsettled>, CallFailed>) {
             return;
         }
     };
-    let mut stale: HashMap<u64, String> = unsettled
+    let stale: HashMap<(u64, u32), String> = unsettled
         .into_iter()
-        .map(|unsettled| (unsettled.claim.offset, unsettled.code))
+        .map(|it| ((it.claim.offset, it.claim.attempts), it.code))
         .collect();
     for op in ops {
         let Claim { offset, attempts } = op.claim;
-        let settled = match stale.remove(&offset) {
+        let settled = match stale.get(&(offset, attempts)).cloned() {
             None => Ok(()),
             Some(code) => Err(SettleFailed::Stale {
                 offset,

@@ -11,12 +11,12 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::acks::Acks;
 use super::assignment::Assignment;
+use super::delivery::Acks;
 use super::membership::Membership;
-use super::{Group, GroupRecord, Job, PollOptions, millis_u32, records};
+use super::{Group, GroupRecord, Job, PollOptions, records};
+use crate::calls::{How, Repeat, millis_u32};
 use crate::error::{CallFailed, Retry};
-use crate::rpc::{How, Repeat};
 
 /// The pause before a failed call is made again.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
@@ -168,7 +168,7 @@ pub struct Worker {
     claiming: JoinSet<(u32, Result<Vec<Job>, CallFailed>)>,
     /// Jobs that the application has not taken yet.
     claimed: VecDeque<Job>,
-    acks: BTreeMap<u32, Acks>,
+    acks: BTreeMap<u32, Arc<Acks>>,
     /// Shards on which the claims of an earlier process of this name were taken over.
     reclaimed: BTreeSet<u32>,
 }
@@ -183,9 +183,6 @@ impl Worker {
     }
 
     /// Like [`next`](Self::next), but claims up to `max` jobs of one shard in one request. Returns at least one.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
     pub async fn next_batch(&mut self, max: usize) -> Result<Vec<Job>, CallFailed> {
         let max = max.max(1);
         let mut jobs = vec![
@@ -275,7 +272,7 @@ impl Worker {
             KeyOrder::Ignore
         };
         let start = || Acks::start(options.group.clone(), shard, options.name.clone());
-        let acks = self.acks.entry(shard).or_insert_with(start).clone();
+        let acks = Arc::clone(self.acks.entry(shard).or_insert_with(start));
         let guard = Arc::new(guard);
         self.claiming.spawn(async move {
             let claimed = options.claim(shard, &poll, order).await;
@@ -284,7 +281,7 @@ impl Worker {
                     record,
                     Arc::clone(&options),
                     Arc::clone(&guard),
-                    acks.clone(),
+                    Arc::clone(&acks),
                 )
             };
             (

@@ -10,9 +10,9 @@ use felix_wire::publish::Names;
 
 use super::unsendable;
 use super::watch::Watch;
+use crate::calls::{How, Repeat, UNKNOWN_VERSION};
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
-use crate::rpc::{How, Repeat, UNKNOWN_VERSION};
 
 /// A cache of the client's namespace. Cheap to make and to clone.
 #[derive(Clone, Debug)]
@@ -83,16 +83,13 @@ impl Client {
     pub fn cache(&self, name: &str) -> Result<Cache, CallFailed> {
         Ok(Cache {
             client: self.clone(),
-            names: self.object(name)?,
+            names: self.named(name)?,
         })
     }
 }
 
 impl Cache {
     /// What a key holds; `None` when it holds nothing.
-    ///
-    /// # Errors
-    /// [`CacheFailed::Call`].
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, CacheFailed> {
         let ask = CacheGet { key: key.into() };
         let got = self.ask(ask, Repeat::Always).await?;
@@ -101,9 +98,6 @@ impl Cache {
 
     /// What many keys hold, in their order. One request and a few more if the values are large; one for each key
     /// where the broker speaks the published protocol only.
-    ///
-    /// # Errors
-    /// [`CacheFailed::Call`].
     pub async fn get_many<K>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -152,9 +146,6 @@ impl Cache {
     }
 
     /// Sets a key for this long, on the broker's clock.
-    ///
-    /// # Errors
-    /// As [`put`](Self::put).
     pub async fn put_with_ttl(
         &self,
         key: &str,
@@ -203,9 +194,6 @@ impl Cache {
     }
 
     /// Removes a key. Answers what was removed; `None` when it held nothing.
-    ///
-    /// # Errors
-    /// As [`put`](Self::put).
     pub async fn delete(&self, key: &str) -> Result<Option<Entry>, CacheFailed> {
         let ask = CacheDelete {
             key: key.into(),
@@ -231,9 +219,6 @@ impl Cache {
     }
 
     /// One page of live entries in the order of their keys. Needs a broker with the `requests` extension.
-    ///
-    /// # Errors
-    /// [`CacheFailed::Call`].
     pub async fn list(&self, options: ListOptions) -> Result<CachePage, CacheFailed> {
         let ask = CacheList {
             prefix: options.prefix.into(),

@@ -10,9 +10,9 @@ use felix_wire::extension::requests::{
 use felix_wire::publish::Names;
 
 use super::unsendable;
+use crate::calls::{How, Repeat, UNKNOWN_VERSION};
 use crate::client::Client;
 use crate::error::{CallFailed, CommitFailed};
-use crate::rpc::{How, Repeat, UNKNOWN_VERSION};
 
 /// A commit that is about to be sent; await it. Made by [`Client::commit`].
 #[derive(Clone, Debug)]
@@ -98,7 +98,7 @@ impl Client {
     pub fn state(&self, stream: &str, entity: impl Into<Bytes>) -> Result<State, CallFailed> {
         Ok(State {
             client: self.clone(),
-            names: self.object(stream)?,
+            names: self.named(stream)?,
             entity: entity.into(),
             shard: None,
         })
@@ -148,7 +148,7 @@ impl Commit {
     }
 
     async fn send(self) -> Result<Committed, CommitFailed> {
-        let names = self.client.object(&self.stream)?;
+        let names = self.client.named(&self.stream)?;
         let conditional = self.expected_offset.is_some() || !self.preconditions.is_empty();
         let repeat = match (&self.once, conditional) {
             (Some(_), _) => Repeat::Always,
@@ -193,17 +193,11 @@ impl State {
     }
 
     /// What a key holds; `None` when it holds nothing.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn get(&self, key: &str) -> Result<Option<StateEntry>, CallFailed> {
         Ok(self.read(key).await?.entry)
     }
 
     /// What a key holds, and the last commit that this reflects: a reader who goes on from there misses no change.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn read(&self, key: &str) -> Result<StateRead, CallFailed> {
         let ask = StateGet {
             entity: self.entity.clone(),
@@ -224,9 +218,6 @@ impl State {
     }
 
     /// Every key of the entity that begins so, ascending. Needs a broker with the `requests` extension.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn list(&self, prefix: &str) -> Result<Vec<StateEntry>, CallFailed> {
         let mut entries: Vec<StateEntry> = Vec::new();
         loop {

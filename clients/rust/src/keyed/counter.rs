@@ -4,9 +4,9 @@ use bytes::Bytes;
 use felix_wire::extension::requests::{CounterAdd, CounterDelete, CounterGet, CounterList, Text};
 
 use super::cache::{Cache, ListOptions};
+use crate::calls::Repeat;
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
-use crate::rpc::Repeat;
 
 /// The counters of a cache. A counter and an entry of the same key are two things.
 #[derive(Clone, Debug)]
@@ -60,9 +60,6 @@ impl Counter {
 
     /// Adds if nothing was added under the same idempotency key, of 1 to 128 bytes, in the last ten minutes.
     /// Repeated until it is answered. Needs a broker with the `requests` extension.
-    ///
-    /// # Errors
-    /// [`CacheFailed::Call`].
     pub async fn add_once(
         &self,
         key: &str,
@@ -81,9 +78,6 @@ impl Counter {
     }
 
     /// The sum; `None` when nothing was ever added.
-    ///
-    /// # Errors
-    /// [`CacheFailed::Call`].
     pub async fn get(&self, key: &str) -> Result<Option<i64>, CacheFailed> {
         let ask = CounterGet { key: key.into() };
         Ok(self.0.ask(ask, Repeat::Always).await?.value)
@@ -102,9 +96,6 @@ impl Counter {
 
     /// One page of counters in the order of their keys. It has their sums, whatever [`ListOptions::values`] says.
     /// Needs a broker with the `requests` extension.
-    ///
-    /// # Errors
-    /// [`CacheFailed::Call`].
     pub async fn list(&self, options: ListOptions) -> Result<CounterPage, CacheFailed> {
         let ask = CounterList {
             prefix: options.prefix.into(),

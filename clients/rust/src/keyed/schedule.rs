@@ -12,11 +12,11 @@ use felix_wire::extension::requests::{
 use felix_wire::publish::Names;
 
 use super::unsendable;
+use crate::calls::{How, Repeat};
 use crate::client::Client;
 use crate::error::CallFailed;
 use crate::groups::is_unsupported;
 use crate::record::Record;
-use crate::rpc::{How, Repeat};
 
 /// What waits for its time on a stream. Needs a broker with the `requests` extension. Made by
 /// [`Client::schedule`].
@@ -68,16 +68,13 @@ impl Client {
     pub fn schedule(&self, stream: &str) -> Result<Schedule, CallFailed> {
         Ok(Schedule {
             client: self.clone(),
-            names: self.object(stream)?,
+            names: self.named(stream)?,
         })
     }
 }
 
 impl Schedule {
     /// Schedules a record under a name drawn at random, and repeats until it is answered.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn add(
         &self,
         due: SystemTime,
@@ -90,9 +87,6 @@ impl Schedule {
 
     /// Schedules a record under this name. Under a name that waits already nothing changes, and the answer is what
     /// waits.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn add_named(
         &self,
         id: &str,
@@ -151,9 +145,6 @@ impl Schedule {
 
     /// Takes a scheduled record back. `false` when no such record waits: it was appended, taken back, or never
     /// there.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn cancel(&self, id: &str) -> Result<bool, CallFailed> {
         let id = Text::from(id);
         let ask = ScheduleCancel { id, shard: None };
@@ -161,9 +152,6 @@ impl Schedule {
     }
 
     /// At most this many records that wait, the soonest of a shard first.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn list(&self, most: usize) -> Result<Vec<Waiting>, CallFailed> {
         let mut records = Vec::new();
         let mut cursor = None;

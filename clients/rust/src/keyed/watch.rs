@@ -8,14 +8,14 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 
 use bytes::Bytes;
-use felix_wire::message::{CacheShards, LogPosition, Message, ResetCause};
+use felix_wire::message::{CacheShards, LogPosition, ResetCause};
 use felix_wire::negotiate::Features;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use self::shard::{Follow, Told};
 use super::cache::Cache;
-use crate::calls::{Call, unexpected};
+use crate::calls::{answer, next_request_id};
 use crate::error::{CallFailed, ReadFailed};
 use crate::limits::CHANGES_WAITING;
 
@@ -222,22 +222,17 @@ impl Watch {
 
 /// How many shards a cache has.
 async fn shards(cache: &Cache) -> Result<u32, CallFailed> {
-    let inner = &cache.client.inner;
-    let request_id = inner.next_request();
+    let request_id = next_request_id();
     let ask = CacheShards {
         tenant_id: cache.names.tenant().to_owned(),
         namespace: cache.names.namespace().to_owned(),
         cache: cache.names.stream().to_owned(),
         request_id,
     };
-    let call = Call::read(ask).needs(Features::CACHE_SHARDS, "cache_shards");
-    let answer = inner.call(call).await?.answer;
-    let Message::CacheShardsView(view) = &answer else {
-        return Err(unexpected(&answer));
-    };
-    if view.request_id != request_id {
-        return Err(unexpected(&answer));
-    }
+    let answer = cache
+        .client
+        .query(ask, Features::CACHE_SHARDS, "cache_shards");
+    let view = answer!(answer.await?, CacheShardsView, request_id)?;
     if view.shards == 0 {
         let message = format!("no such cache: {}", cache.names.stream());
         let failure = felix_wire::Failure::new(felix_wire::Code::NotFound, message);
@@ -282,9 +277,6 @@ impl Watched {
     }
 
     /// The next change, or what happened to the watch. Cancel-safe.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
     pub async fn next_signal(&mut self) -> Result<Option<WatchSignal>, ReadFailed> {
         loop {
             let Some(told) = self.told.recv().await else {

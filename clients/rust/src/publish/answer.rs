@@ -40,14 +40,8 @@ pub(crate) struct Lost {
 pub(crate) enum Waiting {
     /// Somebody who waits for it.
     Caller(oneshot::Sender<Outcome>),
-    /// An idempotent producer, by its own number for it.
-    Producer(Arc<dyn Answered>, u64),
-}
-
-/// Takes the answers of publishes it submitted.
-pub(crate) trait Answered: Send + Sync {
-    /// The publish that was submitted as `ticket` ended. Called without any lock of the pipe held.
-    fn answered(&self, ticket: u64, outcome: Outcome);
+    /// Called without any lock of the pipe held.
+    Callback(Box<dyn FnOnce(Outcome) + Send>),
 }
 
 impl Waiting {
@@ -55,7 +49,7 @@ impl Waiting {
         match self {
             // Whoever stopped waiting does not want to know.
             Self::Caller(caller) => drop(caller.send(outcome)),
-            Self::Producer(producer, ticket) => producer.answered(ticket, outcome),
+            Self::Callback(callback) => callback(outcome),
         }
     }
 }

@@ -206,6 +206,10 @@ impl<T> Lane<T> {
             .collect()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unanswered.is_empty()
+    }
+
     pub(crate) fn epoch(&self) -> u32 {
         self.epoch
     }

@@ -1,6 +1,7 @@
 //! Publishing: plain, conditional and idempotent.
 
 mod answer;
+mod conditional;
 mod lane;
 mod outbox;
 mod pipe;
@@ -8,16 +9,13 @@ mod prepared;
 mod producer;
 mod publisher;
 mod rich;
-mod target;
 
 use felix_wire::message::AckMode;
 
 pub(crate) use self::outbox::Outbox;
-pub(crate) use self::pipe::{Pipe, TokenUsed};
-pub(crate) use self::prepared::{Prepared, Purpose};
+pub(crate) use self::pipe::Pipe;
 pub use self::producer::IdempotentProducer;
 pub use self::publisher::{Publisher, Receipt};
-pub(crate) use self::target::Target;
 
 /// When a publish counts as done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

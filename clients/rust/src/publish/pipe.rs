@@ -10,10 +10,11 @@ mod driver;
 use std::collections::VecDeque;
 use std::future::Future as _;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::SendStream;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
@@ -22,7 +23,7 @@ use super::answer::{Lost, NotPublished, Waiting};
 use super::outbox::Outbox;
 use crate::limits::COALESCE_BYTES;
 use crate::session::{Granted, Opened};
-use crate::token::TokenSource;
+use crate::token::TokenUsed;
 
 /// A publish stream that authenticated. Dropping the last handle leaves the driver running until the connection
 /// is closed.
@@ -68,13 +69,6 @@ struct Pending {
     waiting: Option<Waiting>,
     room: u32,
     tick: u32,
-}
-
-/// The token a stream was opened with, and where the next one comes from should the broker refuse it later.
-#[derive(Clone, Debug)]
-pub(crate) struct TokenUsed {
-    pub(crate) source: TokenSource,
-    pub(crate) token: Arc<str>,
 }
 
 /// A place in the window and in the byte budget. Given back when dropped unused.
@@ -287,7 +281,7 @@ impl std::fmt::Debug for Pipe {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Why the stream ended, for somebody of whom nothing was sent.

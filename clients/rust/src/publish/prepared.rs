@@ -8,12 +8,12 @@ use felix_wire::frame::Header;
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::{AckMode, PublishBatch, PublishIdempotent};
 use felix_wire::negotiate::Features;
-use felix_wire::publish::{Producer, PublishTooLong};
+use felix_wire::publish::{Names, Producer, PublishTooLong};
 
 use super::Ack;
 use super::outbox::Outbox;
 use super::rich;
-use super::target::Target;
+use crate::calls::{ShardChoice, owned};
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 use crate::session::Granted;
@@ -67,7 +67,7 @@ impl Prepared {
         records: Vec<Record>,
         shard: Option<u32>,
         purpose: Purpose,
-        target: &Target,
+        target: &Names,
         granted: Granted,
     ) -> Result<Self, PublishFailed> {
         let malformed = |what, why: &str| PublishFailed::Malformed {
@@ -131,7 +131,7 @@ impl Prepared {
     pub(crate) fn one(
         payload: Bytes,
         key: Option<Bytes>,
-        target: &Target,
+        target: &Names,
     ) -> Result<Self, PublishFailed> {
         if key
             .as_ref()
@@ -151,16 +151,13 @@ impl Prepared {
         Ok(prepared)
     }
 
-    pub(crate) fn key(&self) -> Option<&[u8]> {
-        self.key.as_deref()
-    }
-
     pub(crate) fn key_bytes(&self) -> Option<Bytes> {
         self.key.clone()
     }
 
-    pub(crate) fn shard(&self) -> Option<u32> {
-        self.shard
+    pub(crate) fn shard(&self) -> ShardChoice<'_> {
+        let by_key = ShardChoice::Key(self.key.as_deref());
+        self.shard.map_or(by_key, ShardChoice::Index)
     }
 
     /// The payloads as a list, for requests in JSON.
@@ -178,7 +175,7 @@ impl Prepared {
     }
 
     /// Appends the frame.
-    pub(crate) fn encode(&self, target: &Target, stamp: Stamp, outbox: &mut Outbox) {
+    pub(crate) fn encode(&self, target: &Names, stamp: Stamp, outbox: &mut Outbox) {
         match &self.form {
             Form::One(payload) => {
                 self.encode_binary(target, stamp, std::slice::from_ref(payload), outbox);
@@ -195,13 +192,7 @@ impl Prepared {
         }
     }
 
-    fn encode_binary(
-        &self,
-        target: &Target,
-        stamp: Stamp,
-        payloads: &[Bytes],
-        outbox: &mut Outbox,
-    ) {
+    fn encode_binary(&self, target: &Names, stamp: Stamp, payloads: &[Bytes], outbox: &mut Outbox) {
         let flags = Flags::PUBLISH
             .with_if(Flags::PUBLISH_ACKED, stamp.request.is_some())
             .with_if(Flags::PUBLISH_IDEMPOTENT, stamp.producer.is_some())
@@ -222,7 +213,7 @@ impl Prepared {
             outbox.put(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_be_bytes());
             outbox.put(key);
         }
-        outbox.put(target.names());
+        outbox.put(target.raw());
         outbox.put(
             &u32::try_from(payloads.len())
                 .unwrap_or(u32::MAX)
@@ -239,7 +230,7 @@ impl Prepared {
     }
 
     /// The longest the frame can become, with every optional field.
-    fn frame_bytes_max(&self, target: &Target) -> usize {
+    fn frame_bytes_max(&self, target: &Names) -> usize {
         const PREFIXES: usize = 9 + 16;
         match &self.form {
             Form::One(payload) => PREFIXES + self.body_bytes(target, std::slice::from_ref(payload)),
@@ -247,22 +238,22 @@ impl Prepared {
             Form::Json(payloads) => {
                 // Base64 with quotes and comma, and the names and numbers around it.
                 let text = payloads.bytes.len().div_ceil(3) * 4 + 8 * payloads.count as usize;
-                text + 2 * self.key.as_ref().map_or(0, Bytes::len) + target.names().len() + 256
+                text + 2 * self.key.as_ref().map_or(0, Bytes::len) + target.raw().len() + 256
             }
             Form::Rich(batch) => {
                 let fields = 4 + 2 + self.key.as_ref().map_or(0, Bytes::len) + 16 + 8;
-                fields + target.names().len() + batch.len()
+                fields + target.raw().len() + batch.len()
             }
         }
     }
 
-    fn body_bytes(&self, target: &Target, payloads: &[Bytes]) -> usize {
+    fn body_bytes(&self, target: &Names, payloads: &[Bytes]) -> usize {
         let key = self.key.as_ref().map_or(0, |key| 2 + key.len());
         let list: usize = payloads.iter().map(|payload| 4 + payload.len()).sum();
-        key + target.names().len() + 4 + list
+        key + target.raw().len() + 4 + list
     }
 
-    fn check_size(&self, target: &Target) -> Result<(), PublishFailed> {
+    fn check_size(&self, target: &Names) -> Result<(), PublishFailed> {
         let bytes = self.frame_bytes_max(target);
         if bytes > PAYLOAD_BYTES_MAX {
             return Err(PublishFailed::TooLarge {
@@ -273,8 +264,8 @@ impl Prepared {
         Ok(())
     }
 
-    fn json(&self, target: &Target, stamp: Stamp, payloads: &Payloads) -> Bytes {
-        let (tenant_id, namespace, stream) = target.strings();
+    fn json(&self, target: &Names, stamp: Stamp, payloads: &Payloads) -> Bytes {
+        let (tenant_id, namespace, stream) = owned(target);
         let (payloads, key, shard) = (payloads.clone(), self.key.clone(), self.shard);
         match stamp.producer {
             Some(Producer {
@@ -306,16 +297,16 @@ impl Prepared {
         }
     }
 
-    fn rich_head<'a>(&'a self, target: &'a Target, stamp: Stamp) -> RecordsHead<'a> {
+    fn rich_head<'a>(&'a self, target: &'a Names, stamp: Stamp) -> RecordsHead<'a> {
         RecordsHead {
             silent: stamp.request.is_none(),
             shard: self.shard,
             key: self.key.as_deref(),
             producer: stamp.producer,
             expected_offset: None,
-            tenant: target.tenant.as_str(),
-            namespace: target.namespace.as_str(),
-            stream: target.stream.as_str(),
+            tenant: target.tenant(),
+            namespace: target.namespace(),
+            stream: target.stream(),
         }
     }
 }
@@ -348,12 +339,8 @@ mod tests {
 
     use super::*;
 
-    fn target() -> Target {
-        Target::new(
-            "t1".parse().unwrap(),
-            "default".parse().unwrap(),
-            "demo".parse().unwrap(),
-        )
+    fn target() -> Names {
+        Names::new("t1", "default", "demo").unwrap()
     }
 
     fn granted(features: Features, extensions: Extensions) -> Granted {

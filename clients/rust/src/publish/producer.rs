@@ -2,25 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use felix_wire::publish::Producer;
+use felix_wire::message::ProducerInit;
+use felix_wire::negotiate::Features;
+use felix_wire::publish::{Names, Producer};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::answer::{Answered, NotPublished, Outcome, Waiting};
+use super::answer::{Lost, NotPublished, Outcome, Waiting};
 use super::lane::{Accepted, Lane, Step};
-use super::pipe::Pipe;
+use super::pipe::{Pipe, Reserved};
 use super::prepared::{Prepared, Purpose, Stamp};
 use super::publisher::Receipt;
-use super::target::Target;
 use super::{Ack, Published};
 use crate::backoff::{self, Backoff};
-use crate::client::Inner;
-use crate::error::{ConnectFailed, PublishFailed};
-use crate::limits::PRODUCER_WINDOW;
-use crate::link::Link;
+use crate::calls::{ShardChoice, Width, answer, ask_width, next_request_id};
+use crate::client::{Client, Inner};
+use crate::error::{CallFailed, ConnectFailed, PublishFailed};
+use crate::limits::{METADATA_TTL, PRODUCER_WINDOW};
 use crate::record::Record;
 
 /// Publishes to one stream so that every batch is appended exactly once, in order, whatever happens to
@@ -39,21 +41,24 @@ pub struct IdempotentProducer {
 
 struct Shared {
     inner: Arc<Inner>,
-    target: Arc<Target>,
+    target: Names,
     id: u64,
     slot: usize,
+    /// The stream's width, and when it was asked for.
+    width: Mutex<Option<(Instant, Width)>>,
     lanes: Mutex<BTreeMap<u32, Arc<Shard>>>,
 }
 
 /// One shard's lane, and how it is driven.
 struct Shard {
+    index: u32,
     window: Semaphore,
     state: Mutex<State>,
 }
 
 struct State {
     lane: Lane<Item>,
-    /// Where batches flow. Only a round replaces it, so that order is kept.
+    /// Where batches flow. While any is unanswered, only a round replaces it.
     pipe: Option<Pipe>,
     /// Set while a round of resending runs.
     round: bool,
@@ -65,7 +70,7 @@ struct State {
     refusal: Option<String>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Due {
     after: Duration,
     leader: Option<String>,
@@ -76,21 +81,30 @@ struct Item {
     told: oneshot::Sender<Result<Published, PublishFailed>>,
 }
 
-impl IdempotentProducer {
-    pub(crate) fn new(inner: Arc<Inner>, target: Arc<Target>, id: u64, slot: usize) -> Self {
-        let shared = Shared {
-            inner,
+impl Client {
+    /// A producer whose batches are appended exactly once, in order.
+    pub async fn idempotent_producer(
+        &self,
+        stream: &str,
+    ) -> Result<IdempotentProducer, PublishFailed> {
+        let (target, request_id) = (self.target(stream)?, next_request_id());
+        // An id whose answer was lost is never used, so asking again does no harm.
+        let (ask, needs) = (ProducerInit { request_id }, Features::IDEMPOTENT_PRODUCER);
+        let answer = self.query(ask, needs, "producer_init").await?;
+        let shared = Arc::new(Shared {
+            inner: Arc::clone(&self.inner),
             target,
-            id,
-            slot,
+            id: answer!(answer, ProducerInitOk, request_id)?.producer_id,
+            slot: self.inner.next_slot(),
+            width: Mutex::default(),
             lanes: Mutex::default(),
-        };
-        Self {
-            shared: Arc::new(shared),
-            shard: None,
-        }
+        });
+        let shard = None;
+        Ok(IdempotentProducer { shared, shard })
     }
+}
 
+impl IdempotentProducer {
     /// The id the brokers know this producer by.
     #[must_use]
     pub fn id(&self) -> u64 {
@@ -114,9 +128,6 @@ impl IdempotentProducer {
     }
 
     /// Publishes records of one key as one batch.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
     pub async fn publish_batch<I>(&self, records: I) -> Result<Published, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -133,9 +144,6 @@ impl IdempotentProducer {
     }
 
     /// Publishes a batch as soon as there is room for it.
-    ///
-    /// # Errors
-    /// As [`send`](Self::send).
     pub async fn send_batch<I>(&self, records: I) -> Result<Receipt, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -154,10 +162,13 @@ impl IdempotentProducer {
             &shared.target,
             granted,
         )?;
-        let shard = match (prepared.shard(), prepared.key()) {
-            (Some(shard), _) => shard,
-            (None, None) => 0,
-            (None, Some(key)) => shared.inner.shard_of(&shared.target, key).await?,
+        let shard = match prepared.shard() {
+            ShardChoice::Index(shard) => shard,
+            ShardChoice::Key(None) => 0,
+            ShardChoice::Key(key) => {
+                let Width { shards, routing } = shared.width().await?;
+                routing.shard(key, shards).0
+            }
         };
         let shard = shared.shard(shard);
         shard.send(shared, Arc::new(prepared)).await
@@ -167,7 +178,7 @@ impl IdempotentProducer {
 impl fmt::Debug for IdempotentProducer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IdempotentProducer")
-            .field("stream", &self.shared.target.stream)
+            .field("stream", &self.shared.target.stream())
             .field("id", &self.shared.id)
             .finish_non_exhaustive()
     }
@@ -175,9 +186,10 @@ impl fmt::Debug for IdempotentProducer {
 
 impl Shared {
     fn shard(&self, shard: u32) -> Arc<Shard> {
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lanes = self.lanes.lock();
         let new = || {
             Arc::new(Shard {
+                index: shard,
                 window: Semaphore::new(PRODUCER_WINDOW as usize),
                 state: Mutex::new(State {
                     lane: Lane::new(),
@@ -192,19 +204,33 @@ impl Shared {
         Arc::clone(lanes.entry(shard).or_insert_with(new))
     }
 
-    async fn pipe(&self, leader: Option<&str>) -> Result<Pipe, ConnectFailed> {
-        let Some(address) = leader.and_then(|leader| leader.parse().ok()) else {
-            return self.inner.brokers.pipe(self.slot).await;
-        };
-        let link: Arc<Link> = match self.inner.brokers.to(address, self.slot).await {
-            Ok(link) => link,
-            // The broker that was named cannot be reached; the entry broker may know better by now.
-            Err(_) => return self.inner.brokers.pipe(self.slot).await,
-        };
-        match link.open_pipe() {
-            Some(pipe) => Ok(pipe),
-            None => self.inner.brokers.pipe(self.slot).await,
+    async fn width(&self) -> Result<Width, CallFailed> {
+        let known = *self.width.lock();
+        if let Some((_, width)) = known.filter(|(since, _)| since.elapsed() < METADATA_TTL) {
+            return Ok(width);
         }
+        let width = ask_width(&self.inner.brokers, &self.target).await?;
+        *self.width.lock() = Some((Instant::now(), width));
+        Ok(width)
+    }
+
+    /// The stream to the broker that a refusal named, or else along the shard's route.
+    async fn pipe(&self, shard: u32, leader: Option<&str>) -> Result<Pipe, ConnectFailed> {
+        let Inner {
+            brokers, routes, ..
+        } = &*self.inner;
+        if let Some(address) = leader.and_then(|leader| leader.parse().ok())
+            && let Ok(link) = brokers.to(address, self.slot).await
+            && let Some(pipe) = link.open_pipe()
+        {
+            return Ok(pipe);
+        }
+        if !brokers.is_direct() {
+            return brokers.pipe(self.slot).await;
+        }
+        // Sequences keep the order across a change of route, so the lease is not held.
+        let routed = routes.to_stream(&self.target, self.slot, ShardChoice::Index(shard));
+        Ok(Box::pin(routed).await?.0)
     }
 }
 
@@ -216,14 +242,24 @@ impl Shard {
     ) -> Result<Receipt, PublishFailed> {
         // A closed window leaves the reason to the lane.
         let permit = self.window.acquire().await.ok();
-        let pipe = self.lock().pipe.clone();
+        // An idle shard takes up the current route. A busy one keeps its stream until a batch fails.
+        let may_change = |state: &State| {
+            shared.inner.brokers.is_direct() && !state.round && state.lane.is_empty()
+        };
+        let pipe = {
+            let state = self.lock();
+            state.pipe.clone().filter(|_| !may_change(&state))
+        };
         let pipe = match pipe {
             Some(pipe) => pipe,
-            None => shared.pipe(None).await?,
+            None => shared.pipe(self.index, None).await?,
         };
         let reserved = pipe.reserve(prepared.bytes).await.ok();
         let (told, outcome) = oneshot::channel();
         let mut state = self.lock();
+        if may_change(&state) {
+            state.pipe = Some(pipe.clone());
+        }
         let item = Item {
             prepared: Arc::clone(&prepared),
             told,
@@ -236,36 +272,34 @@ impl Shard {
             let current = state.pipe.get_or_insert_with(|| pipe.clone());
             let reserved = reserved.filter(|_| current.is(&pipe));
             let sent = reserved.is_some_and(|reserved| {
-                let answered = self.answered_in(shared, epoch);
-                pipe.submit(
-                    reserved,
-                    Waiting::Producer(answered, sequence),
-                    |id, outbox| {
-                        prepared.encode(&shared.target, shared.stamp(id, sequence), outbox);
-                    },
-                )
-                .is_ok()
+                let sent = self.submit(shared, (&pipe, reserved), &prepared, (epoch, sequence));
+                sent.is_ok()
             });
             if !sent {
                 state.lane.recover();
-                self.begin_round(
-                    shared,
-                    &mut state,
-                    Due {
-                        after: Duration::ZERO,
-                        leader: None,
-                    },
-                );
+                self.begin_round(shared, &mut state, Due::default());
             }
         }
         Ok(Receipt::of_producer(outcome))
     }
 
-    fn answered_in(self: &Arc<Self>, shared: &Arc<Shared>, epoch: u32) -> Arc<dyn Answered> {
-        Arc::new(Round {
-            shared: Arc::clone(shared),
-            shard: Arc::clone(self),
-            epoch,
+    fn submit(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        (pipe, reserved): (&Pipe, Reserved<'_>),
+        prepared: &Prepared,
+        (epoch, sequence): (u32, u64),
+    ) -> Result<(), Lost> {
+        let (this, owner) = (Arc::clone(self), Arc::clone(shared));
+        let answered = move |outcome| this.answered(&owner, epoch, sequence, outcome);
+        let waiting = Waiting::Callback(Box::new(answered));
+        pipe.submit(reserved, waiting, |request_id, outbox| {
+            let id = shared.id;
+            let stamp = Stamp {
+                request: Some((request_id, Ack::Batch)),
+                producer: Some(Producer { id, sequence }),
+            };
+            prepared.encode(&shared.target, stamp, outbox);
         })
     }
 
@@ -313,15 +347,7 @@ impl Shard {
             if state.due.is_some() || state.lane.epoch() != epoch {
                 continue;
             }
-            let answered = self.answered_in(shared, epoch);
-            let sent = pipe.submit(
-                reserved,
-                Waiting::Producer(answered, sequence),
-                |id, outbox| {
-                    prepared.encode(&shared.target, shared.stamp(id, sequence), outbox);
-                },
-            );
-            match sent {
+            match self.submit(shared, (&pipe, reserved), &prepared, (epoch, sequence)) {
                 Ok(()) => state.lane.resent(sequence),
                 Err(_) => state.again(),
             }
@@ -352,8 +378,11 @@ impl Shard {
         if !wait.is_zero() {
             sleep(wait).await;
         }
+        if shared.inner.brokers.is_direct() {
+            shared.inner.routes.mark_stale(&shared.target, shared.slot);
+        }
         let pipe = shared
-            .pipe(due.leader.as_deref())
+            .pipe(self.index, due.leader.as_deref())
             .await
             .map_err(|failed| failed.to_string())?;
         self.lock().pipe = Some(pipe);
@@ -374,47 +403,23 @@ impl Shard {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
-}
 
-impl State {
-    fn again(&mut self) {
-        self.lane.recover();
-        self.due = Some(Due {
-            after: Duration::ZERO,
-            leader: None,
-        });
-    }
-}
-
-impl Shared {
-    fn stamp(&self, request_id: u64, sequence: u64) -> Stamp {
-        Stamp {
-            request: Some((request_id, Ack::Batch)),
-            producer: Some(Producer {
-                id: self.id,
-                sequence,
-            }),
-        }
-    }
-}
-
-/// Answers to what was sent in one epoch.
-struct Round {
-    shared: Arc<Shared>,
-    shard: Arc<Shard>,
-    epoch: u32,
-}
-
-impl Answered for Round {
-    fn answered(&self, sequence: u64, outcome: Outcome) {
-        let mut state = self.shard.lock();
+    /// Handles the answer to a batch that was sent in `epoch`.
+    fn answered(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        epoch: u32,
+        sequence: u64,
+        outcome: Outcome,
+    ) {
+        let mut state = self.lock();
         let why = match outcome {
             Ok(offset) => {
                 state.trouble = None;
                 if let Some(item) = state.lane.acknowledged(sequence) {
-                    self.shard.window.add_permits(1);
+                    self.window.add_permits(1);
                     drop(state);
                     let _ = item.told.send(Ok(Published { offset }));
                 }
@@ -428,12 +433,11 @@ impl Answered for Round {
                 .map(|reason| format!("{} ({reason})", failure.message)),
             NotPublished::OutOfPlace(..) | NotPublished::Lost(_) => None,
         };
-        match state.lane.failed(self.epoch, sequence, why) {
+        match state.lane.failed(epoch, sequence, why) {
             Step::Ignore => {}
             Step::Recover { after, leader } => {
                 state.refusal = refusal;
-                self.shard
-                    .begin_round(&self.shared, &mut state, Due { after, leader });
+                self.begin_round(shared, &mut state, Due { after, leader });
             }
             Step::End {
                 refused,
@@ -442,7 +446,7 @@ impl Answered for Round {
                 why,
             } => {
                 drop(state);
-                self.shard.window.close();
+                self.window.close();
                 if let Some(item) = first {
                     let _ = item.told.send(Err(refused));
                 }
@@ -452,5 +456,12 @@ impl Answered for Round {
                 }
             }
         }
+    }
+}
+
+impl State {
+    fn again(&mut self) {
+        self.lane.recover();
+        self.due = Some(Due::default());
     }
 }

@@ -3,17 +3,19 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use felix_wire::publish::Names;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::answer::{Lost, NotPublished, Outcome, Waiting};
 use super::pipe::Pipe;
 use super::prepared::{Prepared, Purpose, Stamp};
-use super::target::Target;
 use super::{Ack, Published};
-use crate::client::Inner;
+use crate::calls::Lease;
+use crate::client::{Client, Inner};
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
@@ -29,26 +31,64 @@ use crate::record::Record;
 #[derive(Clone)]
 pub struct Publisher {
     inner: Arc<Inner>,
-    target: Arc<Target>,
+    target: Names,
     slot: usize,
     ack: Ack,
     shard: Option<u32>,
-    /// The stream that was used last, so that the usual publish looks nothing up.
+    /// The stream to the entry broker, so that a publish through it looks nothing up.
     pipe: Arc<Mutex<Option<Pipe>>>,
 }
 
-impl Publisher {
-    pub(crate) fn new(inner: Arc<Inner>, target: Arc<Target>, slot: usize) -> Self {
-        Self {
-            inner,
-            target,
+impl Client {
+    /// Publishes one record and waits for the answer. A [`Publisher`] does the same with less work for each, and
+    /// with many in flight.
+    ///
+    /// # Errors
+    /// [`PublishFailed`] says whether it may have been appended.
+    pub async fn publish(
+        &self,
+        stream: &str,
+        record: impl Into<Record>,
+    ) -> Result<Published, PublishFailed> {
+        self.publisher_on(stream, 0)?.publish(record).await
+    }
+
+    /// Publishes records of one key as one batch: contiguous offsets, one answer.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish); all of it is appended or nothing.
+    pub async fn publish_batch<I>(
+        &self,
+        stream: &str,
+        records: I,
+    ) -> Result<Published, PublishFailed>
+    where
+        I: IntoIterator<Item: Into<Record>>,
+    {
+        self.publisher_on(stream, 0)?.publish_batch(records).await
+    }
+
+    /// A handle for publishing to one stream. Whether the stream exists is seen by the first publish.
+    ///
+    /// # Errors
+    /// When no stream can have this name.
+    pub fn publisher(&self, stream: &str) -> Result<Publisher, PublishFailed> {
+        self.publisher_on(stream, self.inner.next_slot())
+    }
+
+    fn publisher_on(&self, stream: &str, slot: usize) -> Result<Publisher, PublishFailed> {
+        Ok(Publisher {
+            inner: Arc::clone(&self.inner),
+            target: self.target(stream)?,
             slot,
             ack: Ack::default(),
             shard: None,
             pipe: Arc::default(),
-        }
+        })
     }
+}
 
+impl Publisher {
     /// When publishes count as done.
     #[must_use]
     pub fn ack(mut self, ack: Ack) -> Self {
@@ -94,14 +134,10 @@ impl Publisher {
             return self.send_records(vec![record]).await;
         }
         let prepared = Prepared::one(record.payload, record.key, &self.target)?;
-        let pipe = self.pipe().await?;
-        self.submit(pipe, prepared).await
+        self.submit(prepared).await
     }
 
     /// Publishes a batch as soon as there is room for it. As [`send`](Self::send).
-    ///
-    /// # Errors
-    /// When nothing was sent.
     pub async fn send_batch<I>(&self, records: I) -> Result<Receipt, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -119,24 +155,35 @@ impl Publisher {
             &self.target,
             pipe.granted(),
         )?;
-        self.submit(pipe, prepared).await
+        self.submit(prepared).await
     }
 
-    async fn submit(&self, mut pipe: Pipe, prepared: Prepared) -> Result<Receipt, PublishFailed> {
+    async fn submit(&self, prepared: Prepared) -> Result<Receipt, PublishFailed> {
         loop {
-            match self.submit_on(&pipe, &prepared).await {
+            let (pipe, lease) = if self.inner.brokers.is_direct() {
+                let routes = &self.inner.routes;
+                let routed = routes.to_stream(&self.target, self.slot, prepared.shard());
+                let (pipe, lease) = Box::pin(routed).await?;
+                (pipe, Some(lease))
+            } else {
+                (self.pipe().await?, None)
+            };
+            match self.submit_on(&pipe, lease, &prepared).await {
                 Ok(receipt) => return Ok(receipt),
                 // Nothing was sent, so the next stream may have it.
-                Err(lost) => {
-                    tracing::debug!(why = %lost.why, "publishing on another stream");
-                    pipe = self.pipe().await?;
-                }
+                Err(lost) => tracing::debug!(why = %lost.why, "publishing on another stream"),
             }
         }
     }
 
-    async fn submit_on(&self, pipe: &Pipe, prepared: &Prepared) -> Result<Receipt, Lost> {
+    async fn submit_on(
+        &self,
+        pipe: &Pipe,
+        lease: Option<Lease>,
+        prepared: &Prepared,
+    ) -> Result<Receipt, Lost> {
         if self.ack == Ack::None {
+            lease.iter().for_each(Lease::pin);
             let reserved = pipe.reserve_unanswered(prepared.bytes).await?;
             let stamp = Stamp {
                 request: None,
@@ -149,7 +196,18 @@ impl Publisher {
         }
         let reserved = pipe.reserve(prepared.bytes).await?;
         let (told, outcome) = oneshot::channel();
-        pipe.submit(reserved, Waiting::Caller(told), |id, outbox| {
+        let waiting = match lease {
+            None => Waiting::Caller(told),
+            // The lease lasts until the answer, even if the receipt is dropped.
+            Some(lease) => Waiting::Callback(Box::new(move |outcome| {
+                if let Err(why) = &outcome {
+                    let failed = PublishFailed::from(why.clone());
+                    lease.report(failed.code(), failed.retry());
+                }
+                drop(told.send(outcome));
+            })),
+        };
+        pipe.submit(reserved, waiting, |id, outbox| {
             let stamp = Stamp {
                 request: Some((id, self.ack)),
                 producer: None,
@@ -160,23 +218,19 @@ impl Publisher {
     }
 
     async fn pipe(&self) -> Result<Pipe, PublishFailed> {
-        if let Some(pipe) = self.cached().as_ref().filter(|pipe| !pipe.is_lost()) {
+        if let Some(pipe) = self.pipe.lock().as_ref().filter(|pipe| !pipe.is_lost()) {
             return Ok(pipe.clone());
         }
         let pipe = self.inner.brokers.pipe(self.slot).await?;
-        *self.cached() = Some(pipe.clone());
+        *self.pipe.lock() = Some(pipe.clone());
         Ok(pipe)
-    }
-
-    fn cached(&self) -> MutexGuard<'_, Option<Pipe>> {
-        self.pipe.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl fmt::Debug for Publisher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Publisher")
-            .field("stream", &self.target.stream)
+            .field("stream", &self.target.stream())
             .field("ack", &self.ack)
             .field("shard", &self.shard)
             .finish_non_exhaustive()

@@ -9,9 +9,6 @@ use crate::error::CallFailed;
 
 impl Raw {
     /// A handle whose calls go to the leader of a shard. The stream is in the client's namespace.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn at_leader(&self, stream: &str, shard: u32) -> Result<Self, CallFailed> {
         let mut owners = self.client.shard_owners(stream).await?.into_iter();
         let owner = owners.find(|owner| owner.shard == shard);
@@ -22,9 +19,6 @@ impl Raw {
     }
 
     /// A handle for each live broker.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn at_each_broker(&self) -> Result<Vec<Self>, CallFailed> {
         match self.client.topology().await?.as_slice() {
             [] | [_] => Ok(vec![self.clone()]),
@@ -33,9 +27,6 @@ impl Raw {
     }
 
     /// Like [`Raw::describe`], with each shard as its leader sees it. A shard whose leader does not answer keeps its error.
-    ///
-    /// # Errors
-    /// [`CallFailed`].
     pub async fn describe_at_leaders(
         &self,
         describe: RawDescribe,

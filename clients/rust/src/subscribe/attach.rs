@@ -2,21 +2,19 @@
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use felix_wire::message::{self, LogId, LogPosition, LogReset, Message};
-use tokio::time::{Instant, sleep, timeout};
+use felix_wire::publish::Names;
+use tokio::time::{Instant, sleep};
 
 use super::subscription::Subscription;
 use crate::address::Address;
 use crate::backoff::{self, Backoff};
-use crate::calls::{Answered, Call, unexpected};
+use crate::calls::{Answered, MessageCall, owned, unexpected};
 use crate::client::Client;
 use crate::error::{CallFailed, ReadFailed, Retry};
 use crate::frames::Frames;
-use crate::publish::Target;
-use crate::router::Claim;
 use crate::session::Wants;
 
 /// A name that was known a moment ago may be unknown to a broker that has just started, but not for long.
@@ -51,6 +49,13 @@ pub struct Subscribe {
     start: Start,
     wants: Wants,
     stops_on_reset: bool,
+}
+
+impl Client {
+    /// Begins a subscription to one shard of a stream: the first, and the newest records, unless said otherwise.
+    pub fn subscribe(&self, stream: &str) -> Subscribe {
+        Subscribe::new(self.clone(), stream)
+    }
 }
 
 impl Subscribe {
@@ -132,7 +137,7 @@ impl Subscribe {
         let slot = self.client.inner.next_slot();
         let wish = Wish {
             client: self.client,
-            target: Arc::new(target),
+            target,
             shard: self.shard,
             wants: Wants {
                 positions: true,
@@ -159,7 +164,7 @@ impl IntoFuture for Subscribe {
 #[derive(Clone, Debug)]
 pub(super) struct Wish {
     pub(super) client: Client,
-    pub(super) target: Arc<Target>,
+    pub(super) target: Names,
     pub(super) shard: u32,
     wants: Wants,
     slot: usize,
@@ -201,7 +206,7 @@ impl Wish {
     /// When nothing is that recent yet, the subscription stands at the end before the question is asked again: a
     /// record appended in between is not missed.
     async fn attach_at_time(&self, time: SystemTime) -> Result<Attached, ReadFailed> {
-        let stream = self.target.stream.as_str();
+        let stream = self.target.stream();
         let ask = || self.client.offset_for_time(stream, self.shard, time);
         if let Some(offset) = ask().await? {
             return self
@@ -224,11 +229,11 @@ impl Wish {
         log: Option<LogId>,
         at: Option<Address>,
     ) -> Result<Attached, ReadFailed> {
-        let inner = &self.client.inner;
-        if self.wants.records && !inner.brokers.entry(self.slot).await?.granted.records() {
+        let brokers = &self.client.inner.brokers;
+        if self.wants.records && !brokers.granted(self.slot).await?.records() {
             return Err(CallFailed::Unsupported { feature: "records" }.into());
         }
-        let (tenant_id, namespace, stream) = self.target.strings();
+        let (tenant_id, namespace, stream) = owned(&self.target);
         let request = message::Subscribe {
             tenant_id,
             namespace,
@@ -240,30 +245,17 @@ impl Wish {
             records: self.wants.records,
             log,
         };
-        let call = Call {
-            wants: self.wants,
-            at,
-            slot: self.slot,
-            ..Call::read(request)
-        };
-        let Answered { link, answer } = inner.call(call).await?;
+        let mut call = MessageCall::new(brokers, request);
+        (call.wants, call.at, call.how.slot) = (self.wants, at, self.slot);
+        let Answered { link, answer } = call.send().await?;
         if let Message::SubscribeCursorError(error) = answer {
             return Err(error.into());
         }
         let Message::Subscribed(subscribed) = answer else {
             return Err(unexpected(&answer).into());
         };
-        let lost = |why: &str| CallFailed::Unanswered {
-            why: why.to_owned(),
-            changes: false,
-        };
-        let frames = match link.router.claim(subscribed.subscription_id) {
-            Claim::Here(frames) => frames,
-            Claim::Later(later) => timeout(inner.brokers.config.request_timeout, later)
-                .await
-                .map_err(|_| lost("the event stream did not come in time"))?
-                .map_err(|_| lost("the connection was lost before the event stream came"))?,
-        };
+        let (id, limit) = (subscribed.subscription_id, brokers.config.request_timeout);
+        let frames = link.router.events(id, limit).await?;
         let reset = match start {
             message::Start::Offset(from) => subscribed.reset.map(|reset| (from, reset)),
             message::Start::Latest | message::Start::Earliest => None,
@@ -272,7 +264,7 @@ impl Wish {
             if self.stops_on_reset {
                 return Err(ReadFailed::Reset { cause, from, at });
             }
-            let stream = self.target.stream.as_str();
+            let stream = self.target.stream();
             tracing::warn!(stream, shard = self.shard, from, at, "the log was {cause}");
         }
         let broker = link.broker.to_string();

@@ -36,6 +36,13 @@ pub struct SubscribeAll {
     resume: BTreeMap<u32, Start>,
 }
 
+impl Client {
+    /// Begins a subscription to all shards of a stream, merged.
+    pub fn subscribe_all(&self, stream: &str) -> SubscribeAll {
+        SubscribeAll::new(self.clone(), stream)
+    }
+}
+
 impl SubscribeAll {
     pub(crate) fn new(client: Client, stream: &str) -> Self {
         Self {
@@ -162,9 +169,6 @@ impl MergedSubscription {
     }
 
     /// The next events of any shard. Cancel-safe.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
     pub async fn next_batch(&mut self) -> Result<Option<Batch>, ShardFailed> {
         loop {
             match self.next_signal().await? {
@@ -176,9 +180,6 @@ impl MergedSubscription {
     }
 
     /// The next events of any shard, or what happened to it. Cancel-safe.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
     pub async fn next_signal(&mut self) -> Result<Option<(u32, Signal)>, ShardFailed> {
         poll_fn(|cx| {
             self.poll_any(cx, |shard, cx| {

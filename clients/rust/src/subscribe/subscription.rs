@@ -98,18 +98,12 @@ impl Subscription {
 
     /// The next event; `None` when the stream was deleted or the broker ended the subscription in good order.
     /// Cancel-safe.
-    ///
-    /// # Errors
-    /// [`ReadFailed`], once; then `None`.
     pub async fn next(&mut self) -> Result<Option<Event>, ReadFailed> {
         poll_fn(|cx| self.poll_next_event(cx)).await
     }
 
     /// The next events, as many as came in one frame: the way to read fast. `None` as for [`next`](Self::next).
     /// Cancel-safe.
-    ///
-    /// # Errors
-    /// [`ReadFailed`], once; then `None`.
     pub async fn next_batch(&mut self) -> Result<Option<Batch>, ReadFailed> {
         loop {
             match self.next_signal().await? {
@@ -127,9 +121,6 @@ impl Subscription {
 
     /// The next events, or what happened to the subscription. Cancel-safe. Events that [`next`](Self::next) has
     /// not handed out yet are not repeated here.
-    ///
-    /// # Errors
-    /// [`ReadFailed`], once; then `None`.
     pub async fn next_signal(&mut self) -> Signalled {
         poll_fn(|cx| self.poll_signal(cx)).await
     }

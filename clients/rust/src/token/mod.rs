@@ -10,9 +10,10 @@ mod policy;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use self::policy::{Policy, Wanted};
@@ -41,6 +42,13 @@ type Provider = dyn Fn() -> Fetch + Send + Sync;
 /// A fixed token or a provider of tokens. Cheap to clone; clones share what was fetched.
 #[derive(Clone)]
 pub struct TokenSource(Kind);
+
+/// The token a stream was opened with, and where the next one comes from should the broker refuse it later.
+#[derive(Clone, Debug)]
+pub(crate) struct TokenUsed {
+    pub(crate) source: TokenSource,
+    pub(crate) token: Arc<str>,
+}
 
 #[derive(Clone)]
 enum Kind {
@@ -173,7 +181,7 @@ impl Refreshing {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

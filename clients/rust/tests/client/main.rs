@@ -26,6 +26,8 @@ mod requests;
 #[cfg(test)]
 mod resume;
 #[cfg(test)]
+mod routing;
+#[cfg(test)]
 mod settling;
 #[cfg(test)]
 mod subscribe;

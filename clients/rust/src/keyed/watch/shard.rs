@@ -9,16 +9,14 @@ use felix_wire::message::{
 };
 use felix_wire::negotiate::Features;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::super::cache::Cache;
 use super::{Change, Watch, WatchFrom, WatchStart, What};
 use crate::backoff::{self, Backoff};
-use crate::calls::{Answered, Call, unexpected};
+use crate::calls::{Answered, MessageCall, unexpected};
 use crate::error::{CallFailed, ReadFailed, Refused, Retry};
 use crate::frames::{Frames, FramesEnded};
-use crate::router::Claim;
-use crate::session::Wants;
 
 /// What the task of a shard tells the watcher.
 #[derive(Debug)]
@@ -282,7 +280,7 @@ impl Follow {
     }
 
     async fn attach(&self, from: WatchFrom, log: Option<LogId>) -> Result<Started, ReadFailed> {
-        let inner = &self.cache.client.inner;
+        let brokers = &self.cache.client.inner.brokers;
         let names = &self.cache.names;
         let (key, prefix, shard) = match &self.what {
             What::Key(key) => (Some(key.clone()), None, None),
@@ -305,37 +303,22 @@ impl Follow {
             subscription_id: None,
             log,
         };
-        let call = Call {
-            slot: self.slot,
-            wants: Wants {
-                positions: true,
-                ..Wants::default()
-            },
-            ..Call::read(watch)
-        };
+        let mut call = MessageCall::new(brokers, watch);
+        (call.wants.positions, call.how.slot) = (true, self.slot);
         let needs = if retained {
             Features::CACHE_WATCH_RETAINED
         } else {
             Features::CACHE_WATCH
         };
-        let Answered { link, answer } = inner.call(call.needs(needs, "cache_watch")).await?;
+        let Answered { link, answer } = call.needs(needs, "cache_watch").send().await?;
         if let Message::SubscribeCursorError(error) = answer {
             return Err(error.into());
         }
         let Message::CacheWatchStarted(started) = answer else {
             return Err(unexpected(&answer).into());
         };
-        let lost = |why: &str| CallFailed::Unanswered {
-            why: why.to_owned(),
-            changes: false,
-        };
-        let frames = match link.router.claim(started.subscription_id) {
-            Claim::Here(frames) => frames,
-            Claim::Later(later) => timeout(inner.brokers.config.request_timeout, later)
-                .await
-                .map_err(|_| lost("the event stream did not come in time"))?
-                .map_err(|_| lost("the connection was lost before the event stream came"))?,
-        };
+        let (id, limit) = (started.subscription_id, brokers.config.request_timeout);
+        let frames = link.router.events(id, limit).await?;
         let counts = Features::CACHE_WATCH_RETAINED;
         let counts = link.granted.features.contains(counts);
         Ok(Started {

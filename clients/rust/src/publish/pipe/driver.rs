@@ -11,9 +11,10 @@ use felix_wire::frame::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::super::answer::{Lost, NotPublished, Outcome, Waiting, answer_in};
-use super::{Pending, Shared, State, TokenUsed};
+use super::{Pending, Shared, State};
 use crate::frames::{Frames, FramesEnded};
 use crate::session::{is_about_token, ran_out};
+use crate::token::TokenUsed;
 
 /// Answers taken off the stream before others get a turn.
 const ANSWERS_PER_TURN: usize = 256;

@@ -1,8 +1,8 @@
 //! What carries calls of the extensions `requests` and `raw`: many unanswered, answered in any order.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::extension::requests::{Ask, Call, Reply};
@@ -10,14 +10,16 @@ use felix_wire::extension::{Answer, Extensions, Refused};
 use felix_wire::frame::Incoming;
 use felix_wire::message::Message;
 use felix_wire::publish::PublishTooLong;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::SendStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::frames::Frames;
 use crate::in_process::NearCall;
 use crate::limits::{CALL_BYTES, CALLS_UNANSWERED};
-use crate::publish::{Outbox, TokenUsed};
+use crate::publish::Outbox;
 use crate::session::{NotAsked, Opened, ran_out};
+use crate::token::TokenUsed;
 
 /// A way for calls. Clones share it.
 #[derive(Clone, Debug)]
@@ -177,12 +179,6 @@ impl Line {
         }
     }
 
-    /// Sends a call and waits for its answer, and before that for room. Cancel-safe: the call may be carried out
-    /// all the same.
-    pub(crate) async fn call(&self, call: &Call) -> Result<Result<Reply, Refused>, NotAsked> {
-        self.send(call).await?.answer().await
-    }
-
     /// Sends a call as soon as there is room, behind those that were sent before.
     pub(crate) async fn send(&self, call: &Call) -> Result<Sent, NotAsked> {
         match self {
@@ -275,7 +271,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

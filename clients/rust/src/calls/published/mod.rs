@@ -16,9 +16,9 @@ use felix_wire::message::{self, Change, Message};
 use felix_wire::negotiate::Features;
 use felix_wire::publish::Names;
 
-use super::{How, Repeat};
-use crate::calls::{Call as Request, unexpected};
-use crate::client::Inner;
+use super::message::{MessageCall, answer, next_request_id};
+use super::retry::{How, Repeat};
+use crate::brokers::Brokers;
 use crate::error::{CallFailed, Refused};
 
 /// Stands for the version of a write whose answer names none.
@@ -26,7 +26,7 @@ pub(crate) const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// One call, and whom it concerns.
 struct Asking<'a> {
-    inner: &'a Arc<Inner>,
+    brokers: &'a Arc<Brokers>,
     tenant_id: String,
     namespace: String,
     object: String,
@@ -36,138 +36,97 @@ struct Asking<'a> {
 
 type Asked = Result<Reply, CallFailed>;
 
-impl Inner {
-    /// Boxed so that it is compiled once, here, and not in every crate that awaits it.
-    #[inline(never)]
-    pub(super) fn ask_published<'a>(
-        self: &'a Arc<Self>,
-        call: &'a Call,
-        how: How,
-    ) -> Pin<Box<dyn Future<Output = Asked> + Send + 'a>> {
-        Box::pin(self.translate(call, how))
-    }
+/// Boxed so that it is compiled once, here, and not in every crate that awaits it.
+#[inline(never)]
+pub(super) fn ask<'a>(
+    brokers: &'a Arc<Brokers>,
+    call: &'a Call,
+    how: How,
+) -> Pin<Box<dyn Future<Output = Asked> + Send + 'a>> {
+    Box::pin(translate(brokers, call, how))
+}
 
-    async fn translate(self: &Arc<Self>, call: &Call, how: How) -> Asked {
-        let Call { names, ask } = call;
-        if ask.kind().extension() == Extension::Raw {
-            return Err(CallFailed::Unsupported { feature: "raw" });
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the published protocol gets no new messages"
+)]
+async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
+    let Call { names, ask } = call;
+    if ask.kind().extension() == Extension::Raw {
+        return Err(CallFailed::Unsupported { feature: "raw" });
+    }
+    let asking = Asking::new(brokers, names, how);
+    match ask {
+        Ask::CacheGet(ask) => asking.cache_get(ask.key.to_string()).await,
+        Ask::CachePut(ask) => asking.cache_put(ask).await,
+        Ask::CacheDelete(ask) => asking.cache_delete(ask).await,
+        Ask::CounterAdd(ask) if ask.once.is_none() => {
+            let value = asking.counter_add(ask.key.to_string(), ask.delta).await?;
+            Ok(Reply::CounterAdd(value))
         }
-        let asking = Asking::new(self, names, how);
-        match ask {
-            Ask::CacheGet(ask) => asking.cache_get(ask.key.to_string()).await,
-            Ask::CachePut(ask) => asking.cache_put(ask).await,
-            Ask::CacheDelete(ask) => asking.cache_delete(ask).await,
-            Ask::CounterAdd(ask) if ask.once.is_none() => {
-                let value = asking.counter_add(ask.key.to_string(), ask.delta).await?;
-                Ok(Reply::CounterAdd(value))
-            }
-            Ask::CounterGet(ask) => asking.counter_get(ask.key.to_string()).await,
-            Ask::StateGet(ask) => asking.state_get(ask).await,
-            Ask::Commit(ask) if ask.once.is_none() && ask.preconditions.is_none() => {
-                asking.commit(ask).await
-            }
-            Ask::GroupPoll(ask) => asking.poll(ask).await,
-            Ask::GroupAck(ask) => {
-                let (shard, group) = (ask.shard, ask.group.to_string());
-                asking
-                    .settle(&ask.claims, |asking, claim| {
-                        asking.ack(shard, group.clone(), claim)
-                    })
-                    .await
-                    .map(Reply::GroupAck)
-            }
-            Ask::GroupNack(ask) => {
-                let (shard, group, delay) = (ask.shard, ask.group.to_string(), ask.delay_ms);
-                asking
-                    .settle(&ask.claims, |asking, claim| {
-                        asking.nack(shard, group.clone(), delay, claim)
-                    })
-                    .await
-                    .map(Reply::GroupNack)
-            }
-            Ask::GroupSetAside(ask) => {
-                let (shard, group) = (ask.shard, ask.group.to_string());
-                asking
-                    .settle(&ask.claims, |asking, claim| {
-                        asking.dead_letter(shard, group.clone(), claim)
-                    })
-                    .await
-                    .map(Reply::GroupSetAside)
-            }
-            Ask::GroupExtend(ask) => asking.extend(ask).await,
-            Ask::GroupDeadLetters(ask) => {
-                let offsets = asking.letters(ask.shard, ask.group.to_string()).await?;
-                Asking::page(offsets, ask.after, ask.limit)
-            }
-            Ask::GroupRedrive(ask) => {
-                let (shard, group) = (ask.shard, ask.group.to_string());
-                let offsets = asking.chosen(shard, &group, ask.offsets.as_ref()).await?;
-                let moved = asking.move_letters(offsets, |asking, offset| {
-                    asking.redrive(shard, group.clone(), offset)
-                });
-                moved.await.map(Reply::GroupRedrive)
-            }
-            Ask::GroupDiscard(ask) => {
-                let (shard, group) = (ask.shard, ask.group.to_string());
-                let offsets = asking.chosen(shard, &group, ask.offsets.as_ref()).await?;
-                let moved = asking.move_letters(offsets, |asking, offset| {
-                    asking.discard(shard, group.clone(), offset)
-                });
-                moved.await.map(Reply::GroupDiscard)
-            }
-            Ask::GroupSeek(ask) => {
-                let group = ask.group.to_string();
-                asking.seek(ask.shard, group, ask.start, ask.if_new).await
-            }
-            Ask::GroupDescribe(ask) => asking.describe(ask.shard, ask.group.to_string()).await,
-            Ask::GroupDelete(ask) => asking.delete(ask.shard, ask.group.to_string()).await,
-            Ask::CacheGetMany(_)
-            | Ask::CacheList(_)
-            | Ask::CounterAdd(_)
-            | Ask::CounterDelete(_)
-            | Ask::CounterList(_)
-            | Ask::StateList(_)
-            | Ask::Commit(_)
-            | Ask::GroupList(_)
-            | Ask::GroupWait(_)
-            | Ask::GroupRelease(_)
-            | Ask::GroupFail(_)
-            | Ask::GroupPolicyGet(_)
-            | Ask::GroupPolicySet(_)
-            | Ask::GroupClaim(_)
-            | Ask::GroupSettingsGet(_)
-            | Ask::GroupSettingsSet(_)
-            | Ask::RecurringAdd(_)
-            | Ask::RecurringList(_)
-            | Ask::MemberList(_)
-            | Ask::MemberJoin(_)
-            | Ask::MemberHeartbeat(_)
-            | Ask::MemberLeave(_)
-            | Ask::ScheduleAdd(_)
-            | Ask::ScheduleCancel(_)
-            | Ask::ScheduleList(_)
-            | Ask::RawAppend(_)
-            | Ask::RawFetch(_)
-            | Ask::RawOffsets(_)
-            | Ask::RawEpochEnd(_)
-            | Ask::RawDeleteRecords(_)
-            | Ask::RawProducerId(_)
-            | Ask::RawDescribe(_)
-            | Ask::KafkaJoin(_)
-            | Ask::KafkaSync(_)
-            | Ask::KafkaHeartbeat(_)
-            | Ask::KafkaLeave(_)
-            | Ask::KafkaCommit(_)
-            | Ask::KafkaOffsets(_)
-            | Ask::KafkaForget(_)
-            | Ask::KafkaDescribe(_)
-            | Ask::KafkaList(_)
-            | Ask::KafkaDelete(_)
-            | Ask::ConsumerHeartbeat(_)
-            | Ask::ConsumerDescribe(_) => Err(CallFailed::Unsupported {
-                feature: "requests",
-            }),
+        Ask::CounterGet(ask) => asking.counter_get(ask.key.to_string()).await,
+        Ask::StateGet(ask) => asking.state_get(ask).await,
+        Ask::Commit(ask) if ask.once.is_none() && ask.preconditions.is_none() => {
+            asking.commit(ask).await
         }
+        Ask::GroupPoll(ask) => asking.poll(ask).await,
+        Ask::GroupAck(ask) => {
+            let (shard, group) = (ask.shard, ask.group.to_string());
+            asking
+                .settle(&ask.claims, |asking, claim| {
+                    asking.ack(shard, group.clone(), claim.offset)
+                })
+                .await
+                .map(Reply::GroupAck)
+        }
+        Ask::GroupNack(ask) => {
+            let (shard, group, delay) = (ask.shard, ask.group.to_string(), ask.delay_ms);
+            asking
+                .settle(&ask.claims, |asking, claim| {
+                    asking.nack(shard, group.clone(), delay, claim)
+                })
+                .await
+                .map(Reply::GroupNack)
+        }
+        Ask::GroupSetAside(ask) => {
+            let (shard, group) = (ask.shard, ask.group.to_string());
+            asking
+                .settle(&ask.claims, |asking, claim| {
+                    asking.dead_letter(shard, group.clone(), claim.offset)
+                })
+                .await
+                .map(Reply::GroupSetAside)
+        }
+        Ask::GroupExtend(ask) => asking.extend(ask).await,
+        Ask::GroupDeadLetters(ask) => {
+            let offsets = asking.letters(ask.shard, ask.group.to_string()).await?;
+            Asking::page(offsets, ask.after, ask.limit)
+        }
+        Ask::GroupRedrive(ask) => {
+            let (shard, group) = (ask.shard, ask.group.to_string());
+            let offsets = asking.chosen(shard, &group, ask.offsets.as_ref()).await?;
+            let moved = asking.move_letters(offsets, |asking, offset| {
+                asking.redrive(shard, group.clone(), offset)
+            });
+            moved.await.map(Reply::GroupRedrive)
+        }
+        Ask::GroupDiscard(ask) => {
+            let (shard, group) = (ask.shard, ask.group.to_string());
+            let offsets = asking.chosen(shard, &group, ask.offsets.as_ref()).await?;
+            let moved = asking.move_letters(offsets, |asking, offset| {
+                asking.discard(shard, group.clone(), offset)
+            });
+            moved.await.map(Reply::GroupDiscard)
+        }
+        Ask::GroupSeek(ask) => {
+            let group = ask.group.to_string();
+            asking.seek(ask.shard, group, ask.start, ask.if_new).await
+        }
+        Ask::GroupDescribe(ask) => asking.describe(ask.shard, ask.group.to_string()).await,
+        Ask::GroupDelete(ask) => asking.delete(ask.shard, ask.group.to_string()).await,
+        _ => Err(CallFailed::Unsupported {
+            feature: "requests",
+        }),
     }
 }
 
@@ -194,27 +153,17 @@ macro_rules! about_stream {
     };
 }
 
-/// Takes the answer out of its message if it is of this type and to this request.
-macro_rules! answer {
-    ($asking:ident, $answer:expr, $variant:ident) => {
-        match $answer {
-            Message::$variant(answer) if answer.request_id == $asking.request_id => Ok(answer),
-            other => Err(unexpected(&other)),
-        }
-    };
-}
-
-use {about_stream, answer};
+use about_stream;
 
 impl<'a> Asking<'a> {
-    fn new(inner: &'a Arc<Inner>, names: &Names, how: How) -> Self {
+    fn new(brokers: &'a Arc<Brokers>, names: &Names, how: How) -> Self {
         Self {
-            inner,
+            brokers,
             tenant_id: names.tenant().to_owned(),
             namespace: names.namespace().to_owned(),
             object: names.stream().to_owned(),
             how,
-            request_id: inner.next_request(),
+            request_id: next_request_id(),
         }
     }
 
@@ -224,17 +173,13 @@ impl<'a> Asking<'a> {
         features: Features,
         name: &'static str,
     ) -> Result<Message, CallFailed> {
-        let call = if self.how.repeat == Repeat::Always {
-            Request::read(request)
-        } else {
-            Request::change(request)
-        };
-        let call = Request {
-            slot: self.how.slot,
-            patience: self.how.patience,
-            ..call.needs(features, name)
-        };
-        Ok(self.inner.call(call).await?.answer)
+        let mut call = MessageCall::new(self.brokers, request).needs(features, name);
+        call.how = self.how;
+        // The loop around the whole call judges a condition after a lost answer.
+        if call.how.repeat == Repeat::Conditional {
+            call.how.repeat = Repeat::Unapplied;
+        }
+        call.answer().await
     }
 
     async fn cache_get(&self, key: String) -> Asked {
@@ -252,13 +197,7 @@ impl<'a> Asking<'a> {
     }
 
     fn cache_value(&self, answer: Message) -> Result<message::CacheValue, CallFailed> {
-        if let Message::CacheValue(value) = answer {
-            if value.request_id == Some(self.request_id) {
-                return Ok(value);
-            }
-            return Err(unexpected(&Message::CacheValue(value)));
-        }
-        Err(unexpected(&answer))
+        answer!(answer, CacheValue, Some(self.request_id))
     }
 
     async fn cache_put(&self, ask: &CachePut) -> Asked {
@@ -276,7 +215,7 @@ impl<'a> Asking<'a> {
                 }
             );
             let answer = self.send(put, Features::NONE, "cache_put").await?;
-            answer!(self, answer, CacheOk)?;
+            answer!(answer, CacheOk, self.request_id)?;
             let version = UNKNOWN_VERSION;
             return Ok(Reply::CachePut(CacheStored { version }));
         };
@@ -337,7 +276,7 @@ impl<'a> Asking<'a> {
     ) -> Result<message::CacheConditionResult, CallFailed> {
         let needs = Features::CACHE_CONDITIONAL;
         let answer = self.send(request, needs, "conditional writes").await?;
-        let result = answer!(self, answer, CacheConditionResult)?;
+        let result = answer!(answer, CacheConditionResult, self.request_id)?;
         if result.applied {
             return Ok(result);
         }
@@ -356,7 +295,7 @@ impl<'a> Asking<'a> {
             }
         );
         let answer = self.send(add, Features::COUNTERS, "counters").await?;
-        let value = answer!(self, answer, CounterValue)?.value;
+        let value = answer!(answer, CounterValue, self.request_id)?.value;
         let repeated = false;
         Ok(CounterValue { value, repeated })
     }
@@ -365,7 +304,7 @@ impl<'a> Asking<'a> {
         let request_id = self.request_id;
         let get = about_cache!(self, CounterGet { key, request_id });
         let answer = self.send(get, Features::COUNTERS, "counters").await?;
-        let value = answer!(self, answer, CounterValue)?.value;
+        let value = answer!(answer, CounterValue, self.request_id)?.value;
         let repeated = false;
         Ok(Reply::CounterGet(CounterValue { value, repeated }))
     }
@@ -383,7 +322,7 @@ impl<'a> Asking<'a> {
         let answer = self
             .send(get, Features::ATOMIC_COMMIT, "atomic_commit")
             .await?;
-        let state = answer!(self, answer, StateValue)?;
+        let state = answer!(answer, StateValue, self.request_id)?;
         let version = state.version.unwrap_or(UNKNOWN_VERSION);
         let value = state.value.map(|value| Versioned { version, value });
         let as_of = state.as_of;
@@ -417,7 +356,7 @@ impl<'a> Asking<'a> {
             let refused = felix_wire::extension::Refused::offset_mismatch(tail);
             return Err(Refused::from(refused).into());
         }
-        let offset = answer!(self, answer, CommitOk)?.offset;
+        let offset = answer!(answer, CommitOk, self.request_id)?.offset;
         let repeated = false;
         Ok(Reply::Commit(Committed { offset, repeated }))
     }
@@ -425,12 +364,12 @@ impl<'a> Asking<'a> {
     /// The same about the same object, under a number of its own.
     fn next(&self) -> Self {
         Self {
-            inner: self.inner,
+            brokers: self.brokers,
             tenant_id: self.tenant_id.clone(),
             namespace: self.namespace.clone(),
             object: self.object.clone(),
             how: self.how,
-            request_id: self.inner.next_request(),
+            request_id: next_request_id(),
         }
     }
 }

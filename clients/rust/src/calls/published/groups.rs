@@ -5,14 +5,59 @@ use felix_wire::extension::requests::{
     GroupExtended, GroupPoll, GroupPolled, GroupSought, GroupStanding, Item, LettersMoved, List,
     Reply, Settled, Text, Unsettled,
 };
-use felix_wire::message::{self, Message};
+use felix_wire::message;
 use felix_wire::negotiate::Features;
 
 use super::{Asked, Asking};
-use crate::calls::unexpected;
+use crate::calls::answer;
 use crate::error::CallFailed;
 
+/// Defines a request about one record, whose answer has no content.
+macro_rules! about_record {
+    ($function:ident, $message:ident, $needs:ident, $name:literal) => {
+        pub(super) async fn $function(
+            self,
+            shard: u32,
+            group: String,
+            offset: u64,
+        ) -> Result<(), CallFailed> {
+            let request_id = self.request_id;
+            let ask = super::about_stream!(
+                self,
+                $message {
+                    shard,
+                    group,
+                    offset,
+                    request_id
+                }
+            );
+            let answer = self.send(ask, Features::$needs, $name).await?;
+            answer!(answer, CacheOk, request_id).map(drop)
+        }
+    };
+}
+
 impl Asking<'_> {
+    about_record!(ack, GroupAck, CONSUMER_GROUP, "consumer_group");
+    about_record!(
+        dead_letter,
+        GroupDeadLetter,
+        GROUP_CLAIM_CONTROL,
+        "group_claim_control"
+    );
+    about_record!(
+        redrive,
+        GroupRedrive,
+        GROUP_DEAD_LETTERS,
+        "group_dead_letters"
+    );
+    about_record!(
+        discard,
+        GroupDiscard,
+        GROUP_DEAD_LETTERS,
+        "group_dead_letters"
+    );
+
     pub(super) async fn poll(&self, ask: &GroupPoll) -> Asked {
         let poll = super::about_stream!(
             self,
@@ -29,7 +74,7 @@ impl Asking<'_> {
         );
         let needs = Features::CONSUMER_GROUP;
         let answer = self.send(poll, needs, "consumer_group").await?;
-        let records = super::answer!(self, answer, GroupRecords)?.records;
+        let records = answer!(answer, GroupRecords, self.request_id)?.records;
         let records = records.into_iter().map(|record| Claimed {
             offset: record.offset,
             attempts: record.attempts,
@@ -70,27 +115,6 @@ impl Asking<'_> {
         Ok(Settled { unsettled })
     }
 
-    pub(super) async fn ack(
-        self,
-        shard: u32,
-        group: String,
-        claim: Claim,
-    ) -> Result<(), CallFailed> {
-        let (offset, request_id) = (claim.offset, self.request_id);
-        let ack = super::about_stream!(
-            self,
-            GroupAck {
-                shard,
-                group,
-                offset,
-                request_id
-            }
-        );
-        let needs = Features::CONSUMER_GROUP;
-        let answer = self.send(ack, needs, "consumer_group").await?;
-        super::answer!(self, answer, CacheOk).map(drop)
-    }
-
     pub(super) async fn nack(
         self,
         shard: u32,
@@ -112,28 +136,7 @@ impl Asking<'_> {
         );
         let needs = Features::CONSUMER_GROUP;
         let answer = self.send(nack, needs, "consumer_group").await?;
-        super::answer!(self, answer, CacheOk).map(drop)
-    }
-
-    pub(super) async fn dead_letter(
-        self,
-        shard: u32,
-        group: String,
-        claim: Claim,
-    ) -> Result<(), CallFailed> {
-        let (offset, request_id) = (claim.offset, self.request_id);
-        let set_aside = super::about_stream!(
-            self,
-            GroupDeadLetter {
-                shard,
-                group,
-                offset,
-                request_id
-            }
-        );
-        let needs = Features::GROUP_CLAIM_CONTROL;
-        let answer = self.send(set_aside, needs, "group_claim_control").await?;
-        super::answer!(self, answer, CacheOk).map(drop)
+        answer!(answer, CacheOk, self.request_id).map(drop)
     }
 
     pub(super) async fn extend(&self, ask: &GroupExtend) -> Asked {
@@ -153,7 +156,8 @@ impl Asking<'_> {
             );
             let needs = Features::GROUP_CLAIM_CONTROL;
             let answer = asking.send(extend, needs, "group_claim_control").await;
-            let extended = answer.and_then(|answer| super::answer!(asking, answer, GroupExtended));
+            let extended =
+                answer.and_then(|answer| answer!(answer, GroupExtended, asking.request_id));
             let extended = extended.map(|extended| visible_ms = extended.visible_ms);
             if let Some(code) = refusal_of_one(extended)? {
                 unsettled.push(Unsettled {
@@ -182,7 +186,7 @@ impl Asking<'_> {
         );
         let needs = Features::GROUP_DEAD_LETTERS;
         let answer = self.send(ask, needs, "group_dead_letters").await?;
-        Ok(super::answer!(self, answer, GroupDeadLetterList)?.offsets)
+        Ok(answer!(answer, GroupDeadLetterList, self.request_id)?.offsets)
     }
 
     /// A page of dead letters of which only the offsets are known.
@@ -238,48 +242,6 @@ impl Asking<'_> {
         Ok(LettersMoved { count, missing })
     }
 
-    pub(super) async fn redrive(
-        self,
-        shard: u32,
-        group: String,
-        offset: u64,
-    ) -> Result<(), CallFailed> {
-        let request_id = self.request_id;
-        let redrive = super::about_stream!(
-            self,
-            GroupRedrive {
-                shard,
-                group,
-                offset,
-                request_id
-            }
-        );
-        let needs = Features::GROUP_DEAD_LETTERS;
-        let answer = self.send(redrive, needs, "group_dead_letters").await?;
-        super::answer!(self, answer, CacheOk).map(drop)
-    }
-
-    pub(super) async fn discard(
-        self,
-        shard: u32,
-        group: String,
-        offset: u64,
-    ) -> Result<(), CallFailed> {
-        let request_id = self.request_id;
-        let discard = super::about_stream!(
-            self,
-            GroupDiscard {
-                shard,
-                group,
-                offset,
-                request_id
-            }
-        );
-        let needs = Features::GROUP_DEAD_LETTERS;
-        let answer = self.send(discard, needs, "group_dead_letters").await?;
-        super::answer!(self, answer, CacheOk).map(drop)
-    }
-
     pub(super) async fn seek(
         &self,
         shard: u32,
@@ -301,7 +263,7 @@ impl Asking<'_> {
         let answer = self
             .send(seek, Features::GROUP_ADMIN, "group_admin")
             .await?;
-        let position = super::answer!(self, answer, GroupPosition)?;
+        let position = answer!(answer, GroupPosition, self.request_id)?;
         let (offset, moved) = (position.offset, position.moved);
         Ok(Reply::GroupSeek(GroupSought { offset, moved }))
     }
@@ -318,7 +280,7 @@ impl Asking<'_> {
         );
         let needs = Features::GROUP_ADMIN;
         let answer = self.send(describe, needs, "group_admin").await?;
-        let info = super::answer!(self, answer, GroupDescription)?;
+        let info = answer!(answer, GroupDescription, self.request_id)?;
         let behind = info.tail.saturating_sub(info.committed.unwrap_or_default());
         let standing = GroupStanding {
             committed: info.committed,
@@ -345,7 +307,7 @@ impl Asking<'_> {
         );
         let needs = Features::GROUP_ADMIN;
         let answer = self.send(delete, needs, "group_admin").await?;
-        let existed = super::answer!(self, answer, GroupDeleted)?.existed;
+        let existed = answer!(answer, GroupDeleted, self.request_id)?.existed;
         Ok(Reply::GroupDelete(GroupDeleted { existed }))
     }
 }

@@ -1,0 +1,306 @@
+//! Sends the calls of the `requests` and `raw` extensions, many at once on one stream.
+//!
+//! Rare paths are boxed. Every call moves its future several times, and they would make it many times larger.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use felix_wire::error::Code;
+use felix_wire::extension::requests::{Ask, Asks, Call, List, Reply, Settled};
+use felix_wire::extension::{self as wire, Extension};
+use felix_wire::publish::Names;
+use tokio::time::{Instant, timeout_at};
+
+use super::published;
+use super::retry::{self, Attempt, How, Repeat, Request, timed_out};
+use super::routes::Lease;
+use crate::address::Address;
+use crate::client::Inner;
+use crate::error::{CallFailed, Refused};
+use crate::in_process::Near;
+use crate::line::{Line, Sent};
+use crate::link::Link;
+use crate::session::{CALLS, NotAsked, open, ran_out, with_token};
+use crate::token::TokenUsed;
+
+impl Inner {
+    /// Sends a call and returns its reply. A condition that did not hold is a refusal with its number.
+    pub(crate) fn ask<A: Asks>(
+        &self,
+        names: &Names,
+        ask: A,
+        how: How,
+    ) -> impl Future<Output = Result<A::Reply, CallFailed>> {
+        self.ask_at(None, names, ask, how)
+    }
+
+    /// As [`Self::ask`], beginning at the broker `at` if there is one.
+    pub(crate) async fn ask_at<A: Asks>(
+        &self,
+        at: Option<Address>,
+        names: &Names,
+        ask: A,
+        how: How,
+    ) -> Result<A::Reply, CallFailed> {
+        let request = BinaryCall::new(self, names, ask.into());
+        reply_to::<A>(retry::send(&self.brokers.config, request, at, how).await?)
+    }
+
+    /// Puts a call behind those that were sent before it, and returns when it is on its way. It is neither sent again
+    /// nor sent elsewhere.
+    pub(crate) async fn dispatch<A: Asks>(
+        &self,
+        at: Option<Address>,
+        names: &Names,
+        ask: A,
+        how: How,
+    ) -> Result<Dispatched<A>, CallFailed> {
+        let request = BinaryCall::new(self, names, ask.into());
+        let deadline = Instant::now() + how.patience + self.brokers.config.request_timeout;
+        let via = request.reach(at, how.slot, deadline).await?;
+        let extension = request.call.ask.kind().extension();
+        if !via.carries(extension) {
+            let feature = extension.name();
+            return Err(CallFailed::Unsupported { feature });
+        }
+        Ok(Dispatched {
+            sent: request.send(&via, deadline).await?,
+            deadline,
+            ask: PhantomData,
+        })
+    }
+}
+
+struct BinaryCall<'a> {
+    inner: &'a Inner,
+    call: Call,
+}
+
+impl Request for BinaryCall<'_> {
+    type Answer = Reply;
+
+    async fn attempt(
+        &self,
+        at: Option<Address>,
+        how: How,
+        deadline: Instant,
+    ) -> Result<Attempt<Reply>, CallFailed> {
+        let Inner {
+            brokers, routes, ..
+        } = self.inner;
+        let lease = match cache_key(&self.call.ask).filter(|_| at.is_none() && brokers.is_direct())
+        {
+            Some(key) => {
+                let lease = routes.to_cache(&self.call.names, how.slot, key);
+                let lease = Box::pin(timeout_at(deadline, lease)).await;
+                Some(lease.map_err(|_| not_sent("earlier calls to the shard are not answered"))?)
+            }
+            None => None,
+        };
+        let via = match lease.as_ref().and_then(Lease::leader) {
+            Some(leader) => Via::Link(Arc::clone(leader)),
+            None => self.reach(at, how.slot, deadline).await?,
+        };
+        if !via.carries(self.call.ask.kind().extension()) {
+            let reply = published::ask(brokers, &self.call, how).await;
+            return reply.map(Attempt::Answered);
+        }
+        let outcome = match self.send(&via, deadline).await {
+            Ok(sent) => {
+                let is_renewed = !brokers.config.token.is_fixed();
+                receive(sent, deadline, how.repeat, is_renewed).await
+            }
+            Err(failed) => Err(failed),
+        };
+        if let (Some(lease), Err(failed)) = (lease, &outcome) {
+            lease.report(failed.code(), failed.retry());
+        }
+        outcome
+    }
+
+    fn is_read(&self) -> bool {
+        matches!(
+            self.call.ask,
+            Ask::CacheGet(_)
+                | Ask::CacheGetMany(_)
+                | Ask::CacheList(_)
+                | Ask::CounterGet(_)
+                | Ask::CounterList(_)
+                | Ask::StateGet(_)
+                | Ask::StateList(_)
+        )
+    }
+
+    fn shorten_wait(&mut self, wait_ms: u32) {
+        if let Ask::GroupPoll(poll) = &mut self.call.ask {
+            poll.wait_ms = poll.wait_ms.min(wait_ms);
+        } else if let Ask::GroupWait(wait) = &mut self.call.ask {
+            wait.wait_ms = wait.wait_ms.min(wait_ms);
+        } else if let Ask::RawFetch(fetch) = &mut self.call.ask {
+            fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
+        }
+    }
+
+    /// Records that cannot be set aside because they are finished were set aside by the earlier attempt.
+    fn after_lost_answer(reply: Reply) -> Reply {
+        let Reply::GroupSetAside(settled) = reply else {
+            return reply;
+        };
+        let finished = Code::InvalidRequest.number();
+        let stale = settled.unsettled.iter();
+        let stale = stale.filter(|unsettled| unsettled.code != finished);
+        match List::build(stale) {
+            Ok(unsettled) => Reply::GroupSetAside(Settled { unsettled }),
+            // A part of a list that came is no longer than the list.
+            Err(_) => Reply::GroupSetAside(settled),
+        }
+    }
+}
+
+impl<'a> BinaryCall<'a> {
+    fn new(inner: &'a Inner, names: &Names, ask: Ask) -> Self {
+        let names = names.clone();
+        let call = Call { names, ask };
+        Self { inner, call }
+    }
+
+    async fn reach(
+        &self,
+        at: Option<Address>,
+        slot: usize,
+        deadline: Instant,
+    ) -> Result<Via, CallFailed> {
+        let brokers = &self.inner.brokers;
+        match (&at, &brokers.config.near) {
+            (None, Some(near)) => Ok(Via::Near(Arc::clone(near))),
+            _ => brokers.reach(at, slot, deadline).await.map(Via::Link),
+        }
+    }
+
+    /// Queues the call as soon as there is a stream for calls, and room on it.
+    async fn send(&self, via: &Via, deadline: Instant) -> Result<Sent, CallFailed> {
+        let sent = async { self.line(via).await?.send(&self.call).await };
+        match timeout_at(deadline, sent).await {
+            Ok(Ok(sent)) => Ok(sent),
+            Ok(Err(NotAsked::Lost { why, .. })) => Err(not_sent(why)),
+            Ok(Err(NotAsked::NoToken(failed))) => Err(not_sent(failed.to_string())),
+            Ok(Err(failed)) => Err(failed.into_failure(false)),
+            Err(_) => Err(not_sent("the broker took no call in time")),
+        }
+    }
+
+    /// The stream for calls of a connection, opened if there is none.
+    async fn line(&self, via: &Via) -> Result<Line, NotAsked> {
+        let mut place = match via {
+            Via::Near(_) => self.inner.near.lock().await,
+            Via::Link(link) => link.line.lock().await,
+        };
+        if let Some(line) = place.as_ref().filter(|line| !line.is_lost()) {
+            return Ok(line.clone());
+        }
+        let config = &self.inner.brokers.config;
+        let opened = with_token(&config.token, |key| via.open(config.tenant.as_str(), key));
+        Ok(place.insert(Box::pin(opened).await?).clone())
+    }
+}
+
+/// The key of a call that concerns one shard of a cache.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "other calls are redirected, or concern several shards"
+)]
+fn cache_key(ask: &Ask) -> Option<&str> {
+    let key = match ask {
+        Ask::CacheGet(ask) => &ask.key,
+        Ask::CachePut(ask) => &ask.key,
+        Ask::CacheDelete(ask) => &ask.key,
+        Ask::CounterAdd(ask) => &ask.key,
+        Ask::CounterGet(ask) => &ask.key,
+        Ask::CounterDelete(ask) => &ask.key,
+        _ => return None,
+    };
+    Some(key.as_str())
+}
+
+/// Where calls go.
+enum Via {
+    Near(Arc<dyn Near>),
+    Link(Arc<Link>),
+}
+
+impl Via {
+    fn carries(&self, extension: Extension) -> bool {
+        match self {
+            // It is of the same build.
+            Self::Near(_) => true,
+            Self::Link(link) => link.granted.extensions.contains(extension),
+        }
+    }
+
+    async fn open(&self, tenant: &str, key: TokenUsed) -> Result<Line, NotAsked> {
+        match self {
+            Self::Near(near) => match near.open(tenant, &key.token).await {
+                Ok(calls) => Ok(Line::near(calls, key)),
+                Err(failure) => Err(NotAsked::Unwelcome(failure)),
+            },
+            Self::Link(link) => {
+                let opened = open(&link.connection, CALLS.auth(tenant, &key.token)).await?;
+                Ok(Line::start(opened, key))
+            }
+        }
+    }
+}
+
+/// A call that is on its way. Dropped, it may be carried out all the same.
+#[derive(Debug)]
+pub(crate) struct Dispatched<A> {
+    sent: Sent,
+    deadline: Instant,
+    ask: PhantomData<fn() -> A>,
+}
+
+impl<A: Asks> Dispatched<A> {
+    /// Waits for the answer. With a refusal comes the broker that would take the call, if it was named: nothing was done.
+    pub(crate) async fn answer(self) -> Result<A::Reply, (CallFailed, Option<Address>)> {
+        match receive(self.sent, self.deadline, Repeat::Never, false).await {
+            Ok(Attempt::Answered(reply)) => reply_to::<A>(reply).map_err(|failed| (failed, None)),
+            Ok(Attempt::Redirected(leader, refused)) => Err((refused.into(), leader)),
+            Err(failed) => Err((failed, None)),
+        }
+    }
+}
+
+/// Waits for the answer to a call. If the token `is_renewed`, a call that was refused for its expiry counts as unsent.
+async fn receive(
+    sent: Sent,
+    deadline: Instant,
+    repeat: Repeat,
+    is_renewed: bool,
+) -> Result<Attempt<Reply>, CallFailed> {
+    let answered = timeout_at(deadline, sent.answer()).await;
+    let answered = answered.unwrap_or_else(|_| Err(timed_out()));
+    let refused: wire::Refused = match answered {
+        Ok(Ok(reply)) => return Ok(Attempt::Answered(reply)),
+        Ok(Err(refused)) => refused,
+        Err(failed) => return Err(failed.into_failure(repeat != Repeat::Always)),
+    };
+    if is_renewed && ran_out(&refused.failure) {
+        return Err(not_sent(refused.to_string()));
+    }
+    if refused.failure.code() != Some(Code::NotLeader) {
+        return Err(Refused::from(refused).into());
+    }
+    let owner = refused.owner.as_ref();
+    let leader = owner.and_then(|owner| owner.addr.as_ref()?.parse().ok());
+    Ok(Attempt::Redirected(leader, refused.into()))
+}
+
+fn reply_to<A: Asks>(reply: Reply) -> Result<A::Reply, CallFailed> {
+    A::reply(reply).ok_or_else(|| CallFailed::Protocol {
+        what: "the reply is to another kind of call".to_owned(),
+    })
+}
+
+fn not_sent(why: impl Into<String>) -> CallFailed {
+    CallFailed::NotSent { why: why.into() }
+}

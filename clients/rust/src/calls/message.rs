@@ -1,0 +1,147 @@
+//! Sends a message of the published protocol on a stream of its own, and reads its one answer.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use felix_wire::error::{Code, Failure};
+use felix_wire::message::Message;
+use felix_wire::negotiate::Features;
+use felix_wire::publish::Names;
+use tokio::time::{Instant, timeout_at};
+
+use super::retry::{self, Attempt, How, Repeat, Request, timed_out};
+use crate::address::Address;
+use crate::brokers::Brokers;
+use crate::error::{CallFailed, Refused};
+use crate::link::Link;
+use crate::session::{Wants, ask, with_token};
+
+/// A message, and how to send it.
+pub(crate) struct MessageCall<'a> {
+    brokers: &'a Arc<Brokers>,
+    request: Message,
+    /// The features that the broker must have, with their name for the error.
+    needs: (Features, &'static str),
+    pub(crate) wants: Wants,
+    /// The broker to ask first, in place of the entry broker.
+    pub(crate) at: Option<Address>,
+    pub(crate) how: How,
+}
+
+/// An answer and its connection.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) link: Arc<Link>,
+    pub(crate) answer: Message,
+}
+
+impl<'a> MessageCall<'a> {
+    /// A request that may be repeated, unless `how` is changed.
+    pub(crate) fn new(brokers: &'a Arc<Brokers>, request: impl Into<Message>) -> Self {
+        Self {
+            brokers,
+            request: request.into(),
+            needs: (Features::NONE, ""),
+            wants: Wants::default(),
+            at: None,
+            how: How::new(Repeat::Always),
+        }
+    }
+
+    pub(crate) fn needs(mut self, features: Features, name: &'static str) -> Self {
+        self.needs = (features, name);
+        self
+    }
+
+    /// An `error` from the broker is a failure. The caller reads any other answer.
+    pub(crate) async fn send(mut self) -> Result<Answered, CallFailed> {
+        let (brokers, at, how) = (self.brokers, self.at.take(), self.how);
+        retry::send(&brokers.config, self, at, how).await
+    }
+
+    pub(crate) async fn answer(self) -> Result<Message, CallFailed> {
+        Ok(self.send().await?.answer)
+    }
+}
+
+impl Request for MessageCall<'_> {
+    type Answer = Answered;
+
+    async fn attempt(
+        &self,
+        at: Option<Address>,
+        how: How,
+        deadline: Instant,
+    ) -> Result<Attempt<Answered>, CallFailed> {
+        let link = self.brokers.reach(at, how.slot, deadline).await?;
+        let (features, feature) = self.needs;
+        if !link.granted.features.contains(features) {
+            return Err(CallFailed::Unsupported { feature });
+        }
+        let config = &self.brokers.config;
+        let asked = with_token(&config.token, |key| {
+            let auth = self.wants.auth(config.tenant.as_str(), &key.token);
+            ask(&link.connection, auth, self.request.clone())
+        });
+        let asked = timeout_at(deadline, asked).await;
+        let asked = asked.unwrap_or_else(|_| Err(timed_out()));
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "every other answer is the caller's"
+        )]
+        match asked.map_err(|failed| failed.into_failure(!self.is_read()))? {
+            Message::NotLeader(leader) => {
+                let node = leader.node_id;
+                let message = format!("node {node} leads the shard and cannot be reached");
+                let refused = Failure::new(Code::NotLeader, message).into();
+                let address = leader.addr.and_then(|addr| addr.parse().ok());
+                Ok(Attempt::Redirected(address, refused))
+            }
+            Message::Error(failure) => Err(Refused::from(failure).into()),
+            Message::Unsupported(_) => Err(CallFailed::Unsupported {
+                feature: "this request",
+            }),
+            answer => Ok(Attempt::Answered(Answered { link, answer })),
+        }
+    }
+
+    fn is_read(&self) -> bool {
+        self.how.repeat == Repeat::Always
+    }
+
+    fn shorten_wait(&mut self, wait_ms: u32) {
+        if let Message::GroupPoll(poll) = &mut self.request {
+            poll.wait_ms = poll.wait_ms.min(wait_ms.into());
+        }
+    }
+}
+
+pub(crate) fn next_request_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// The tenant, namespace and name, for the fields of a message.
+pub(crate) fn owned(names: &Names) -> (String, String, String) {
+    [names.tenant(), names.namespace(), names.stream()]
+        .map(str::to_owned)
+        .into()
+}
+
+/// Takes the answer out of its message if it is of this type and to this request.
+macro_rules! answer {
+    ($answer:expr, $variant:ident, $id:expr) => {
+        match $answer {
+            felix_wire::Message::$variant(answer) if answer.request_id == $id => Ok(answer),
+            other => Err($crate::calls::unexpected(&other)),
+        }
+    };
+}
+pub(crate) use answer;
+
+/// An answer of the wrong type, or to another request.
+pub(crate) fn unexpected(answer: &Message) -> CallFailed {
+    CallFailed::Protocol {
+        what: format!("{} is not the answer to this request", answer.type_name()),
+    }
+}

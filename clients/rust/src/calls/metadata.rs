@@ -1,0 +1,66 @@
+//! Asks the entry broker how many shards a stream has, and which brokers lead them.
+
+use std::sync::Arc;
+
+use felix_model::Routing;
+use felix_wire::error::{Code, Failure};
+use felix_wire::message::{ObjectKind, ShardOwner, ShardOwners, StreamShards};
+use felix_wire::negotiate::Features;
+use felix_wire::publish::Names;
+
+use super::message::{MessageCall, answer, next_request_id, owned};
+use crate::brokers::Brokers;
+use crate::error::CallFailed;
+
+/// How many shards a stream has and how keys choose one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Width {
+    /// At least 1.
+    pub shards: u32,
+    /// What a key's shard is computed by.
+    pub routing: Routing,
+}
+
+pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<Width, CallFailed> {
+    let ((tenant_id, namespace, stream), request_id) = (owned(names), next_request_id());
+    let ask = StreamShards {
+        tenant_id,
+        namespace,
+        stream,
+        request_id,
+    };
+    let call = MessageCall::new(brokers, ask).needs(Features::STREAM_SHARDS, "stream_shards");
+    let view = answer!(call.answer().await?, StreamShardsView, request_id)?;
+    let shards = view.shards;
+    if shards == 0 {
+        let (namespace, stream) = (names.namespace(), names.stream());
+        let message = format!("the broker knows no stream {namespace}/{stream}");
+        return Err(CallFailed::Refused(
+            Failure::new(Code::NotFound, message).into(),
+        ));
+    }
+    let routing = view.routing.as_deref();
+    let routing = routing.map_or(Ok(Routing::Modulo), str::parse);
+    let routing = routing.map_err(|_| CallFailed::Unsupported {
+        feature: "this stream's routing of keys",
+    })?;
+    Ok(Width { shards, routing })
+}
+
+pub(crate) async fn ask_owners(
+    brokers: &Arc<Brokers>,
+    names: &Names,
+    kind: ObjectKind,
+) -> Result<Vec<ShardOwner>, CallFailed> {
+    let ((tenant_id, namespace, name), request_id) = (owned(names), next_request_id());
+    let ask = ShardOwners {
+        tenant_id,
+        namespace,
+        name,
+        kind,
+        request_id,
+    };
+    let call = MessageCall::new(brokers, ask).needs(Features::SHARD_OWNERS, "shard_owners");
+    answer!(call.answer().await?, ShardOwnersView, request_id).map(|view| view.owners)
+}

@@ -1,0 +1,17 @@
+//! The path of a request: `routes` picks the broker, `binary` or `message` sends one attempt, and `retry` follows
+//! redirects and repeats it. `published` translates binary calls for brokers that only take messages.
+
+mod binary;
+mod message;
+mod metadata;
+mod published;
+mod retry;
+mod routes;
+
+pub(crate) use self::binary::Dispatched;
+pub(crate) use self::message::{Answered, MessageCall, answer, next_request_id, owned, unexpected};
+pub use self::metadata::Width;
+pub(crate) use self::metadata::{ask_owners, ask_width};
+pub(crate) use self::published::UNKNOWN_VERSION;
+pub(crate) use self::retry::{How, Repeat, millis_u32};
+pub(crate) use self::routes::{Lease, Routes, ShardChoice};

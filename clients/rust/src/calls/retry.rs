@@ -1,0 +1,231 @@
+//! The loop that follows redirects and repeats a request where that cannot apply it twice.
+
+use std::time::Duration;
+
+use felix_wire::error::Code;
+use tokio::time::{Instant, sleep};
+
+use crate::address::Address;
+use crate::backoff::{self, Backoff};
+use crate::config::Config;
+use crate::error::{CallFailed, Refused, Retry};
+use crate::limits::HOPS_MAX;
+use crate::session::NotAsked;
+
+/// When a call is sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Repeat {
+    /// It changes nothing, or the same thing twice: whenever no answer came.
+    Always,
+    /// Only while it is certain that nothing was applied.
+    Unapplied,
+    /// Not at all, as what was sent behind it would overtake it; redirects are followed.
+    Never,
+    /// Like [`Always`](Self::Always), but a later refusal because of a condition may be due to an attempt that was
+    /// applied and not answered, so the outcome is unknown then. Records that are finished by then were set aside.
+    Conditional,
+}
+
+/// How a call is sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct How {
+    pub(crate) repeat: Repeat,
+    /// How long the broker may take beyond the request's timeout, for calls that wait.
+    pub(crate) patience: Duration,
+    pub(crate) slot: usize,
+}
+
+impl How {
+    pub(crate) const fn new(repeat: Repeat) -> Self {
+        Self {
+            repeat,
+            patience: Duration::ZERO,
+            slot: 0,
+        }
+    }
+}
+
+/// The outcome of one attempt.
+pub(super) enum Attempt<T> {
+    Answered(T),
+    /// Another broker leads the shard. Nothing was applied.
+    Redirected(Option<Address>, Refused),
+}
+
+/// A request that [`send`] can repeat.
+pub(super) trait Request {
+    type Answer;
+
+    /// Sends it once, to `at` if a broker was named.
+    fn attempt(
+        &self,
+        at: Option<Address>,
+        how: How,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Attempt<Self::Answer>, CallFailed>> + Send;
+
+    /// Whether it changes nothing.
+    fn is_read(&self) -> bool;
+
+    /// Limits how long the broker may wait for records, so that a repeated poll ends by the deadline.
+    fn shorten_wait(&mut self, wait_ms: u32);
+
+    /// Corrects an answer for an earlier attempt that may have been applied.
+    fn after_lost_answer(answer: Self::Answer) -> Self::Answer {
+        answer
+    }
+}
+
+/// Sends a request until it is answered, repeating it would be unsafe or useless, or its time is up.
+pub(super) async fn send<R: Request>(
+    config: &Config,
+    mut request: R,
+    mut at: Option<Address>,
+    mut how: How,
+) -> Result<R::Answer, CallFailed> {
+    let started = Instant::now();
+    let waits_until = started + how.patience;
+    let deadline = waits_until + config.request_timeout;
+    let mut backoff = Backoff::new(config.reconnect);
+    let mut hops = 0;
+    let (mut unanswered, mut unconfirmed) = (None, None);
+    loop {
+        let mut failed = match request.attempt(at.take(), how, deadline).await {
+            Ok(Attempt::Answered(answer)) if unanswered.is_some() => {
+                return Ok(R::after_lost_answer(answer));
+            }
+            Ok(Attempt::Answered(answer)) => return Ok(answer),
+            Ok(Attempt::Redirected(Some(leader), _)) if hops < HOPS_MAX => {
+                hops += 1;
+                at = Some(leader);
+                continue;
+            }
+            Ok(Attempt::Redirected(_, refused)) => CallFailed::Refused(refused),
+            Err(failed) => failed,
+        };
+        if how.repeat == Repeat::Conditional
+            && let Some(unanswered) = unanswered.take_if(|_| is_condition(&failed))
+        {
+            return Err(unanswered);
+        }
+        let Some(at_least) = wait_before(&failed, how.repeat) else {
+            return Err(failed);
+        };
+        let is_unknown = failed.retry() == Retry::OutcomeUnknown;
+        // A linearizable read can get `quorum_timeout` like a write, but it has changed nothing.
+        if let CallFailed::Refused(refused) = &mut failed
+            && is_unknown
+            && request.is_read()
+        {
+            refused.retry = Retry::Retry;
+        }
+        hops = 0;
+        let wait = backoff.next(started.elapsed(), at_least, backoff::random());
+        let Some(wait) = wait.filter(|wait| Instant::now() + *wait < deadline) else {
+            // What the first attempt may have done is not undone by a later one that did nothing.
+            return Err(unconfirmed.or(unanswered).unwrap_or(failed));
+        };
+        if matches!(failed, CallFailed::Unanswered { .. }) {
+            unanswered = Some(failed);
+        } else if is_unknown {
+            unconfirmed = Some(failed);
+        }
+        sleep(wait).await;
+        how.patience = waits_until.saturating_duration_since(Instant::now());
+        request.shorten_wait(millis_u32(how.patience));
+    }
+}
+
+/// Brokers hold requests while a shard has no leader, so an outage often shows as a timeout.
+pub(super) fn timed_out() -> NotAsked {
+    let why = "no answer in time; `felixctl broker ls` shows whether brokers are down".to_owned();
+    NotAsked::Lost { sent: true, why }
+}
+
+pub(crate) fn millis_u32(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+/// Whether a refusal is one of a condition that did not hold.
+fn is_condition(failed: &CallFailed) -> bool {
+    matches!(failed, CallFailed::Refused(refused)
+        if matches!(refused.reason.as_deref(), Some("version_mismatch" | "offset_mismatch")))
+}
+
+/// How long to wait before a call is sent again; `None` if it is not. A name nobody knows is told at once, and so is a
+/// claim or a membership that does not stand: that it might stand later is for its holder to find out.
+fn wait_before(failed: &CallFailed, repeat: Repeat) -> Option<Duration> {
+    if repeat == Repeat::Never {
+        return None;
+    }
+    match failed {
+        CallFailed::NotSent { .. } => Some(Duration::ZERO),
+        CallFailed::Unanswered { .. } => (repeat != Repeat::Unapplied).then_some(Duration::ZERO),
+        CallFailed::Refused(refused)
+            if ![Code::NotFound, Code::StaleClaim]
+                .map(Code::name)
+                .contains(&&*refused.code) =>
+        {
+            match refused.retry {
+                Retry::Retry | Retry::Redirect => Some(Duration::ZERO),
+                Retry::RetryAfter(after) => Some(after),
+                Retry::OutcomeUnknown => (repeat == Repeat::Always).then_some(Duration::ZERO),
+                Retry::Fatal => None,
+            }
+        }
+        CallFailed::Refused(_)
+        | CallFailed::Connect(_)
+        | CallFailed::Unsupported { .. }
+        | CallFailed::Protocol { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_wire::error::Failure;
+
+    use super::*;
+
+    fn refused(code: Code) -> CallFailed {
+        Refused::from(Failure::new(code, "no")).into()
+    }
+
+    #[test]
+    fn a_write_is_repeated_only_while_nothing_was_applied() {
+        let lost = CallFailed::Unanswered {
+            why: String::new(),
+            changes: true,
+        };
+        assert_eq!(wait_before(&lost, Repeat::Unapplied), None);
+        assert_eq!(
+            wait_before(&lost, Repeat::Conditional),
+            Some(Duration::ZERO)
+        );
+        assert_eq!(wait_before(&lost, Repeat::Always), Some(Duration::ZERO));
+        let moving = refused(Code::ShardUnavailable);
+        assert_eq!(
+            wait_before(&moving, Repeat::Unapplied),
+            Some(Duration::ZERO)
+        );
+        let unknown = refused(Code::LeadershipLost);
+        assert_eq!(wait_before(&unknown, Repeat::Unapplied), None);
+        assert_eq!(wait_before(&unknown, Repeat::Always), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn an_unknown_name_and_a_missing_right_are_told_at_once() {
+        assert_eq!(wait_before(&refused(Code::NotFound), Repeat::Always), None);
+        assert_eq!(wait_before(&refused(Code::Forbidden), Repeat::Always), None);
+        assert_eq!(
+            wait_before(&refused(Code::StaleClaim), Repeat::Always),
+            None
+        );
+    }
+
+    #[test]
+    fn the_time_a_broker_asks_for_is_kept() {
+        let failure = Failure::new(Code::Overloaded, "full").with_retry_after_ms(70);
+        let wait = wait_before(&Refused::from(failure).into(), Repeat::Always);
+        assert_eq!(wait, Some(Duration::from_millis(70)));
+    }
+}

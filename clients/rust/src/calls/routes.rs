@@ -1,0 +1,344 @@
+//! Sends publishes and cache calls to the leader of their shard, or else to the entry broker, which forwards them.
+//!
+//! Every broker forwards, so an outdated route only costs a hop. A change of route could reorder writes, though. So each
+//! request holds a read lock on its shard's path until it is answered, and changing the path takes the write lock.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use felix_model::Routing;
+use felix_wire::error::Code;
+use felix_wire::message::ObjectKind;
+use felix_wire::publish::Names;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use super::metadata::{Width, ask_owners, ask_width};
+use crate::address::Address;
+use crate::brokers::Brokers;
+use crate::error::{ConnectFailed, Retry};
+use crate::limits::METADATA_TTL;
+use crate::link::Link;
+use crate::publish::Pipe;
+
+/// The routes of one client.
+#[derive(Debug)]
+pub(crate) struct Routes {
+    brokers: Arc<Brokers>,
+    /// By name, connection slot, and whether it is a cache.
+    routes: Mutex<HashMap<(Names, usize, bool), Arc<Route>>>,
+    /// Leaders that could not be reached, and when to dial each again.
+    unreachable: Mutex<HashMap<Address, Instant>>,
+}
+
+/// Selects a shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ShardChoice<'a> {
+    Index(u32),
+    Key(Option<&'a [u8]>),
+}
+
+/// Keeps a shard's path unchanged. Drop it when the request is answered.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    route: Arc<Route>,
+    path: OwnedRwLockReadGuard<Path>,
+    _paths: OwnedRwLockReadGuard<Paths>,
+}
+
+/// The route to one stream or cache.
+#[derive(Debug)]
+struct Route {
+    table: tokio::sync::Mutex<Table>,
+    /// A change of width moves keys between shards, so it waits for the requests to all of them.
+    paths: Arc<RwLock<Paths>>,
+    /// The next request waits for a new lookup.
+    is_stale: AtomicBool,
+    /// It carried a publish that gets no answer, so paths stay while their connections last.
+    is_pinned: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Table {
+    leaders: Arc<Leaders>,
+    refresh_at: Instant,
+    lookup: Option<JoinHandle<Option<Leaders>>>,
+}
+
+#[derive(Debug)]
+struct Leaders {
+    width: Width,
+    by_shard: Vec<Option<Address>>,
+}
+
+#[derive(Debug)]
+struct Paths {
+    width: Width,
+    by_shard: Vec<Arc<RwLock<Path>>>,
+    /// For a shard that the stream does not have.
+    beyond: Arc<RwLock<Path>>,
+}
+
+#[derive(Debug, Default)]
+enum Path {
+    #[default]
+    Unused,
+    Forwarded,
+    Direct(Arc<Link>),
+}
+
+impl Routes {
+    pub(crate) fn new(brokers: Arc<Brokers>) -> Self {
+        Self {
+            brokers,
+            routes: Mutex::default(),
+            unreachable: Mutex::default(),
+        }
+    }
+
+    /// The path for a call about one key of a cache.
+    pub(super) async fn to_cache(&self, names: &Names, slot: usize, key: &str) -> Lease {
+        let shard = ShardChoice::Key(Some(key.as_bytes()));
+        self.lease(ObjectKind::Cache, names, slot, shard).await
+    }
+
+    /// The publish stream for one shard of a stream.
+    pub(crate) async fn to_stream(
+        &self,
+        names: &Names,
+        slot: usize,
+        shard: ShardChoice<'_>,
+    ) -> Result<(Pipe, Lease), ConnectFailed> {
+        loop {
+            let lease = self.lease(ObjectKind::Stream, names, slot, shard).await;
+            let Some(leader) = lease.leader() else {
+                return Ok((self.brokers.pipe(slot).await?, lease));
+            };
+            match self.brokers.pipe_to(leader).await {
+                Some(pipe) => return Ok((pipe, lease)),
+                None => self.mark_unreachable(&leader.broker),
+            }
+        }
+    }
+
+    /// Makes the next publish to a stream look up its leaders.
+    pub(crate) fn mark_stale(&self, names: &Names, slot: usize) {
+        let route = self.route(ObjectKind::Stream, names, slot);
+        route.is_stale.store(true, Relaxed);
+    }
+
+    async fn lease(
+        &self,
+        kind: ObjectKind,
+        names: &Names,
+        slot: usize,
+        shard: ShardChoice<'_>,
+    ) -> Lease {
+        let route = self.route(kind, names, slot);
+        let leaders = self.leaders(&route, kind, names).await;
+        let paths = route.paths_of(leaders.width).await;
+        let Width { shards, routing } = paths.width;
+        let shard = match shard {
+            ShardChoice::Index(index) => index,
+            ShardChoice::Key(key) => routing.shard(key, shards).0,
+        };
+        let leader = leaders.by_shard.get(shard as usize);
+        let leader = leader.and_then(Option::as_ref);
+        let lock = paths.by_shard.get(shard as usize).unwrap_or(&paths.beyond);
+        let mut path = Arc::clone(lock).read_owned().await;
+        if !self.may_keep(&route, &path, leader, slot) {
+            drop(path);
+            let mut idle = Arc::clone(lock).write_owned().await;
+            if !self.may_keep(&route, &idle, leader, slot) {
+                *idle = self.path_to(leader, slot).await;
+            }
+            path = idle.downgrade();
+        }
+        Lease {
+            route,
+            path,
+            _paths: paths,
+        }
+    }
+
+    fn route(&self, kind: ObjectKind, names: &Names, slot: usize) -> Arc<Route> {
+        let key = (names.clone(), slot, kind == ObjectKind::Cache);
+        let mut routes = self.routes.lock();
+        if let Some(route) = routes.get(&key) {
+            return Arc::clone(route);
+        }
+        if routes.len() == routes.capacity() {
+            routes.retain(|_, route| Arc::strong_count(route) > 1 || route.is_worth_keeping());
+        }
+        Arc::clone(routes.entry(key).or_insert_with(Route::new))
+    }
+
+    /// The known leaders. They are refreshed in the background, and only a stale route waits for that.
+    async fn leaders(&self, route: &Route, kind: ObjectKind, names: &Names) -> Arc<Leaders> {
+        let mut table = route.table.lock().await;
+        if table.lookup.as_ref().is_some_and(JoinHandle::is_finished) {
+            table.finish_lookup().await;
+        }
+        let (is_stale, now) = (route.is_stale.load(Relaxed), Instant::now());
+        if table.lookup.is_none() && (is_stale || table.refresh_at <= now) {
+            let lookup = look_up(Arc::clone(&self.brokers), kind, names.clone());
+            table.lookup = Some(tokio::spawn(lookup));
+            table.refresh_at = now + METADATA_TTL;
+        }
+        if is_stale {
+            let _ = timeout(self.brokers.config.detour_timeout(), table.finish_lookup()).await;
+            route.is_stale.store(false, Relaxed);
+        }
+        Arc::clone(&table.leaders)
+    }
+
+    fn may_keep(&self, route: &Route, path: &Path, leader: Option<&Address>, slot: usize) -> bool {
+        let is_pinned = route.is_pinned.load(Relaxed);
+        match path {
+            Path::Unused => false,
+            Path::Forwarded => is_pinned || leader.is_none_or(|it| self.is_unreachable(it, slot)),
+            Path::Direct(link) => {
+                (is_pinned || leader == Some(&link.broker))
+                    && link.is_alive()
+                    && !self.is_unreachable(&link.broker, slot)
+            }
+        }
+    }
+
+    async fn path_to(&self, leader: Option<&Address>, slot: usize) -> Path {
+        let Some(leader) = leader.filter(|leader| !self.is_unreachable(leader, slot)) else {
+            return Path::Forwarded;
+        };
+        let dial = self.brokers.to(leader.clone(), slot);
+        if let Ok(Ok(link)) = timeout(self.brokers.config.detour_timeout(), dial).await {
+            return Path::Direct(link);
+        }
+        self.mark_unreachable(leader);
+        Path::Forwarded
+    }
+
+    fn mark_unreachable(&self, leader: &Address) {
+        tracing::info!(%leader, "a leader cannot be reached; the entry broker forwards to it");
+        let again = Instant::now() + METADATA_TTL;
+        self.unreachable.lock().insert(leader.clone(), again);
+    }
+
+    /// Also dials an unreachable leader again, in the background, when that is due.
+    fn is_unreachable(&self, leader: &Address, slot: usize) -> bool {
+        let mut unreachable = self.unreachable.lock();
+        let Some(again) = unreachable.get_mut(leader) else {
+            return false;
+        };
+        if *again > Instant::now() {
+            return true;
+        }
+        if self.brokers.open_link(Some(leader), slot).is_some() {
+            unreachable.remove(leader);
+            return false;
+        }
+        *again = Instant::now() + METADATA_TTL;
+        let (brokers, leader) = (Arc::clone(&self.brokers), leader.clone());
+        tokio::spawn(async move { brokers.to(leader, slot).await });
+        true
+    }
+}
+
+impl Lease {
+    /// The connection to the leader, or `None` if the entry broker forwards.
+    pub(super) fn leader(&self) -> Option<&Arc<Link>> {
+        match &*self.path {
+            Path::Direct(link) => Some(link),
+            Path::Unused | Path::Forwarded => None,
+        }
+    }
+
+    /// Reports a failed request. If the leader may have changed, the next request looks it up.
+    pub(crate) fn report(&self, code: &str, retry: Retry) {
+        if retry != Retry::Fatal && code != Code::Overloaded.name() {
+            self.route.is_stale.store(true, Relaxed);
+        }
+    }
+
+    /// Stops following leaders, because no answer will say when a change of path is safe.
+    pub(crate) fn pin(&self) {
+        self.route.is_pinned.store(true, Relaxed);
+    }
+}
+
+impl Route {
+    /// Until the first lookup ends, all keys share one forwarded path.
+    fn new() -> Arc<Self> {
+        let (shards, routing) = (1, Routing::Modulo);
+        let (width, by_shard) = (Width { shards, routing }, Vec::new());
+        Arc::new(Self {
+            table: tokio::sync::Mutex::new(Table {
+                leaders: Arc::new(Leaders { width, by_shard }),
+                refresh_at: Instant::now(),
+                lookup: None,
+            }),
+            paths: Arc::new(RwLock::new(Paths::new(width))),
+            is_stale: AtomicBool::new(true),
+            is_pinned: AtomicBool::new(false),
+        })
+    }
+
+    async fn paths_of(&self, width: Width) -> OwnedRwLockReadGuard<Paths> {
+        let may_keep = |paths: &Paths| paths.width == width || self.is_pinned.load(Relaxed);
+        let paths = Arc::clone(&self.paths).read_owned().await;
+        if may_keep(&paths) {
+            return paths;
+        }
+        drop(paths);
+        let mut idle = Arc::clone(&self.paths).write_owned().await;
+        if !may_keep(&idle) {
+            *idle = Paths::new(width);
+        }
+        idle.downgrade()
+    }
+
+    fn is_worth_keeping(&self) -> bool {
+        let table = self.table.try_lock();
+        self.is_pinned.load(Relaxed) || table.is_ok_and(|table| table.refresh_at > Instant::now())
+    }
+}
+
+impl Table {
+    /// A lookup that failed leaves the leaders as they were. Cancel-safe.
+    async fn finish_lookup(&mut self) {
+        if let Some(lookup) = &mut self.lookup
+            && let Ok(Some(leaders)) = lookup.await
+        {
+            self.leaders = Arc::new(leaders);
+        }
+        self.lookup = None;
+    }
+}
+
+impl Paths {
+    fn new(width: Width) -> Self {
+        let by_shard = (0..width.shards).map(|_| Arc::default());
+        Self {
+            width,
+            by_shard: by_shard.collect(),
+            beyond: Arc::default(),
+        }
+    }
+}
+
+async fn look_up(brokers: Arc<Brokers>, kind: ObjectKind, names: Names) -> Option<Leaders> {
+    let owners = ask_owners(&brokers, &names, kind).await.ok()?;
+    let shards = u32::try_from(owners.len()).ok().filter(|&it| it > 0)?;
+    let routing = if kind == ObjectKind::Stream && shards > 1 {
+        ask_width(&brokers, &names).await.ok()?.routing
+    } else {
+        Routing::Modulo
+    };
+    let by_shard = owners.into_iter().map(|owner| owner.addr?.parse().ok());
+    Some(Leaders {
+        width: Width { shards, routing },
+        by_shard: by_shard.collect(),
+    })
+}

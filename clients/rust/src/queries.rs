@@ -1,0 +1,211 @@
+//! Asks the brokers about streams, shards and the cluster.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use felix_wire::message::{
+    BrokerAddress, CursorReason, Message, ObjectKind, OffsetForTime, ShardInspect, ShardOwner,
+    ShardView, StreamRead, StreamRecord, SubscribeCursorError, SubscriptionCursor,
+    SubscriptionFilter, SubscriptionView, SubscriptionsList,
+};
+use felix_wire::negotiate::Features;
+
+use crate::calls::{Width, answer, ask_owners, ask_width, next_request_id, owned, unexpected};
+use crate::client::Client;
+use crate::error::{CallFailed, ReadFailed};
+
+/// What a page of records may hold; 0 stands for the broker's own limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PageLimits {
+    /// Exclusive end; `None` for the committed end of the log.
+    pub end: Option<u64>,
+    /// Most records.
+    pub records: u32,
+    /// Most payload bytes; a single record may exceed it.
+    pub bytes: u64,
+}
+
+/// One page of a shard's records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// Ascending.
+    pub records: Vec<StreamRecord>,
+    /// Where the next page begins; may pass over offsets that hold no event.
+    pub next_offset: u64,
+}
+
+/// One page of live subscriptions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Subscriptions {
+    /// The broker that answered, which lists only its own.
+    pub node_id: String,
+    /// By shard, then by subscriber.
+    pub subscriptions: Vec<SubscriptionView>,
+    /// Where the next page begins; `None` on the last one.
+    pub next: Option<SubscriptionCursor>,
+}
+
+impl Client {
+    /// The brokers that take new clients, as the entry broker knows them.
+    pub async fn topology(&self) -> Result<Vec<BrokerAddress>, CallFailed> {
+        let answer = self
+            .query(Message::Topology, Features::TOPOLOGY, "topology")
+            .await?;
+        let Message::TopologyView(view) = answer else {
+            return Err(unexpected(&answer));
+        };
+        Ok(view.brokers)
+    }
+
+    /// How many shards a stream has and how keys choose one.
+    ///
+    /// # Errors
+    /// [`CallFailed::Refused`] with `not_found` when the stream is unknown.
+    pub async fn stream_shards(&self, stream: &str) -> Result<Width, CallFailed> {
+        ask_width(&self.inner.brokers, &self.named(stream)?).await
+    }
+
+    /// Which broker leads each shard of a stream, in shard order. A broker that stands alone names nobody.
+    pub async fn shard_owners(&self, stream: &str) -> Result<Vec<ShardOwner>, CallFailed> {
+        ask_owners(
+            &self.inner.brokers,
+            &self.named(stream)?,
+            ObjectKind::Stream,
+        )
+        .await
+    }
+
+    /// The first offset of a shard whose record was appended at or after `time`; `None` when nothing is that
+    /// recent. For a time before everything retained, the oldest retained offset.
+    pub async fn offset_for_time(
+        &self,
+        stream: &str,
+        shard: u32,
+        time: SystemTime,
+    ) -> Result<Option<u64>, CallFailed> {
+        let (tenant_id, namespace, stream) = owned(&self.named(stream)?);
+        let request_id = next_request_id();
+        let at_micros = micros(time);
+        let ask = OffsetForTime {
+            tenant_id,
+            namespace,
+            stream,
+            shard,
+            at_micros,
+            request_id,
+        };
+        let answer = self
+            .query(ask, Features::RECORD_TIMESTAMPS, "offset_for_time")
+            .await?;
+        answer!(answer, OffsetValue, request_id).map(|value| value.offset)
+    }
+
+    /// One page of committed records from offset `from`, without waiting for more.
+    ///
+    /// # Errors
+    /// [`ReadFailed::TooOld`] and [`ReadFailed::InFuture`] when the offset is outside the log.
+    pub async fn stream_read(
+        &self,
+        stream: &str,
+        shard: u32,
+        from: u64,
+        limits: PageLimits,
+    ) -> Result<Page, ReadFailed> {
+        let (tenant_id, namespace, stream) = owned(&self.named(stream)?);
+        let request_id = next_request_id();
+        let ask = StreamRead {
+            tenant_id,
+            namespace,
+            stream,
+            shard,
+            from,
+            end: limits.end,
+            max_records: limits.records,
+            max_bytes: limits.bytes,
+            request_id,
+        };
+        let answer = self
+            .query(ask, Features::STREAM_READ, "stream_read")
+            .await?;
+        if let Message::SubscribeCursorError(error) = answer {
+            return Err(error.into());
+        }
+        let page = answer!(answer, StreamRecords, request_id)?;
+        Ok(Page {
+            records: page.records,
+            next_offset: page.next_offset,
+        })
+    }
+
+    /// How the entry broker sees one shard of a stream from the inside. Needs the right to view nodes.
+    pub async fn inspect_shard(&self, stream: &str, shard: u32) -> Result<ShardView, CallFailed> {
+        let (tenant_id, namespace, name) = owned(&self.named(stream)?);
+        let request_id = next_request_id();
+        let kind = ObjectKind::Stream;
+        let ask = ShardInspect {
+            tenant_id,
+            namespace,
+            name,
+            kind,
+            shard,
+            request_id,
+        };
+        let answer = self.query(ask, Features::INSPECT, "shard_inspect").await?;
+        answer!(answer, ShardInspection, request_id).map(|inspection| *inspection.view)
+    }
+
+    /// One page of the entry broker's live subscriptions: `limit` of them, or as many as the broker likes for
+    /// `None`. Needs the right to view nodes.
+    pub async fn subscriptions(
+        &self,
+        filter: SubscriptionFilter,
+        limit: Option<u32>,
+        cursor: Option<SubscriptionCursor>,
+    ) -> Result<Subscriptions, CallFailed> {
+        let request_id = next_request_id();
+        let (filter, cursor) = (Box::new(filter), cursor.map(Box::new));
+        let ask = SubscriptionsList {
+            filter,
+            limit,
+            cursor,
+            request_id,
+        };
+        let answer = self
+            .query(ask, Features::INSPECT, "subscriptions_list")
+            .await?;
+        let page = answer!(answer, SubscriptionsPage, request_id)?;
+        Ok(Subscriptions {
+            node_id: page.node_id,
+            subscriptions: page.subscriptions,
+            next: page.next_cursor.map(|cursor| *cursor),
+        })
+    }
+}
+
+impl From<SubscribeCursorError> for ReadFailed {
+    fn from(error: SubscribeCursorError) -> Self {
+        let SubscribeCursorError {
+            reason,
+            requested,
+            available,
+            ..
+        } = error;
+        match reason {
+            CursorReason::TooOld => Self::TooOld {
+                requested,
+                oldest: available,
+            },
+            CursorReason::InFuture => Self::InFuture {
+                requested,
+                next: available,
+            },
+        }
+    }
+}
+
+/// Unix microseconds; times before 1970 are as old as everything.
+fn micros(time: SystemTime) -> u64 {
+    let since: Duration = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}
