@@ -256,14 +256,14 @@ services:
       GATEWAY_FELIX_CA_FILE: /etc/felix/trust/ca.pem
       GATEWAY_FELIX_CONTROL_PLANE: http://127.0.0.1:8443
       # The whiteboard. The console is at /console in any case.
-      GATEWAY_WEB_DIR: /srv/whiteboard
+      GATEWAY_WEB_DIR: /srv/typescript/examples/whiteboard/dist
     healthcheck:
       <<: *health
       test: ["CMD", "felix-ready", "8787", "/live"]
     volumes:
       - trust:/etc/felix/trust:ro
       - ./clients/dev/src/board.toml:/etc/felix-gateway/scope.toml:ro
-      - ./clients/typescript/examples/whiteboard/dist:/srv/whiteboard:ro
+      - ./clients/typescript:/srv/typescript:ro
 
   prometheus:
     <<: *closed

@@ -138,7 +138,7 @@ class Clients:
 
 
 def via(cluster: Cluster, broker: str) -> list[str]:
-    return ["--brokers", cluster.nodes[broker]["address"]]
+    return ["--forward", "--brokers", cluster.nodes[broker]["address"]]
 
 
 def read(cluster: Cluster, stream: str) -> list[str]:

@@ -41,7 +41,7 @@ class Stream:
         return [name for name in self.cluster.nodes if name != broker]
 
     def via(self, broker: str) -> list[str]:
-        return ["--brokers", self.cluster.nodes[broker]["address"]]
+        return ["--forward", "--brokers", self.cluster.nodes[broker]["address"]]
 
     def publish(self, *options: str) -> None:
         # Larger than a page, so that every record needs room on the disk.

@@ -64,8 +64,8 @@ class System(Cluster):
         return [name for name in self.nodes if name not in names]
 
     def via(self, name):
-        """The options that connect felixctl to one broker."""
-        return ["--brokers", self.nodes[name]["address"]]
+        """The options that make felixctl send everything through one broker."""
+        return ["--forward", "--brokers", self.nodes[name]["address"]]
 
     def data(self, name):
         return Path(self.nodes[name]["data_dir"])

@@ -76,6 +76,7 @@ impl Cluster {
         let ready = self.node.ready();
         let builder = Client::builder()
             .broker(address)
+            .forward(true)
             .tenant(&ready.tenant)
             .namespace(&ready.namespace);
         Ok(builder
