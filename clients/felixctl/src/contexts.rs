@@ -152,9 +152,6 @@ impl Contexts {
     }
 
     /// The context with this name.
-    ///
-    /// # Errors
-    /// When there is none.
     pub fn get(&self, name: &str) -> Result<&Connection, ContextsRefused> {
         self.contexts
             .get(name)

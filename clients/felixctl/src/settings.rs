@@ -276,9 +276,6 @@ impl Settings {
     }
 
     /// The tenant to act in.
-    ///
-    /// # Errors
-    /// When nobody said which.
     pub fn tenant(&self) -> Result<&str, Failure> {
         self.connection
             .tenant
@@ -338,9 +335,6 @@ impl Settings {
     }
 
     /// How the control plane is trusted, and what is presented to it.
-    ///
-    /// # Errors
-    /// As [`Self::client_identity`].
     pub fn controlplane_tls(&self) -> Result<Tls, Failure> {
         Ok(Tls {
             ca_file: self.connection.controlplane_ca_file.clone(),
@@ -350,9 +344,6 @@ impl Settings {
 
     /// What proves who is asking, for an audience. What was said more directly wins: a flag before
     /// the environment before the context; of two things said alike, the one that renews itself.
-    ///
-    /// # Errors
-    /// When nobody said anything.
     pub fn credential(&self, audience: Audience) -> Result<Credential<'_>, Failure> {
         Ok(self.credential_with_origin(audience)?.1)
     }

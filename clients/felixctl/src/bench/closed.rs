@@ -1,10 +1,11 @@
 //! Closed loops: workers that begin their next call when the last one was answered.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::{Percentiles, Times};
@@ -47,7 +48,7 @@ impl Loops {
     pub(super) fn did(&self, began: Instant, much: u64) {
         if self.measuring.load(Ordering::Relaxed) {
             self.done.fetch_add(much, Ordering::Relaxed);
-            let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut times = self.times.lock();
             times.record(began.elapsed());
         }
     }
@@ -88,7 +89,7 @@ where
     while let Some(ended) = running.join_next().await {
         ended.map_err(|error| Failure::failed(error.to_string()))??;
     }
-    let times = loops.times.lock().unwrap_or_else(PoisonError::into_inner);
+    let times = loops.times.lock();
     Ok(Measured {
         done: loops.done.load(Ordering::Relaxed),
         seconds,

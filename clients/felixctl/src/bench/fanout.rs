@@ -2,12 +2,13 @@
 //! them moves.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_client::{Ack, Publisher, Receipt, Subscription};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -186,7 +187,7 @@ async fn receive(
         }
         if shared.measuring.load(Ordering::Relaxed) {
             let took = nanos(shared.base.elapsed()).saturating_sub(sent);
-            let mut times = shared.times.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut times = shared.times.lock();
             times.record(Duration::from_nanos(took));
         }
     }
@@ -222,11 +223,7 @@ impl Shared {
     }
 
     fn report(&self, args: &Fanout, totals: &Totals) -> Report {
-        let times = self
-            .times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .percentiles();
+        let times = self.times.lock().percentiles();
         let per_second = totals.deliveries as f64 / totals.seconds;
         let mut report = json!({
             "deliveries_per_second": per_second.round(),

@@ -1,12 +1,13 @@
 //! Acknowledged records a second: N publishers, each with a bounded number of batches in flight.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
 use felix_client::{Publisher, Receipt};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -157,18 +158,11 @@ impl Shared {
         let at = nanos(now - self.base);
         let silence = at.saturating_sub(self.last_ack.swap(at, Ordering::Relaxed));
         self.longest_silence.fetch_max(silence, Ordering::Relaxed);
-        self.times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .record(now - sent);
+        self.times.lock().record(now - sent);
     }
 
     fn report(&self, args: &Ingest, records: u64, seconds: f64) -> Report {
-        let times = self
-            .times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .percentiles();
+        let times = self.times.lock().percentiles();
         let per_second = records as f64 / seconds;
         let mut report = json!({
             "records_per_second": per_second.round(),

@@ -1,12 +1,13 @@
 //! Publish acked -> delivered to every subscriber. One record is in flight: the next goes out when
 //! the last subscriber has this one, or at a steady rate.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use felix_client::{Publisher, Subscription};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -131,7 +132,7 @@ async fn receive(mut subscription: Subscription, shared: Arc<Shared>) -> Result<
         let now = nanos(shared.base.elapsed());
         if shared.measuring.load(Ordering::Relaxed) {
             let took = now.saturating_sub(shared.due.load(Ordering::Acquire));
-            let mut each = shared.each.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut each = shared.each.lock();
             each.record(Duration::from_nanos(took));
         }
         let before = shared.arrived.fetch_add(chunk.records, Ordering::AcqRel);
@@ -207,12 +208,7 @@ impl Pace {
     }
 
     fn report(&self, args: &Latency, records: u64, seconds: f64) -> Report {
-        let each = self
-            .shared
-            .each
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .percentiles();
+        let each = self.shared.each.lock().percentiles();
         let pacing = match self.interval {
             None => "closed loop: the next record goes out when all have this one",
             Some(_) => "steady rate: waiting for the record before counts as latency",

@@ -113,6 +113,9 @@ pub struct Global {
         help_heading = GLOBAL
     )]
     pub timeout: Option<std::time::Duration>,
+    /// Send through the first broker that answers, instead of to each shard's leader
+    #[arg(long, global = true, help_heading = GLOBAL)]
+    pub forward: bool,
     /// Log to standard error (-vv for more detail)
     #[arg(short = 'v', long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL)]
     pub verbose: u8,

@@ -1,11 +1,14 @@
 //! From the settings in force to a connected client, and from its errors to an exit status.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use felix_auth::Audience;
-use felix_client::{CacheFailed, Client, CommitFailed, Error, PublishFailed, ReadFailed, Retry};
+use felix_client::{
+    CacheFailed, Client, CommitFailed, Error, PublishFailed, ReadFailed, ReconnectPolicy, Retry,
+};
+use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +32,16 @@ const SLOW_CONNECT: Duration = Duration::from_millis(300);
 /// # Errors
 /// When the settings are incomplete, or no broker accepts the token.
 pub(crate) async fn connect(app: &App, settings: &Settings) -> Result<Client, Failure> {
-    let connecting = Box::pin(builder(app, settings).await?.connect());
+    connect_with(app, settings, ReconnectPolicy::default()).await
+}
+
+/// As [`connect`], with a policy for lost connections and refused writes.
+pub(super) async fn connect_with(
+    app: &App,
+    settings: &Settings,
+    policy: ReconnectPolicy,
+) -> Result<Client, Failure> {
+    let connecting = Box::pin(builder(app, settings).await?.reconnect(policy).connect());
     tokio::select! {
         connected = connecting => connected.map_err(|error| failure(&error.into())),
         Some(failure) = diagnose(app, settings.brokers()?) => Err(failure),
@@ -78,6 +90,7 @@ pub(crate) async fn builder(
         .tenant(settings.tenant()?)
         .namespace(settings.namespace())
         .server_name(settings.server_name())
+        .forward(app.global.forward)
         .connect_timeout(app.timeout())
         .request_timeout(app.timeout());
     let invalid = |failure: Failure| failure.with_code("invalid_config");
@@ -100,7 +113,7 @@ pub(crate) async fn builder(
             // The first one is had now, so that the reason why there is none is told in full.
             let first = Mutex::new(Some(source.token().await?));
             builder.token_provider(move || {
-                let first = first.lock().ok().and_then(|mut first| first.take());
+                let first = first.lock().take();
                 let source = Arc::clone(&source);
                 async move {
                     let token = match first {
@@ -208,9 +221,6 @@ pub(super) fn is_unknown_name(failure: &Failure) -> bool {
 }
 
 /// Tries again while the answer is that the name does not exist, for as long as `--wait` said.
-///
-/// # Errors
-/// The last answer.
 pub(crate) async fn waiting<T, F: Future<Output = Result<T, Failure>>>(
     wait: Option<Duration>,
     what: &str,

@@ -40,9 +40,6 @@ impl Tokens {
 
 impl App {
     /// Where the tokens of an audience come from.
-    ///
-    /// # Errors
-    /// When nothing says so.
     pub(crate) fn tokens(
         &self,
         settings: &Settings,

@@ -62,9 +62,6 @@ impl Source {
     /// The same for a process that runs long and comes again: whoever asks a second time has been
     /// told that the token he got is due or refused, so he is not given that one again while
     /// another can be had.
-    ///
-    /// # Errors
-    /// As [`Self::token`].
     pub async fn next_token(&self) -> Result<Secret, Failure> {
         let mut last = self.last.lock().await;
         let refused = last.as_ref().map(|issued| issued.token.clone());

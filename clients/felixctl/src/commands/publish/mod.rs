@@ -11,7 +11,7 @@ mod tally;
 
 use std::time::Duration;
 
-use felix_client::{CallFailed, Client, Error, PublishFailed, Retry};
+use felix_client::{CallFailed, Client, Error, PublishFailed, ReconnectPolicy, Retry};
 use indicatif::ProgressBar;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use self::input::{Input, Line};
 use self::sender::{Batch, Router, Sender, Stored};
 use self::tally::Tally;
-use super::connect::{connect, failure};
+use super::connect::{connect_with, failure};
 use super::reading::named;
 use super::{App, schedule, stream_stats};
 use crate::cli::Pub;
@@ -43,7 +43,8 @@ pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
     let settings = app.settings()?;
     let mut input = Input::open(args, app.output)?;
     let mut stop = Stop::listen()?;
-    let client = stop.or(connect(app, &settings)).await??;
+    let policy = ReconnectPolicy::default().give_up_after(app.timeout());
+    let client = stop.or(connect_with(app, &settings, policy)).await??;
     let open = || async {
         let layout = layout(&client, &settings, args).await?;
         let sender = Sender::open(&client, args, due).await;
@@ -213,7 +214,7 @@ impl Rounds<'_> {
         batches
             .iter()
             .for_each(|batch| self.tally.add_unknown(batch));
-        let mut sending = Box::pin(self.sender.send(&batches));
+        let mut sending = Box::pin(self.sender.send(&batches, self.app.timeout()));
         // The first Ctrl-C waits for the answers; a second one does not.
         let (answers, interrupted) = match self.stop.or(&mut sending).await {
             Ok(answers) => (answers, None),

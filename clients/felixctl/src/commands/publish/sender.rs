@@ -2,15 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::task::Poll;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use felix_client::{
-    Ack, Client, Error, IdempotentProducer, Publisher, Receipt, Schedule, ScheduledRecord, Width,
+    Ack, CallFailed, Client, Error, IdempotentProducer, Publisher, Receipt, Schedule,
+    ScheduledRecord, Width,
 };
+use tokio::time::timeout;
 
 use super::input::Line;
 use super::record::Record;
 use crate::cli::{AckWord, Pub};
+
+/// Lets the client give up first, because its error names the broker's last refusal.
+const GRACE: Duration = Duration::from_secs(1);
+
+const TIMED_OUT: &str = "--timeout has passed; `felixctl broker ls` shows whether brokers are down";
 
 /// Records for one shard. The broker stores all of them or none.
 pub(super) struct Batch {
@@ -113,7 +120,13 @@ impl Sender {
     }
 
     /// Sends the batches in order without waiting in between, and returns one answer for each.
-    pub(super) async fn send(&self, batches: &[Batch]) -> Vec<Result<Stored, Error>> {
+    /// Gives up on all of them when one makes no progress for `patience`.
+    pub(super) async fn send(
+        &self,
+        batches: &[Batch],
+        patience: Duration,
+    ) -> Vec<Result<Stored, Error>> {
+        let mut limit = patience.saturating_add(GRACE);
         let mut receipts: Vec<Result<Receipt, _>> = Vec::new();
         let mut schedules = Vec::new();
         for batch in batches {
@@ -123,25 +136,39 @@ impl Sender {
                 receipts.push(Err(felix_client::PublishFailed::clone(error)));
                 continue;
             }
-            receipts.push(match (self, batch.explicit) {
-                (Self::Plain(to), false) => to.send_batch(records).await,
-                (Self::Plain(to), true) => to.clone().shard(batch.shard).send_batch(records).await,
-                (Self::Idempotent(to), false) => to.send_batch(records).await,
+            let sent = match (self, batch.explicit) {
+                (Self::Plain(to), false) => timeout(limit, to.send_batch(records)).await,
+                (Self::Plain(to), true) => {
+                    timeout(limit, to.clone().shard(batch.shard).send_batch(records)).await
+                }
+                (Self::Idempotent(to), false) => timeout(limit, to.send_batch(records)).await,
                 (Self::Idempotent(to), true) => {
-                    to.clone().shard(batch.shard).send_batch(records).await
+                    timeout(limit, to.clone().shard(batch.shard).send_batch(records)).await
                 }
                 (Self::Scheduled(to, due), _) => {
                     schedules.extend(records.map(|record| to.add(*due, record)));
                     continue;
                 }
-            });
+            };
+            receipts.push(sent.unwrap_or_else(|_| {
+                limit = Duration::ZERO;
+                let why = TIMED_OUT.to_owned();
+                Err(CallFailed::NotSent { why }.into())
+            }));
         }
         let mut answers = Vec::new();
         for added in join_in_order(schedules).await {
             answers.push(added.map(Stored::Scheduled).map_err(Error::from));
         }
         for receipt in receipts {
-            answers.push(async { Ok(Stored::Appended(receipt?.await?.offset)) }.await);
+            let answer = timeout(limit, async { receipt?.await }).await;
+            let answer = answer.unwrap_or_else(|_| {
+                limit = Duration::ZERO;
+                let (why, changes) = (TIMED_OUT.to_owned(), true);
+                Err(CallFailed::Unanswered { why, changes }.into())
+            });
+            let stored = answer.map(|published| Stored::Appended(published.offset));
+            answers.push(stored.map_err(Error::from));
         }
         answers
     }

@@ -1,0 +1,106 @@
+"""Our clients reach a shard's leader even where their first broker cannot, and give up in time where nobody can."""
+
+import contextlib
+import itertools
+import subprocess
+
+import pytest
+from brokers import PATIENCE_SECONDS, until
+
+OUTCOME_UNKNOWN = 6
+
+
+@pytest.fixture
+def led(cluster):
+    """The name of the broker that leads the stream `ledger` and the cache `sums`."""
+    if not cluster.private_network:
+        pytest.skip("a firewall needs root")
+    cluster.run("stream", "create", "ledger")
+    cluster.run("cache", "create", "sums")
+    leader = cluster.leader("ledger")
+    cluster.make_leader(leader, "sums", "--cache")
+    cluster.publish("ledger", ["before"], *at(cluster, leader))
+    return leader
+
+
+@contextlib.contextmanager
+def dropping(cluster, *rules):
+    """Drops the packets that match. They are dropped on arrival, because otherwise the sender gets an error."""
+    for rule in rules:
+        cluster.firewall(f"-A OUTPUT {rule} -j MARK --set-mark 1")
+    cluster.firewall("-A INPUT -m mark --mark 1 -j DROP")
+    yield
+    cluster.firewall("-F")
+
+
+def link_cut(cluster, *pair):
+    calls = itertools.permutations(pair)
+    return dropping(cluster, *(f"-p tcp --dport {cluster.peer_port(to)} -m owner --gid-owner {cluster.group(by)}" for by, to in calls))
+
+
+def hidden_from_clients(cluster, broker):
+    return dropping(cluster, f"-p udp --dport {cluster.nodes[broker]['address'].rpartition(':')[2]}")
+
+
+def at(cluster, *brokers):
+    return ["--brokers", ",".join(cluster.nodes[name]["address"] for name in brokers)]
+
+
+def write_and_read(cluster, *options):
+    cluster.run("pub", "ledger", "plain", *options)
+    cluster.run("pub", "ledger", "idempotent", "--idempotent", *options)
+    cluster.run("cache", "put", "sums", "key", "value", *options)
+    assert cluster.run("cache", "get", "sums", "key", *options) == "value"
+    assert cluster.run("counter", "add", "sums", "hits", "2", *options) == "2\n"
+
+
+def test_a_cut_between_two_brokers_stops_no_client_that_reaches_both(cluster, led):
+    entry = cluster.others(led)[0]
+    with link_cut(cluster, entry, led):
+        write_and_read(cluster, *at(cluster, entry))
+        assert cluster.attempt("pub", "ledger", "forwarded", "--forward", *at(cluster, entry), timeout="2s").returncode
+        assert cluster.read("ledger") == ["before", "plain", "idempotent"]
+
+
+def test_writes_are_forwarded_to_a_leader_that_the_client_cannot_reach(cluster, led):
+    with hidden_from_clients(cluster, led):
+        write_and_read(cluster, *at(cluster, cluster.others(led)[0]))
+    assert cluster.read("ledger") == ["before", "plain", "idempotent"]
+
+
+def test_an_idempotent_publish_gives_up_at_its_timeout(cluster, led):
+    """The client's own policy would go on for a minute."""
+    command = [cluster.felixctl, "pub", "ledger", "lost", "--idempotent", "--timeout", "4s", *at(cluster, led)]
+    with contextlib.ExitStack() as paused:
+        for follower in cluster.others(led):
+            paused.enter_context(cluster.fault("pause", follower))
+        ended = subprocess.run(command, env=cluster.environment, capture_output=True, timeout=45, check=False)
+    assert ended.returncode == OUTCOME_UNKNOWN, ended.stderr
+
+
+def test_a_new_client_passes_over_a_first_broker_that_is_cut_off(cluster, led):
+    brokers = at(cluster, led, *cluster.others(led))
+    with cluster.fault("partition", led):
+        until(lambda: led in (cluster.leader("ledger"), cluster.json("shard", "info", "sums", "--cache")["leader"]), "new leaders")
+        write_and_read(cluster, *brokers)
+        assert cluster.read("ledger", *brokers) == ["before", "plain", "idempotent"]
+
+
+@pytest.mark.parametrize("flags", [[], ["--idempotent"]])
+def test_a_publisher_keeps_its_order_while_it_follows_the_leader(cluster, led, flags):
+    publisher = cluster.spawn("pub", ["pub", "ledger", *flags, "--timeout", f"{PATIENCE_SECONDS}s", *at(cluster, led)])
+    sent = ["before"]
+
+    def send(count):
+        lines = [str(len(sent) + number) for number in range(count)]
+        publisher.stdin.write("".join(f"{line}\n" for line in lines).encode())
+        sent.extend(lines)
+
+    for target in cluster.others(led):
+        move = cluster.spawn("move", ["shard", "move", "ledger", "--to", target, "--wait"])
+        until(lambda move=move: send(100) or move.poll() is None, "the move")
+        assert move.returncode == 0
+        until(lambda target=target: send(100) or not cluster.metric(target, "connections"), "the publisher to follow")
+    send(100)
+    publisher.communicate(timeout=PATIENCE_SECONDS)
+    assert (publisher.returncode, cluster.read("ledger")) == (0, sent), cluster.log("pub")
