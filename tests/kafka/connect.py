@@ -86,7 +86,7 @@ def a_cluster_of_workers_keeps_what_it_knows_in_compacted_topics(node):
         kept = {
             f"{what}_storage_{key}": value
             for what in ("config", "offset", "status")
-            for key, value in (("topic", f"connect-{name}-{what}"), ("replication_factor", 1))
+            for key, value in (("topic", f"connect-{name}-{what}"), ("replication_factor", node.copies))
         }
         file = properties(directory / "worker", **worker(node, directory), **kept, group_id=f"connect-{name}")
         with jvm.running(directory, f"{WORKERS}.ConnectDistributed", file, info=True) as output:

@@ -16,10 +16,12 @@ import uuid
 import clients.java
 import harness
 import jvm
+from dev import NODES
 from harness import check
 from jvm import TOOLS, tool
 
-from clients.rows import until
+from clients import rows
+from clients.rows import end, until
 
 GROUPS = f"{TOOLS}.consumer.group.ConsumerGroupCommand"
 CONSOLE_CONSUMER = f"{TOOLS}.consumer.ConsoleConsumer"
@@ -72,7 +74,8 @@ def kafka_topics_creates_lists_describes_and_deletes(node):
     assert name in topic(node, "--list").split()
     described = topic(node, "--describe", "--topic", name)
     assert "PartitionCount: 3" in described and "retention.ms=86400000" in described, described
-    assert re.search(r"TopicId: [\w-]{20,}", described) and described.count(f"Leader: {leader(described)}\t") == 3, described
+    assert re.search(r"TopicId: [\w-]{20,}", described) and len(re.findall(r"Leader: \d+\t", described)) == 3, described
+    assert f"ReplicationFactor: {node.copies}" in described, described
     said = topic(node, "--create", "--topic", name, ok=False)
     assert "already exists" in said or "exists" in said, said
     topic(node, "--create", "--topic", name, "--if-not-exists")
@@ -95,7 +98,7 @@ def the_console_tools_carry_keys_headers_and_times(node):
     shown = [f"print.{one}=true" for one in ("key", "headers", "timestamp", "offset", "partition")]
     options = [part for one in shown for part in ("--formatter-property", one)]
     (line,) = console_consume(node, name, 1, "--from-beginning", *options)
-    assert re.fullmatch(r"CreateTime:\d{13}\tPartition:0\tOffset:0\th:a,h:b\tkey\tvalue", line), line
+    assert re.fullmatch(rf"CreateTime:\d{{13}}\tPartition:0\tOffset:{end(node, name) - 1}\th:a,h:b\tkey\tvalue", line), line
 
 
 @check
@@ -139,8 +142,8 @@ def the_performance_tools_run(node):
     )
     assert f"{count} records sent" in said, said
     said = tool(f"{TOOLS}.ConsumerPerformance", *at(node), "--topic", name, "--num-records", count)
-    head, *rows = [line.split(", ") for line in said.splitlines() if ", " in line]
-    found = dict(zip(head, rows[0]))
+    head, *lines = [line.split(", ") for line in said.splitlines() if ", " in line]
+    found = dict(zip(head, lines[0]))
     assert int(found["data.consumed.in.nMsg"]) >= count, said
 
 
@@ -150,10 +153,11 @@ def kafka_get_offsets_gives_ends_and_times(node):
     console_produce(node, name, b"k\t1\nk\t2\nk\t3\n", "--reader-property", "parse.key=true")
     assert offsets(node, "--topic", name, "--time", "earliest") == [f"{name}:0:0", f"{name}:1:0"]
     ends = offsets(node, "--topic", name, "--time", "latest")
-    assert sorted(int(one.rsplit(":", 1)[1]) for one in ends) == [0, 3], ends
+    stored = max(rows.offsets(node, name, index) for index in range(2))
+    assert len(stored) == 3 and sorted(int(one.rsplit(":", 1)[1]) for one in ends) == [0, stored[-1] + 1], ends
     greatest = offsets(node, "--topic", name, "--time", "max-timestamp")
-    assert [one for one in greatest if re.search(r":[012]$", one)], greatest
-    assert offsets(node, "--topic", name, "--time", "1")[0].rsplit(":", 1)[1] in ("0", "")
+    assert [one for one in greatest if int(one.rsplit(":", 1)[1]) in stored], greatest
+    assert offsets(node, "--topic", name, "--time", "1")[0].rsplit(":", 1)[1] in (str(stored[0]), "")
 
 
 @check
@@ -182,7 +186,7 @@ def kafka_consumer_groups_shows_a_live_group_and_its_lag(node):
             states = tool(GROUPS, *at(node), "--list", "--state", "Stable")
             assert re.search(rf"^{group}\s+Stable", states, re.M), states
             (row,) = table(tool(GROUPS, *at(node), "--describe", "--group", group))
-            assert row["TOPIC"] == name and row["CONSUMER-ID"] != "-" and int(row["LOG-END-OFFSET"]) == 4, row
+            assert row["TOPIC"] == name and row["CONSUMER-ID"] != "-" and int(row["LOG-END-OFFSET"]) == end(node, name), row
             (row,) = table(tool(GROUPS, *at(node), "--describe", "--members", "--group", group))
             assert row["#PARTITIONS"] == "1", row
             (row,) = table(tool(GROUPS, *at(node), "--describe", "--state", "--group", group))
@@ -196,19 +200,20 @@ def kafka_consumer_groups_resets_and_deletes_offsets(node):
     name, group = node.create_stream(), fresh("group")
     console_produce(node, name, b"1\n2\n3\n4\n5\n")
     console_consume(node, name, 5, "--from-beginning", "--group", group)
+    stored, last = [str(one) for one in rows.offsets(node, name)], str(end(node, name))
     lag = lambda: table(tool(GROUPS, *at(node), "--describe", "--group", group))  # noqa: E731
-    until(lambda: lag()[0]["CURRENT-OFFSET"] == "5", 100)
+    until(lambda: lag()[0]["CURRENT-OFFSET"] == last, 100)
     reset = (GROUPS, *at(node), "--group", group, "--reset-offsets", "--topic", name)
-    said = tool(*reset, "--to-offset", "2", "--dry-run")
-    assert re.search(rf"{name}\s+0\s+2", said), said
-    assert lag()[0]["CURRENT-OFFSET"] == "5"
-    tool(*reset, "--to-offset", "2", "--execute")
+    said = tool(*reset, "--to-offset", stored[2], "--dry-run")
+    assert re.search(rf"{name}\s+0\s+{stored[2]}", said), said
+    assert lag()[0]["CURRENT-OFFSET"] == last
+    tool(*reset, "--to-offset", stored[2], "--execute")
     (row,) = lag()
-    assert (row["CURRENT-OFFSET"], row["LAG"]) == ("2", "3"), row
+    assert (row["CURRENT-OFFSET"], row["LAG"]) == (stored[2], "3"), row
     assert console_consume(node, name, 3, "--group", group) == ["3", "4", "5"]
     tool(*reset, "--to-datetime", "2001-01-01T00:00:00.000", "--execute")
     tool(*reset, "--shift-by", "1", "--execute")
-    assert lag()[0]["CURRENT-OFFSET"] == "1"
+    assert lag()[0]["CURRENT-OFFSET"] == stored[1]
     tool(GROUPS, *at(node), "--group", group, "--delete-offsets", "--topic", name)
     tool(GROUPS, *at(node), "--delete", "--group", group)
     assert group not in tool(GROUPS, *at(node), "--list").split()
@@ -241,8 +246,9 @@ def the_tools_about_the_cluster_run(node):
     console_produce(node, name, b"1\n")
     said = tool(f"{TOOLS}.LogDirsCommand", *at(node), "--describe", "--topic-list", name)
     dirs = json.loads(next(line for line in said.splitlines() if line.startswith("{")))
-    (found,) = [one for one in dirs["brokers"][0]["logDirs"][0]["partitions"] if one["partition"] == f"{name}-0"]
-    assert found["size"] > 0, said
+    listed = [one for broker in dirs["brokers"] for one in broker["logDirs"][0]["partitions"]]
+    sizes = [one["size"] for one in listed if one["partition"] == f"{name}-0"]
+    assert sizes and all(sizes), said
     group = fresh("group")
     console_consume(node, name, 1, "--from-beginning", "--group", group)
     assert group in tool(f"{TOOLS}.GroupsCommand", *at(node), "--list")
@@ -290,7 +296,7 @@ def the_compatibility_test_of_kafka_passes(node):
     }
     options = [part for name, on in flags.items() for part in (f"--{name}-supported", str(on))]
     tool(
-        f"{TOOLS}.ClientCompatibilityTest", *at(node), "--topic", name, "--num-cluster-nodes", "1",
+        f"{TOOLS}.ClientCompatibilityTest", *at(node), "--topic", name, "--num-cluster-nodes", NODES,
         "--expect-record-too-large-exception", "False", *options,
     )
 
