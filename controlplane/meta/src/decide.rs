@@ -6,7 +6,7 @@ use felix_model::{CacheName, Namespace, NodeId, StreamName, TenantId, TimeMs};
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
-use crate::cluster::{ClusterConflict, DISK_RECOVERY};
+use crate::cluster::{ClusterCommand, ClusterConflict, DISK_RECOVERY};
 use crate::command::Command;
 use crate::event::Event;
 use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX, SHARDS_MAX};
@@ -179,7 +179,11 @@ impl Catalogue {
     pub fn decide(&self, command: &Command) -> Result<Decision, Refused> {
         let mut decision = self.decide_unassigned(command)?;
         if let Decision::Change(event) = &mut decision {
-            self.assign(event)?;
+            if let Command::Cluster(ClusterCommand::Observing(observed, _)) = command {
+                self.observing(observed).assign(event)?;
+            } else {
+                self.assign(event)?;
+            }
         }
         Ok(decision)
     }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use felix_model::ShardIndex;
 
 use super::decide::listing;
+use super::observed::Incoming;
 use super::{
     Assignment, BrokerId, BrokerMode, BrokerState, Cluster, Loads, Move, MoveReason,
     PlacementStatus, ResourceId,
@@ -67,6 +68,8 @@ struct Balancer<'a> {
     loads: Loads,
     /// The same for the stream or cache at hand.
     own: Loads,
+    /// Includes the planned moves.
+    incoming: Incoming,
     copies_left: usize,
     handovers_left: usize,
     moves: Vec<(&'a ResourceId, ShardIndex, Move)>,
@@ -80,6 +83,7 @@ impl<'a> Balancer<'a> {
             cluster,
             loads: cluster.loads.clone(),
             own: Loads::default(),
+            incoming: cluster.observing.incoming.clone(),
             copies_left: copies_max,
             handovers_left: handovers_max,
             moves: Vec::new(),
@@ -141,6 +145,9 @@ impl<'a> Balancer<'a> {
             {
                 if let Some(step) = rule(self, shard).filter(|step| self.is_within_limits(*step)) {
                     self.count(shard, step);
+                    if step.replaces.is_some() {
+                        self.incoming.add(step.to, shard);
+                    }
                     self.moves.push((resource, index, step));
                 }
             }
@@ -238,7 +245,8 @@ impl<'a> Balancer<'a> {
             .replicas
             .iter()
             .copied()
-            .filter(|id| *id != shard.leader && self.cluster.is_eligible(*id));
+            .filter(|id| *id != shard.leader && self.cluster.is_eligible(*id))
+            .filter(|id| self.cluster.may_take_over(*id, shard));
         followers.min_by_key(|id| (self.own.of(*id).leaders, self.loads.of(*id).leaders))
     }
 
@@ -246,7 +254,7 @@ impl<'a> Balancer<'a> {
     fn best_spare(&self, shard: &Assignment, from: BrokerId) -> Option<BrokerId> {
         self.cluster
             .spares(shard)
-            .filter(|id| self.cluster.has_room(*id, shard, &self.loads))
+            .filter(|id| self.cluster.has_room(*id, shard, &self.incoming))
             .min_by_key(|id| (self.zone_mates(shard, from, *id), self.weight(*id)))
     }
 

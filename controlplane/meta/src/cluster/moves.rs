@@ -12,7 +12,7 @@ use felix_model::{NodeId, ShardIndex};
 use serde::{Deserialize, Serialize};
 
 use super::features::SHARD_MOVES;
-use super::{Assigned, Assignment, BrokerId, Cluster, ClusterConflict, ResourceId};
+use super::{Assigned, Assignment, BrokerId, BrokerMode, Cluster, ClusterConflict, ResourceId};
 use crate::catalogue::Catalogue;
 use crate::decide::Refused;
 
@@ -90,7 +90,7 @@ impl Catalogue {
         }
         if self.is_durable(resource)
             && !shard.replicas.contains(&to.id)
-            && !cluster.has_room(to.id, shard, &cluster.loads)
+            && !cluster.has_room(to.id, shard, &cluster.observing.incoming)
         {
             return Err(ClusterConflict::NoRoom(name.clone()).into());
         }
@@ -140,6 +140,12 @@ impl Cluster {
             && self.has_majority(&shard.replicas)
     }
 
+    /// Whether a broker is live and has not been removed.
+    pub(super) fn keeps_copies(&self, id: BrokerId) -> bool {
+        self.broker(id)
+            .is_some_and(|broker| broker.is_live() && broker.mode != BrokerMode::Removed)
+    }
+
     /// Takes the next step of a shard's move, or ends a move that is done or cannot go on.
     pub(super) fn advance(&self, shard: &mut Assignment) {
         shard.successor = None;
@@ -158,9 +164,9 @@ impl Cluster {
             .collect();
         next.sort_unstable();
         shard.joining.clear();
-        // The leader would wait for the dead member, whose copy is the better one to drop.
+        // The copy of a dead or removed member is the better one to drop.
         let keeps_a_dead_copy =
-            next.len() < shard.replicas.len() && !next.iter().all(|id| self.is_live(*id));
+            next.len() < shard.replicas.len() && !next.iter().all(|id| self.keeps_copies(*id));
         if !self.is_eligible(step.to)
             || keeps_a_dead_copy
             || !next.contains(&shard.leader)
@@ -180,14 +186,18 @@ impl Cluster {
     }
 
     /// Whether a move that the control plane started has run out of room, or serves a drain that has ended. A copy that
-    /// has arrived is not given up.
+    /// has arrived is given up only if its broker may not take over.
     fn should_give_up(&self, shard: &Assignment, step: Move) -> bool {
         let is_drain = step.reason == MoveReason::Drain;
+        let is_planned = step.reason != MoveReason::Operator;
+        if is_planned && step.hands_over && !self.may_take_over(step.to, shard) {
+            return true;
+        }
         match step.replaces {
             None => is_drain && self.is_eligible(shard.leader),
             Some(_) if shard.replicas.contains(&step.to) => false,
             Some(from) if is_drain && self.is_eligible(from) => true,
-            Some(_) => step.reason != MoveReason::Operator && self.is_full(step.to),
+            Some(_) => is_planned && self.is_full(step.to),
         }
     }
 
@@ -210,9 +220,13 @@ impl Cluster {
             moving: None,
             ..shard.clone()
         };
-        if step.replaces.is_some() && shard.replicas.contains(&step.to) {
-            next.joining
-                .extend(shard.replicas.iter().filter(|id| **id != step.to));
+        // If another member has died or was removed, the planner drops that copy instead.
+        let others = shard.replicas.iter().filter(|id| **id != step.to);
+        if step.replaces.is_some()
+            && shard.replicas.contains(&step.to)
+            && others.clone().all(|id| self.keeps_copies(*id))
+        {
+            next.joining.extend(others);
         }
         Ok(self.list(resource, next.after(shard).map(|next| (index, next))))
     }

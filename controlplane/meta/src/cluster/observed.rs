@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads};
+use super::{Assignment, BrokerId, Cluster, DISK_RECOVERY};
 use crate::catalogue::Catalogue;
 
 /// Soft state about brokers. It is never stored; only the decisions that it leads to are.
@@ -18,18 +18,28 @@ pub struct Observed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Observing {
     observed: Observed,
-    /// MiB of the copies that each broker is receiving.
-    incoming: BTreeMap<BrokerId, u64>,
+    pub(super) incoming: Incoming,
+}
+
+/// MiB of the copies that each broker is receiving. Copies that are leaving do not count against it, because their
+/// space is freed only when their moves end.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Incoming(BTreeMap<BrokerId, u64>);
+
+impl Incoming {
+    pub(super) fn add(&mut self, broker: BrokerId, shard: &Assignment) {
+        *self.0.entry(broker).or_default() += u64::from(shard.mib);
+    }
 }
 
 impl Catalogue {
     /// This catalogue, for decisions that take the observations into account.
     #[must_use]
     pub fn observing(&self, observed: &Observed) -> Self {
-        let mut incoming = BTreeMap::<_, u64>::new();
+        let mut incoming = Incoming::default();
         for (_, _, shard) in self.cluster.shards() {
             for id in shard.members().skip(shard.replicas.len()) {
-                *incoming.entry(id).or_default() += u64::from(shard.mib);
+                incoming.add(id, shard);
             }
         }
         let mut catalogue = self.clone();
@@ -60,14 +70,25 @@ impl Cluster {
         self.observing.observed.room_mib.get(&broker) == Some(&0)
     }
 
-    /// Whether a broker can take a copy of the shard, beside those that it is receiving and those in `planned`.
-    pub(super) fn has_room(&self, broker: BrokerId, shard: &Assignment, planned: &Loads) -> bool {
+    /// Whether the control plane may hand a shard over to a follower. A full one falls behind, or hands the shard back,
+    /// so it is chosen only when the leader must go and every live replica is full.
+    pub(crate) fn may_take_over(&self, broker: BrokerId, shard: &Assignment) -> bool {
+        let mut live = shard.replicas.iter().filter(|id| self.is_live(**id));
+        !self.is_full(broker)
+            || (!self.is_eligible(shard.leader) && live.all(|id| self.is_full(*id)))
+    }
+
+    /// Whether a broker can take a copy of the shard, beside the incoming ones.
+    pub(super) fn has_room(
+        &self,
+        broker: BrokerId,
+        shard: &Assignment,
+        incoming: &Incoming,
+    ) -> bool {
         let Some(&room) = self.observing.observed.room_mib.get(&broker) else {
             return true;
         };
-        let incoming = self.observing.incoming.get(&broker).copied();
-        let planned = planned.of(broker).mib.saturating_sub(self.load(broker).mib);
-        let needed = u64::from(shard.mib) + incoming.unwrap_or_default() + planned;
+        let needed = u64::from(shard.mib) + incoming.0.get(&broker).copied().unwrap_or_default();
         // Leaders report a size again only when it has grown by a quarter.
         needed + needed / 4 < room
     }
@@ -75,6 +96,7 @@ impl Cluster {
     /// Whether there are spare brokers for a shard, but none will have room once the running copies are done.
     pub(crate) fn lacks_room(&self, shard: &Assignment) -> bool {
         let mut spares = self.spares(shard).peekable();
-        spares.peek().is_some() && spares.all(|id| !self.has_room(id, shard, &self.loads))
+        spares.peek().is_some()
+            && spares.all(|id| !self.has_room(id, shard, &self.observing.incoming))
     }
 }

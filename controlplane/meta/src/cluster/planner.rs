@@ -2,6 +2,7 @@
 
 use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 
+use super::observed::Incoming;
 use super::{Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, ResourceId};
 use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS, REPLICATION_FACTOR_DEFAULT};
 use crate::record::{CacheRecord, StreamRecord};
@@ -80,6 +81,7 @@ pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>)
         cluster,
         loads: cluster.loads.clone(),
         own: Loads::default(),
+        incoming: cluster.observing.incoming.clone(),
     };
     let (mut assigned, mut count) = (Vec::new(), 0);
     for demand in demands {
@@ -109,6 +111,8 @@ struct Planner<'a> {
     loads: Loads,
     /// Only those of the stream or cache being planned. Its shards are busy together, so they are spread first.
     own: Loads,
+    /// Includes the copies planned so far.
+    incoming: Incoming,
 }
 
 impl Planner<'_> {
@@ -120,6 +124,9 @@ impl Planner<'_> {
             Some(current) => {
                 let next = self.repair(demand, current.clone()).after(current)?;
                 self.loads.count(current, -1);
+                next.members()
+                    .filter(|id| current.members().all(|member| member != *id))
+                    .for_each(|id| self.incoming.add(id, &next));
                 next
             }
         };
@@ -200,7 +207,10 @@ impl Planner<'_> {
         let wanted = self.replica_set(&shard, demand.copies);
         // A copy that no spare broker has room for stays where it is.
         let drops_copy = wanted.len() < shard.replicas.len().min(demand.copies as usize);
-        if drops_copy && self.cluster.spares(&shard).next().is_some() {
+        // A removed leader hands over first. Otherwise its copy would stay in place of one that lasts.
+        let keeps_removed =
+            wanted.len() < shard.replicas.len() && !self.cluster.keeps_copies(shard.leader);
+        if keeps_removed || (drops_copy && self.cluster.spares(&shard).next().is_some()) {
             shard.joining.clear();
             return shard;
         }
@@ -243,7 +253,7 @@ impl Planner<'_> {
         if shard.joining.contains(&broker) && !self.cluster.is_full(broker) {
             return true;
         }
-        shard.replicas.contains(&broker) || self.cluster.has_room(broker, shard, &self.loads)
+        shard.replicas.contains(&broker) || self.cluster.has_room(broker, shard, &self.incoming)
     }
 
     fn best_leader(&self, candidates: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {

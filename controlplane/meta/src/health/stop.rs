@@ -37,8 +37,9 @@ impl ClusterHealth {
         let cluster = self.catalogue.cluster();
         self.obstacles(broker, |subject, health| {
             let shard = subject.shard;
-            let can_hand_over =
-                shard.leader == broker && shard.replicas.iter().any(|id| cluster.is_eligible(*id));
+            let can_lead =
+                |id: &BrokerId| cluster.is_eligible(*id) && cluster.may_take_over(*id, shard);
+            let can_hand_over = shard.leader == broker && shard.replicas.iter().any(can_lead);
             match () {
                 () if !cluster.must_move(shard, broker) => None,
                 () if shard.moving.is_some() || !shard.joining.is_empty() => health.stuck,
