@@ -62,9 +62,6 @@ impl HttpFetch {
 
     /// Checks a URL as it is written and as its host resolves now. A name that does not resolve passes: it may later,
     /// and every fetch checks again.
-    ///
-    /// # Errors
-    /// [`BadUrl`].
     pub async fn check(&self, text: &str) -> Result<(), BadUrl> {
         let url = check_url(text, self.rules)?;
         let host = url.host_str().unwrap_or_default();

@@ -41,9 +41,6 @@ pub struct Secret(String);
 
 impl Secret {
     /// A new one from the operating system's randomness.
-    ///
-    /// # Errors
-    /// [`NoRandomness`].
     pub fn generate() -> Result<Self, NoRandomness> {
         let mut bytes = [0; SECRET_BYTES];
         getrandom::fill(&mut bytes).map_err(|_| NoRandomness)?;
@@ -78,9 +75,6 @@ impl fmt::Debug for Secret {
 }
 
 /// A new id: 16 random bytes in hexadecimal.
-///
-/// # Errors
-/// [`NoRandomness`].
 pub fn random_id() -> Result<String, NoRandomness> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|_| NoRandomness)?;
@@ -106,9 +100,6 @@ impl RefreshToken {
     }
 
     /// Reads what [`RefreshToken::to_text`] wrote.
-    ///
-    /// # Errors
-    /// [`NotACredential`].
     pub fn from_text(text: &str) -> Result<Self, NotACredential> {
         let (head, secret) = text.split_once('.').ok_or(NotACredential)?;
         let (session_id, generation) = head.split_once('-').ok_or(NotACredential)?;
@@ -149,9 +140,6 @@ impl ServiceCredential {
     }
 
     /// Reads what [`ServiceCredential::to_text`] wrote.
-    ///
-    /// # Errors
-    /// [`NotACredential`].
     pub fn from_text(text: &str) -> Result<Self, NotACredential> {
         if text.len() > CREDENTIAL_BYTES_MAX {
             return Err(NotACredential);

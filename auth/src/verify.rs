@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signature, Verifier};
 use felix_model::{TenantId, TimeMs};
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -153,6 +153,13 @@ pub fn verify(
     Ok(claims.into_principal(tenant))
 }
 
+/// Reads the claims of any JWT without checking its signature or expiry; `None` if they do not fit `T`.
+/// Never grant access on them, unless the token was verified elsewhere.
+#[must_use]
+pub fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
+    object(&decoded(token.split('.').nth(1)?).ok()?).ok()
+}
+
 /// The tenant a token says it acts in, unverified. It is good only for choosing whose keys to pass to [`verify`].
 ///
 /// # Errors
@@ -163,9 +170,7 @@ pub fn claimed_tenant(token: &str) -> Result<TenantId, TokenRefused> {
         tid: Option<String>,
     }
     within_size(token)?;
-    let body = token.split('.').nth(1).ok_or(TokenRefused::Malformed)?;
-    let body = decoded(body)?;
-    let claim: Claim = object(&body)?;
+    let claim: Claim = unverified_claims(token).ok_or(TokenRefused::Malformed)?;
     // A name that no tenant can have gets the words of one that no key verifies.
     claim
         .tid

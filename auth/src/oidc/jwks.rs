@@ -85,9 +85,6 @@ pub(super) struct UpstreamKey {
 impl IssuerKeys {
     /// Reads a key set document. Keys of other uses and kinds, keys that are too weak or too large,
     /// and keys whose algorithm is not allowed are left out; an id that two keys share names neither.
-    ///
-    /// # Errors
-    /// [`BadDocument`].
     pub fn read(bytes: &[u8], allowed: &Algorithms) -> Result<Self, BadDocument> {
         #[derive(Deserialize)]
         struct Document {

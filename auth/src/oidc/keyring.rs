@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::algorithm::Algorithms;
@@ -117,9 +118,6 @@ impl Verifier {
 
     /// Decides whom the trusted issuer vouches for with this token. `at` is the monotonic time, by which documents age.
     /// A key id that is not in the set is looked for once more in a newer one, if the last fetch is not too recent.
-    ///
-    /// # Errors
-    /// [`VerifyFailed`].
     pub async fn verify(
         &self,
         token: &UpstreamToken,
@@ -221,7 +219,7 @@ impl<T: Send + Sync + 'static> Documents<T> {
     }
 
     fn slot(&self, url: &str, at: Instant) -> Arc<AsyncMutex<Slot<T>>> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         if slots.len() >= URLS_MAX && !slots.contains_key(url) {
             // A slot that was fetched lately stays, so that filling the table does not make fetches more frequent.
             slots.retain(|_, slot| {

@@ -106,9 +106,6 @@ pub fn to_toml<T: Serialize>(config: &T) -> String {
 }
 
 /// A switch: `true`, `false`, or the `1` and `0` that environment variables carry.
-///
-/// # Errors
-/// Any other number.
 pub fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Counts what is open, in total and per key.
 #[derive(Debug)]
@@ -59,7 +61,7 @@ impl<K> Slots<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Open<K>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

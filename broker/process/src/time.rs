@@ -1,6 +1,6 @@
-//! Reads points in time as people write them, and prints them as RFC 3339 in UTC.
+//! Reads the wall clock, parses times as people write them, and prints them as RFC 3339 in UTC.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
@@ -16,6 +16,18 @@ use crate::duration;
 pub struct BadTime {
     /// What was typed.
     pub text: String,
+}
+
+/// The wall clock's time since 1970, or zero if the clock is set earlier.
+#[must_use]
+pub fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// [`unix_time`] in milliseconds.
+#[must_use]
+pub fn unix_ms() -> u64 {
+    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Reads a time as Unix milliseconds. A date alone is its midnight in UTC. A time of day without

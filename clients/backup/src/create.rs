@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use felix_controlplane_client::{Api, CallFailed, TokenSource};
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
@@ -43,9 +43,7 @@ pub(crate) struct Cluster {
 type Shard = (ResourceId, ShardIndex);
 
 pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure> {
-    let began = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let began_ms = felix_process::unix_ms();
     let catalogue = cluster.catalogue().await?;
     if !catalogue.cluster().is_formed() {
         return Err(Failure::Invalid(
@@ -65,7 +63,7 @@ pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure
             .await?,
     );
     parts.push(cluster.copy_ledger(store).await?);
-    let manifest = Manifest::new(began.as_millis().try_into().unwrap_or(u64::MAX), parts);
+    let manifest = Manifest::new(began_ms, parts);
     // The disk of a backup is likelier to have room than the temporary directory.
     let room = if to.contains("://") {
         std::env::temp_dir()

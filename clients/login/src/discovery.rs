@@ -1,6 +1,6 @@
 //! Fetches and caches a provider's discovery document and signing keys.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openidconnect::core::{
@@ -9,6 +9,7 @@ use openidconnect::core::{
     CoreResponseMode, CoreResponseType, CoreSubjectIdentifierType,
 };
 use openidconnect::{AdditionalProviderMetadata, DiscoveryError, IssuerUrl, ProviderMetadata};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::ProviderFailed;
@@ -74,7 +75,7 @@ impl Discovery {
         match Metadata::discover_async(url, http).await.map_err(failure) {
             Ok(metadata) => {
                 let metadata = Arc::new(metadata);
-                let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut cached = self.cached.lock();
                 *cached = Some((Instant::now(), Arc::clone(&metadata)));
                 Ok(metadata)
             }
@@ -87,7 +88,7 @@ impl Discovery {
     }
 
     pub(crate) fn cached(&self, age_max: Duration) -> Option<Arc<Metadata>> {
-        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = self.cached.lock();
         let fresh = cached.as_ref().filter(|(at, _)| at.elapsed() < age_max);
         fresh.map(|(_, metadata)| Arc::clone(metadata))
     }

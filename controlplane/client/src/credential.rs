@@ -6,9 +6,9 @@
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_process::text::read_secret;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::call::{BadEndpoint, CallFailed};
@@ -84,9 +84,6 @@ pub enum NoCredential {
 impl Given {
     /// The source of tokens for calls, with what keeps it fresh where there is a refresh token. Without one whoever
     /// gave the token, or writes its file, renews it.
-    ///
-    /// # Errors
-    /// [`NoCredential`].
     pub fn source(
         self,
         url: &str,
@@ -191,7 +188,7 @@ impl Credential {
     pub async fn keep(self, tell: impl Fn(CredentialEvent)) {
         // What is in the file now is what was begun with.
         let given = self.read_token().await;
-        *lock(&self.given) = given;
+        *self.given.lock() = given;
         let (this, tell) = (&self, &tell);
         let renew = || async move {
             match this.renew_and_tell(tell).await {
@@ -228,10 +225,10 @@ impl Credential {
     async fn another(&self, spent: &str) -> bool {
         loop {
             let token = self.read_token().await;
-            let fresh = token.filter(|token| lock(&self.given).as_ref() != Some(token));
+            let fresh = token.filter(|token| self.given.lock().as_ref() != Some(token));
             if let Some(token) = fresh {
                 self.held.replace(&token);
-                *lock(&self.given) = Some(token);
+                *self.given.lock() = Some(token);
                 tracing::info!("another token for the control plane was found in its file");
                 return true;
             }
@@ -244,7 +241,7 @@ impl Credential {
     }
 
     async fn renew(&self) -> Result<(), (NotRenewed, String)> {
-        let unsaved = lock(&self.unsaved).clone();
+        let unsaved = self.unsaved.lock().clone();
         let refresh = match unsaved {
             Some(next) => next,
             None => {
@@ -257,14 +254,14 @@ impl Credential {
             let error = NotRenewed::from(error);
             // Unless it is worth nothing, it is the only one there is: the file holds one that was spent.
             if error.is_final() {
-                *lock(&self.unsaved) = None;
+                *self.unsaved.lock() = None;
             }
             (error, refresh)
         })?;
         if let Some(next) = renewed.refresh_token {
-            *lock(&self.unsaved) = Some(next.clone());
+            *self.unsaved.lock() = Some(next.clone());
             match self.write(next).await {
-                Ok(()) => *lock(&self.unsaved) = None,
+                Ok(()) => *self.unsaved.lock() = None,
                 Err(error) => tracing::error!(
                     %error,
                     "the next refresh token is kept in memory only: after a restart a new one is needed"
@@ -288,10 +285,6 @@ impl Credential {
             source,
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn read(file: &Path) -> Result<String, NotRenewed> {

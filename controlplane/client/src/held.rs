@@ -2,10 +2,9 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use felix_process::unix_time;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -115,14 +114,12 @@ fn due_in(token: &str) -> Duration {
         return UNDATED_LIFE;
     };
     let due = issued_at.saturating_add(expires_at.saturating_sub(issued_at) / 3 * 2);
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    Duration::from_secs(due).saturating_sub(since.unwrap_or_default())
+    Duration::from_secs(due).saturating_sub(unix_time())
 }
 
 /// `iat` and `exp` of a token, unverified, in seconds.
 fn life(token: &str) -> Option<(u64, u64)> {
-    let body = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: serde_json::Value = serde_json::from_slice(&body).ok()?;
+    let claims: serde_json::Value = felix_auth::unverified_claims(token)?;
     let seconds = |claim| claims.get(claim)?.as_u64();
     Some((seconds("iat")?, seconds("exp")?))
 }
@@ -130,6 +127,9 @@ fn life(token: &str) -> Option<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
     use super::*;
 
@@ -139,8 +139,7 @@ mod tests {
     }
 
     fn now() -> u64 {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        since.unwrap().as_secs()
+        unix_time().as_secs()
     }
 
     #[test]

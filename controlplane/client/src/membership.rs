@@ -53,9 +53,6 @@ impl Membership {
 
     /// As [`Membership::join`], for a broker that helps a restored control plane to recover. It claims the id that it
     /// had, and its heartbeats say how far `follower` has come and what `disk` returns.
-    ///
-    /// # Errors
-    /// As [`Membership::join`].
     pub async fn rejoin(
         api: Api,
         spec: BrokerSpec,
@@ -71,9 +68,6 @@ impl Membership {
     }
 
     /// As [`Membership::rejoin`], with heartbeats that also carry the disk's progress.
-    ///
-    /// # Errors
-    /// As [`Membership::join`].
     pub async fn rejoin_with(
         api: Api,
         spec: BrokerSpec,

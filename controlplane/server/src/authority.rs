@@ -6,12 +6,15 @@
 //! race, what the winner wrote is applied and the commands are decided again. A second thread asks the ledger for what
 //! may take long, so that reading waits for no flush.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use felix_auth::SigningKey;
-use felix_meta::{BrokerId, Catalogue, Command, Entry, EntryRefused, Event, Refused, Revision};
+use felix_meta::{
+    BrokerId, Catalogue, Command, Entry, EntryRefused, Event, Observed, Refused, Revision,
+};
 use felix_model::TenantId;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::history::History;
@@ -21,7 +24,7 @@ use crate::ledger::{
 };
 use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX};
 use crate::request;
-use crate::vault::{Secret, Vault};
+use crate::vault::{StoredKey, Vault};
 
 mod reader;
 mod record;
@@ -264,31 +267,35 @@ impl Authority {
     /// Carries a command out. When it returns, what changed is durable and visible; `None` when nothing had to change.
     ///
     /// While a request is answered, the change is written down as its caller's; see `request`.
-    ///
-    /// # Errors
-    /// [`WriteFailed`].
     pub async fn submit(&self, command: Command) -> Result<Option<Event>, WriteFailed> {
-        self.submit_with(command, Vec::new()).await
+        self.submit_with(command, Vec::new(), None).await
+    }
+
+    /// As [`Authority::submit`], for a command that may give brokers copies of existing shards.
+    pub(crate) async fn submit_observing(
+        &self,
+        command: Command,
+        observed: Observed,
+    ) -> Result<Option<Event>, WriteFailed> {
+        self.submit_with(command, Vec::new(), Some(observed)).await
     }
 
     /// As [`Authority::submit`], for a command that brings a private key with it.
-    ///
-    /// # Errors
-    /// [`WriteFailed`].
     pub async fn submit_with_key(
         &self,
         command: Command,
         tenant: &TenantId,
         key: &SigningKey,
     ) -> Result<Option<Event>, WriteFailed> {
-        self.submit_with(command, vec![Secret::new(tenant, key)])
+        self.submit_with(command, vec![StoredKey::new(tenant, key)], None)
             .await
     }
 
     async fn submit_with(
         &self,
         command: Command,
-        secrets: Vec<Secret>,
+        secrets: Vec<StoredKey>,
+        observed: Option<Observed>,
     ) -> Result<Option<Event>, WriteFailed> {
         let (answer, answered) = oneshot::channel();
         self.commands
@@ -296,6 +303,7 @@ impl Authority {
                 command,
                 by: request::by(),
                 secrets,
+                observed,
                 answer,
             })
             .map_err(|error| match error {
@@ -314,12 +322,12 @@ impl Authority {
 
     /// The key that signs new tokens of a tenant; `None` for a tenant that is unknown or not initialised.
     pub(crate) fn signing_key(&self, tenant: &TenantId) -> Option<Arc<SigningKey>> {
-        let vault = self.vault.read().unwrap_or_else(PoisonError::into_inner);
+        let vault = self.vault.read();
         vault.current(&self.seen.borrow(), tenant)
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 }
 

@@ -416,9 +416,6 @@ impl Config {
     }
 
     /// Checks that the values go together.
-    ///
-    /// # Errors
-    /// [`ConfigRefused::Contradiction`].
     pub fn check(&self) -> Result<(), ConfigRefused> {
         let contradiction = |text: &str| Err(ConfigRefused::Contradiction(text.to_owned()));
         if self.tls_cert.is_some() != self.tls_key.is_some() {

@@ -4,13 +4,14 @@
 //! [`crate::Authority::submit`] looks here, and so does every refusal for its `request_id`.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::HeaderMap;
 use felix_auth::Principal;
 use felix_meta::By;
 use felix_model::TenantId;
+use parking_lot::Mutex;
 
 /// The header in which a caller may bring an id of his own, and in which every answer has it.
 pub(crate) const HEADER: &str = "x-request-id";
@@ -74,10 +75,7 @@ impl Current {
     }
 
     fn who(&self) -> Option<Who> {
-        self.who
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.who.lock().clone()
     }
 
     fn by(&self) -> Option<By> {
@@ -136,7 +134,7 @@ pub(crate) fn identify_as(principal: &str, tenant: &TenantId, session: Option<&s
 
 fn know(who: Who) {
     if let Some(current) = current() {
-        *current.who.lock().unwrap_or_else(PoisonError::into_inner) = Some(who);
+        *current.who.lock() = Some(who);
     }
 }
 

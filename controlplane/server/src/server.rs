@@ -116,9 +116,6 @@ pub struct DevTokens(App);
 
 impl DevTokens {
     /// Mints one.
-    ///
-    /// # Errors
-    /// [`CallRefused`].
     pub fn mint(&self, tenant: &TenantId, spec: &DevTokenSpec) -> Result<TokenAnswer, CallRefused> {
         Ok(http::dev_token(&self.0, tenant, spec)?)
     }
@@ -264,9 +261,6 @@ impl ControlPlane {
     }
 
     /// Mints a token, as the bootstrap listener would with `bootstrap_dev_tokens`.
-    ///
-    /// # Errors
-    /// [`CallRefused`].
     pub fn dev_token(
         &self,
         tenant: &TenantId,

@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::limits::{
     AUTH_FAILURES_AT_ONCE, AUTH_FAILURES_PER_SECOND, AUTH_PLACES_MAX, AUTH_WAITING_MAX,
@@ -111,7 +113,7 @@ impl Throttle {
         now: Instant,
         act: impl FnOnce(Source, &mut Account) -> T,
     ) -> T {
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = self.sources.lock();
         let mut source = Source::from(from);
         if sources.len() >= AUTH_PLACES_MAX && !sources.contains_key(&source) {
             sources.retain(|_, account| {
@@ -130,7 +132,7 @@ impl Throttle {
     /// Somebody waits no longer. Which account an address has may have changed meanwhile, so the one he was counted in
     /// is named; it is there as long as somebody waits in it.
     fn done(&self, source: Source) {
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = self.sources.lock();
         if let Some(account) = sources.get_mut(&source) {
             account.waiting = account.waiting.saturating_sub(1);
         }
@@ -182,7 +184,7 @@ mod tests {
             let from = IpAddr::from(n.to_be_bytes());
             throttle.with(from, now, |_, account| account.left -= 1.0);
         }
-        let sources = throttle.sources.lock().unwrap().len();
+        let sources = throttle.sources.lock().len();
         assert_eq!(sources, AUTH_PLACES_MAX + 1);
     }
 
@@ -199,13 +201,9 @@ mod tests {
             panic!("it does not wait");
         };
         assert_eq!(source, Source::Elsewhere);
-        throttle
-            .sources
-            .lock()
-            .unwrap()
-            .remove(&Source::V4([0, 0, 0, 0]));
+        throttle.sources.lock().remove(&Source::V4([0, 0, 0, 0]));
         throttle.done(source);
-        let sources = throttle.sources.lock().unwrap();
+        let sources = throttle.sources.lock();
         assert_eq!(sources[&Source::Elsewhere].waiting, 0);
         assert!(!sources.contains_key(&Source::from(late)));
     }

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 /// A private key as it is written down.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Secret {
+pub(crate) struct StoredKey {
     tenant_id: TenantId,
     kid: String,
     secret: String,
 }
 
-impl Secret {
+impl StoredKey {
     pub(crate) fn new(tenant_id: &TenantId, key: &SigningKey) -> Self {
         Self {
             tenant_id: tenant_id.clone(),
@@ -27,9 +27,9 @@ impl Secret {
     }
 }
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for StoredKey {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Secret")
+        out.debug_struct("StoredKey")
             .field("kid", &self.kid)
             .finish_non_exhaustive()
     }
@@ -43,7 +43,7 @@ pub(crate) struct Vault {
 
 impl Vault {
     /// Takes the keys that came with an event, and forgets those that the event ends.
-    pub(crate) fn apply(&mut self, event: &Event, secrets: &[Secret]) {
+    pub(crate) fn apply(&mut self, event: &Event, secrets: &[StoredKey]) {
         if let Event::TenantDeleted { tenant_id } = event {
             self.keys.retain(|(tenant, _), _| tenant != tenant_id);
         }
@@ -57,7 +57,7 @@ impl Vault {
     }
 
     /// Takes keys as they were written down.
-    pub(crate) fn keep(&mut self, secrets: &[Secret]) {
+    pub(crate) fn keep(&mut self, secrets: &[StoredKey]) {
         for secret in secrets {
             match SigningKey::from_secret(&secret.secret) {
                 Ok(key) => {
@@ -84,10 +84,10 @@ impl Vault {
     }
 
     /// All keys as they are written down.
-    pub(crate) fn secrets(&self) -> Vec<Secret> {
+    pub(crate) fn secrets(&self) -> Vec<StoredKey> {
         self.keys
             .iter()
-            .map(|((tenant, _), key)| Secret::new(tenant, key))
+            .map(|((tenant, _), key)| StoredKey::new(tenant, key))
             .collect()
     }
 }

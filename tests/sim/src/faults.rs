@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use felix_journal::SimDisk;
 use felix_journal::disk::{Call, CallKind, Fault};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::random::Random;
 
@@ -145,6 +146,6 @@ impl Injector {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

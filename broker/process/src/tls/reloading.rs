@@ -3,9 +3,11 @@
 use std::fmt::{self, Display};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
 
 use super::pem::read_bytes;
 
@@ -62,8 +64,7 @@ impl<T: Clone + Send + Sync + 'static> Reloading<T> {
     /// The value for the next connection.
     #[must_use]
     pub fn get(&self) -> T {
-        let current = self.shared.current.read();
-        current.unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.current.read().clone()
     }
 
     /// Checks the files now. Blocking.
@@ -75,15 +76,14 @@ impl<T: Clone + Send + Sync + 'static> Reloading<T> {
 impl<T> Shared<T> {
     /// Unusable files are tried again next time: a certificate and its key are seldom replaced in the same instant.
     fn reload(&self) {
-        let built_from = self.built_from.lock();
-        let mut built_from = built_from.unwrap_or_else(PoisonError::into_inner);
+        let mut built_from = self.built_from.lock();
         let contents = hash(&self.files);
         if contents == *built_from {
             return;
         }
         match (self.build)() {
             Ok(value) => {
-                *self.current.write().unwrap_or_else(PoisonError::into_inner) = value;
+                *self.current.write() = value;
                 *built_from = contents;
                 tracing::info!(files = ?self.files, "loaded the renewed certificate");
             }

@@ -1,11 +1,11 @@
 //! What is to be remembered and changes nothing, until it is written down.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use felix_meta::{AuditRecord, Command};
 use felix_model::TenantId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::authority::{Authority, WriteFailed};
@@ -152,8 +152,8 @@ impl AuditBuffer {
         }
     }
 
-    fn guard(&self) -> std::sync::MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn guard(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock()
     }
 }
 

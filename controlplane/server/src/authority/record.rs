@@ -13,14 +13,14 @@ use super::StartFailed;
 use crate::history::History;
 use crate::ledger::{Ledger, ReadFailed};
 use crate::limits::{REPLAY_BYTES, SNAPSHOT_ENTRIES};
-use crate::vault::{Secret, Vault};
+use crate::vault::{StoredKey, Vault};
 
 /// A record of the ledger.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Written {
     pub(super) entry: serde_json::Value,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) secrets: Vec<Secret>,
+    pub(super) secrets: Vec<StoredKey>,
 }
 
 /// A snapshot in the ledger.
@@ -28,7 +28,7 @@ pub(super) struct Written {
 struct State {
     version: u16,
     catalogue: Catalogue,
-    secrets: Vec<Secret>,
+    secrets: Vec<StoredKey>,
     /// SHA-256 of the record that made the state, in hex. A snapshot that was left behind by another history, as when a
     /// backup was restored beside it, has another.
     record: String,
@@ -131,7 +131,7 @@ pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Option<Bytes>, StartF
     Ok(Some(record.map_err(|error| ReadFailed(error.to_string()))?))
 }
 
-pub(super) fn write(entry: &Entry, secrets: Vec<Secret>) -> serde_json::Result<Bytes> {
+pub(super) fn write(entry: &Entry, secrets: Vec<StoredKey>) -> serde_json::Result<Bytes> {
     let entry = serde_json::to_value(entry)?;
     serde_json::to_vec(&Written { entry, secrets }).map(Bytes::from)
 }
@@ -150,7 +150,7 @@ fn digest_at(ledger: &dyn Ledger, at: Revision) -> Result<String, ReadFailed> {
 pub(super) fn read_next(
     catalogue: &Catalogue,
     record: &Bytes,
-) -> Result<(Entry, Vec<Secret>), StartFailed> {
+) -> Result<(Entry, Vec<StoredKey>), StartFailed> {
     let expected = catalogue.revision().next();
     let (entry, secrets) = read(record).map_err(|why| StartFailed::Entry {
         revision: expected,
@@ -172,7 +172,7 @@ pub(crate) fn check_next(catalogue: &mut Catalogue, record: &Bytes) -> Result<()
     Ok(())
 }
 
-pub(super) fn read(record: &[u8]) -> Result<(Entry, Vec<Secret>), EntryRefused> {
+pub(super) fn read(record: &[u8]) -> Result<(Entry, Vec<StoredKey>), EntryRefused> {
     let written: Written = serde_json::from_slice(record)
         .map_err(|error| EntryRefused::Malformed(error.to_string()))?;
     Ok((Entry::from_json(&written.entry)?, written.secrets))

@@ -287,7 +287,7 @@ fn a_start_from_a_snapshot_holds_what_a_start_from_all_records_holds() {
     write(
         &ledger,
         &initialize(&id, &key),
-        vec![Secret::new(&id, &key)],
+        vec![StoredKey::new(&id, &key)],
     );
     write(&ledger, &tenant("a"), vec![]);
     let (all, vault, _) = replay(&ledger).unwrap();
@@ -367,7 +367,7 @@ fn initialize(tenant: &TenantId, key: &SigningKey) -> Command {
     }
 }
 
-fn write(ledger: &MemoryLedger, command: &Command, secrets: Vec<Secret>) {
+fn write(ledger: &MemoryLedger, command: &Command, secrets: Vec<StoredKey>) {
     let (catalogue, ..) = replay(ledger).unwrap();
     let Ok(Decision::Change(event)) = catalogue.decide(command) else {
         panic!("refused")

@@ -1,14 +1,15 @@
 //! The thread that writes, and applies what others wrote.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crate::clock::now;
 use bytes::Bytes;
 use felix_meta::{
-    By, Catalogue, Change, Command, Decision, Entry, Event, Refused, Revision, changes,
+    By, Catalogue, Change, Command, Decision, Entry, Event, Observed, Refused, Revision, changes,
 };
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -19,7 +20,7 @@ use crate::ledger::{AppendRefused, Ledger};
 use crate::limits::{
     COMMANDS_PER_FLUSH, FLUSH_BYTES, FOLLOW_RETRY, RACES_MAX, REPLAY_BYTES, SNAPSHOT_ENTRIES,
 };
-use crate::vault::{Secret, Vault};
+use crate::vault::{StoredKey, Vault};
 
 /// A command that waits.
 #[derive(Debug)]
@@ -27,7 +28,9 @@ pub(super) struct Job {
     pub(super) command: Command,
     /// Who wants it; `None` for the control plane itself.
     pub(super) by: Option<By>,
-    pub(super) secrets: Vec<Secret>,
+    pub(super) secrets: Vec<StoredKey>,
+    /// The room on each disk, if the command needs it.
+    pub(super) observed: Option<Observed>,
     pub(super) answer: oneshot::Sender<Result<Option<Event>, WriteFailed>>,
 }
 
@@ -140,11 +143,7 @@ impl Writer {
     /// Keeps a snapshot and trims the ledger, on a thread of its own so that writes go on.
     fn snapshot(&self) -> Option<JoinHandle<()>> {
         let (ledger, catalogue) = (Arc::clone(&self.ledger), self.staged.clone());
-        let vault = self
-            .vault
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let vault = self.vault.read().clone();
         super::thread("felix-snapshot", move || {
             record::keep_snapshot(&**ledger, &catalogue, &vault)
         })
@@ -222,7 +221,11 @@ impl Writer {
     }
 
     fn decide_one(&mut self, job: &Job) -> Result<Option<Staged>, Refused> {
-        let event = match self.staged.decide(&job.command)? {
+        let decision = match &job.observed {
+            Some(observed) => self.staged.observing(observed).decide(&job.command),
+            None => self.staged.decide(&job.command),
+        };
+        let event = match decision? {
             Decision::Change(event) => event,
             Decision::Unchanged => return Ok(None),
         };
@@ -358,16 +361,16 @@ impl Writer {
 
     /// Shows what is durable now: keys first, then the past, then the state, so that whoever sees a state finds the
     /// rest.
-    fn publish(&self, changed: Vec<(Staged, Vec<Secret>)>) {
+    fn publish(&self, changed: Vec<(Staged, Vec<StoredKey>)>) {
         if changed.is_empty() {
             return;
         }
-        let mut vault = self.vault.write().unwrap_or_else(PoisonError::into_inner);
+        let mut vault = self.vault.write();
         for (staged, secrets) in &changed {
             vault.apply(&staged.entry.event, secrets);
         }
         drop(vault);
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         for (staged, _) in changed {
             history.remember(staged.entry, staged.rows, staged.record.len());
         }

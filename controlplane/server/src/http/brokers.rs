@@ -31,10 +31,9 @@ pub(crate) async fn register(
     let registration: Registration = body.read()?;
     let spec = &registration.spec;
     caller.must_manage_node(spec.node_id.as_str())?;
+    let register = Command::Cluster(ClusterCommand::Register(registration.clone()));
     app.authority
-        .submit(Command::Cluster(ClusterCommand::Register(
-            registration.clone(),
-        )))
+        .submit_observing(register, app.observed())
         .await?;
     let catalogue = app.authority.catalogue();
     let broker = with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id)

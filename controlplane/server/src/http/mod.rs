@@ -33,6 +33,7 @@ mod service_accounts;
 mod sessions;
 mod status;
 mod streams;
+mod streams_and_caches;
 mod system;
 mod templates;
 mod tenants;

@@ -122,7 +122,7 @@ pub(crate) async fn delete(
                 };
                 caller.may(Action::NamespaceManage, &resource)
             });
-            Err(super::streams::with_close(failed, &close))
+            Err(super::streams_and_caches::with_close(failed, &close))
         }
     }
 }

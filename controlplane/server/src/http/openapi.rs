@@ -1,14 +1,9 @@
-//! The OpenAPI document, made from the handlers.
+//! The parts of the OpenAPI document that no single handler describes.
 
-use axum::Json;
 use serde_json::{Value, json};
 use utoipa::{OpenApi, ToSchema};
 
-use super::{
-    assignments, audit, brokers, caches, consistency, feeds, fleet, issuers, keys, members, moves,
-    namespaces, nodes, placement, quotas, rbac, resources, revocations, service_accounts, sessions,
-    streams, system, templates, tenants, tokens,
-};
+use super::consistency;
 
 /// The form of a key set document, for the document's sake.
 #[derive(ToSchema)]
@@ -51,135 +46,13 @@ pub(crate) struct JwkDocument {
         title = "Felix control plane",
         description = "Tenants, namespaces, streams, caches, keys and rules."
     ),
-    paths(
-        document,
-        system::info,
-        system::live,
-        system::ready,
-        system::health,
-        system::backup,
-        brokers::list,
-        brokers::register,
-        brokers::get,
-        brokers::heartbeat,
-        super::health::report,
-        super::health::can_stop,
-        super::health::lagging,
-        assignments::list,
-        assignments::change,
-        assignments::adopt,
-        assignments::promote,
-        brokers::update,
-        brokers::remove,
-        brokers::drain,
-        moves::list,
-        moves::start,
-        moves::cancel,
-        placement::plan,
-        placement::replication,
-        placement::pause,
-        placement::resume,
-        placement::rebalance,
-        fleet::features,
-        fleet::finalize,
-        fleet::finalize_one,
-        members::list,
-        members::add,
-        members::remove,
-        system::regions,
-        system::region,
-        audit::of_cluster,
-        audit::of_tenant,
-        quotas::list,
-        quotas::set_tenant,
-        quotas::remove_tenant,
-        quotas::get_namespace,
-        quotas::set_namespace,
-        quotas::remove_namespace,
-        quotas::get_principal,
-        quotas::set_principal,
-        quotas::remove_principal,
-        revocations::list,
-        revocations::create,
-        revocations::of_principal,
-        keys::replace,
-        nodes::credential,
-        tenants::list,
-        tenants::create,
-        tenants::delete,
-        namespaces::list,
-        namespaces::create,
-        namespaces::delete,
-        streams::list,
-        streams::create,
-        streams::get,
-        streams::update,
-        streams::delete,
-        caches::list,
-        caches::create,
-        caches::get,
-        caches::update,
-        caches::delete,
-        resources::create,
-        templates::list,
-        templates::get,
-        templates::set,
-        templates::remove,
-        templates::open_room,
-        keys::jwks,
-        keys::list,
-        keys::stage,
-        keys::activate,
-        keys::retire,
-        rbac::policies,
-        rbac::add_policy,
-        rbac::remove_policy,
-        rbac::groupings,
-        rbac::add_grouping,
-        rbac::remove_grouping,
-        tokens::exchange,
-        tokens::refresh,
-        tokens::revoke,
-        tokens::delegate,
-        issuers::list,
-        issuers::set,
-        issuers::remove,
-        service_accounts::list,
-        service_accounts::create,
-        service_accounts::get,
-        service_accounts::update,
-        service_accounts::delete,
-        service_accounts::keys,
-        service_accounts::add_key,
-        service_accounts::remove_key,
-        sessions::list,
-        sessions::end,
-        sessions::principals,
-        feeds::catalogue_snapshot,
-        feeds::catalogue_changes,
-        feeds::tenants_snapshot,
-        feeds::tenants_changes,
-        feeds::namespaces_snapshot,
-        feeds::namespaces_changes,
-        feeds::streams_snapshot,
-        feeds::streams_changes,
-        feeds::caches_snapshot,
-        feeds::caches_changes,
-    ),
     components(schemas(felix_meta::http::ErrorBody))
 )]
-struct Document;
+pub(super) struct Document;
 
-/// This document.
-#[utoipa::path(get, path = "/v1/openapi.json", tag = "system", security(()),
-    responses((status = 200, body = Object)))]
-pub(crate) async fn document() -> Json<Value> {
-    Json(build())
-}
-
-/// The document, with what holds for every call said once: the credential and the body of a refusal.
-pub(crate) fn build() -> Value {
-    let mut document = serde_json::to_value(Document::openapi()).unwrap_or_default();
+/// Adds what holds for every call: the credential and the body of a refusal.
+pub(super) fn complete(document: &utoipa::openapi::OpenApi) -> Value {
+    let mut document = serde_json::to_value(document).unwrap_or_default();
     let bearer = json!({ "type": "http", "scheme": "bearer", "bearerFormat": "JWT" });
     if let Some(components) = document
         .get_mut("components")

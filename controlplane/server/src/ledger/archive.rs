@@ -8,11 +8,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use felix_journal::{Disk, LogReader, durable};
 use felix_model::{BatchHeader, Offset, Records};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::ReadFailed;
 use crate::limits::ARCHIVE_CHUNK_BYTES;
@@ -134,8 +135,8 @@ impl Archive {
         Ok(found)
     }
 
-    fn files(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    fn files(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.files.lock()
     }
 
     fn path(&self, first: u64, end: u64) -> PathBuf {

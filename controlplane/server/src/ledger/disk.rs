@@ -8,7 +8,7 @@
 //! ```
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_journal::{
@@ -17,6 +17,7 @@ use felix_journal::{
 use felix_meta::Revision;
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::archive::Archive;
@@ -76,9 +77,6 @@ impl Writing {
 
 impl DiskLedger {
     /// Opens the ledger of a data directory, creating it when missing.
-    ///
-    /// # Errors
-    /// [`OpenFailed`].
     pub fn open(disk: Arc<dyn Disk>, data_dir: DataDir) -> Result<Self, OpenFailed> {
         let dir = data_dir.root().join(LEDGER);
         // Every record is checked at every start: the ledger is small, and all else hangs on it.
@@ -121,7 +119,7 @@ impl DiskLedger {
     }
 
     fn writing(&self) -> MutexGuard<'_, Writing> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 }
 
@@ -201,10 +199,10 @@ impl Ledger for DiskLedger {
 
     fn standing(&self) -> LedgerStatus {
         // A long flush is no trouble, and nobody waits for it here.
-        let failed = match self.writing.try_lock() {
-            Ok(writing) => writing.failed.clone(),
-            Err(_) => None,
-        };
+        let failed = self
+            .writing
+            .try_lock()
+            .and_then(|writing| writing.failed.clone());
         LedgerStatus::alone("disk", failed)
     }
 
@@ -213,10 +211,7 @@ impl Ledger for DiskLedger {
             writing, reader, ..
         } = *self;
         drop(reader);
-        let log = writing
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
-            .log;
+        let log = writing.into_inner().log;
         if let Err(error) = log.close() {
             tracing::warn!(%error, "the ledger was not closed in order");
         }

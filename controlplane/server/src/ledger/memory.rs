@@ -1,9 +1,10 @@
 //! A ledger that forgets everything when the process ends: for tests and for a node that keeps nothing.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_meta::Revision;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
@@ -38,7 +39,7 @@ impl MemoryLedger {
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 }
 

@@ -1,9 +1,8 @@
 //! Remembers the disk space that brokers report, and shares it with the other instances.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use felix_meta::BrokerId;
 use felix_meta::http::DiskSpace;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::authority::Authority;
 use crate::ledger::DiskReports;
@@ -55,6 +54,6 @@ impl Disks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Reports> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

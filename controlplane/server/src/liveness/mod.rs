@@ -7,9 +7,10 @@ mod detector;
 mod disks;
 mod reports;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Observed};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -67,7 +68,7 @@ impl Heartbeats {
     }
 
     fn round(&self) -> MutexGuard<'_, Round> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
+        self.round.lock()
     }
 }
 

@@ -1,10 +1,10 @@
 //! Keeps the brokers' reports and progress counters, and shares them with the other instances.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_meta::health::{BrokerReport, ClusterHealth};
 use felix_meta::{BrokerId, BrokerRecord};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use crate::authority::Authority;
@@ -104,7 +104,7 @@ impl Reports {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

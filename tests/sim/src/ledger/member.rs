@@ -1,12 +1,13 @@
 //! The lives of a member.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use felix_controlplane::ledger::raft::{Core, Draw, Layout, MemberOptions, Timing};
 use felix_journal::SimDisk;
+use parking_lot::Mutex;
 
 use super::Check;
 use super::disk::LifeDisk;
@@ -50,7 +51,7 @@ pub(crate) enum End {
 
 impl World {
     pub(crate) fn slot<T>(&self, member: u64, look: impl FnOnce(&mut Slot) -> T) -> Option<T> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots.get_mut(&member).map(look)
     }
 
@@ -204,7 +205,7 @@ impl World {
 fn options(seed: u64, member: u64, life: u64) -> MemberOptions {
     let random = Mutex::new(Random::new(seed ^ (member << 48) ^ (life << 56)));
     let draw: Draw = Arc::new(move || {
-        let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = random.lock();
         random.next()
     });
     let peers = MEMBERS

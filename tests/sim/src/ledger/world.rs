@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use felix_journal::SimDisk;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::check::{Check, History, Violation};
@@ -130,7 +131,7 @@ impl World {
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     pub(crate) fn violate(&self, check: Check, detail: String) {
@@ -140,15 +141,12 @@ impl World {
 
     pub(crate) fn say(&self, line: fmt::Arguments<'_>) {
         let ms = self.began.elapsed().as_millis();
-        let mut transcript = self
-            .transcript
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut transcript = self.transcript.lock();
         transcript.say(format_args!("{ms:>7} {line}"));
     }
 
     pub(crate) fn count(&self, add: impl FnOnce(&mut Tally)) {
-        add(&mut self.tally.lock().unwrap_or_else(PoisonError::into_inner));
+        add(&mut self.tally.lock());
     }
 
     pub(crate) fn is_quiet(&self) -> bool {
@@ -207,14 +205,11 @@ impl World {
     fn outcome(&self) -> Outcome {
         let mut history = self.history();
         history.conclude();
-        let mut transcript = self
-            .transcript
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut transcript = self.transcript.lock();
         for record in history.records() {
             transcript.bytes(record);
         }
-        let mut tally = *self.tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = *self.tally.lock();
         let counts = self.net.counts();
         tally.virtual_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tally.records = history.len();

@@ -11,7 +11,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use base64::Engine as _;
 use felix_broker::ShardCopier;
 use felix_model::NodeId;
 use serde::Deserialize;
@@ -180,14 +179,6 @@ async fn renew(
 
 /// The subject of a token that was verified already.
 fn subject(token: &str) -> Option<String> {
-    let claims = base64::engine::general_purpose::URL_SAFE_NO_PAD
-        .decode(token.split('.').nth(1)?)
-        .ok()?;
-    Some(
-        serde_json::from_slice::<Value>(&claims)
-            .ok()?
-            .get("sub")?
-            .as_str()?
-            .to_owned(),
-    )
+    let claims: Value = felix_auth::unverified_claims(token)?;
+    Some(claims.get("sub")?.as_str()?.to_owned())
 }

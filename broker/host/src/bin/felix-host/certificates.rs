@@ -1,6 +1,6 @@
 //! The cluster's certificate authority, and the certificates that it issues to hosts.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -98,10 +98,7 @@ fn authority() -> CertificateParams {
 }
 
 fn valid_for(mut params: CertificateParams, days: u32) -> CertificateParams {
-    let now = rcgen::date_time_ymd(1970, 1, 1)
-        + SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+    let now = rcgen::date_time_ymd(1970, 1, 1) + felix_process::unix_time();
     // Another machine's clock may be behind.
     params.not_before = now - DAY;
     params.not_after = now + DAY * days;

@@ -8,7 +8,7 @@
 //! | `member-N` | the host's name | reserves member N, and administers the cluster from that host |
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use felix_auth::{Audience, Secret, ServiceCredential, TENANT_ADMIN_ROLE, random_id};
 use felix_controlplane::{Authority, ControlPlane, DevTokens, WriteFailed};
@@ -443,10 +443,7 @@ impl Registrar {
 }
 
 pub(crate) fn now() -> TimeMs {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    TimeMs(since.as_millis().try_into().unwrap_or(u64::MAX))
+    TimeMs(felix_process::unix_ms())
 }
 
 fn check_address(catalogue: &Catalogue, name: &NodeId, address: &Address) -> Result<(), Failure> {

@@ -54,9 +54,6 @@ impl fmt::Debug for Address {
 impl Address {
     /// Reads `postgres://user:password@host:port,host:port/database?sslmode=verify-full&sslrootcert=FILE`. Of several
     /// hosts the first is used that takes writes.
-    ///
-    /// # Errors
-    /// [`AddressRefused`].
     pub fn parse(url: &Secret) -> Result<Self, AddressRefused> {
         let text = url.0.trim();
         let (scheme, rest) = text.split_once("://").ok_or(AddressRefused::Malformed)?;

@@ -1,10 +1,10 @@
 //! What a ledger in a database knows, shared by who writes, who reads and who follows.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use felix_meta::Revision;
 use felix_model::ClusterId;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use sqlx::Connection;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
@@ -75,10 +75,7 @@ impl Core {
     }
 
     pub(super) fn tip(&self) -> Tip {
-        self.tip
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.tip.lock().clone()
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Revision> {
@@ -87,7 +84,7 @@ impl Core {
 
     /// Goes on to a later end; an earlier one is old news.
     pub(super) fn advance(&self, to: Tip) -> Tip {
-        let mut tip = self.tip.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tip = self.tip.lock();
         if to.revision > tip.revision {
             self.moved.send_replace(to.revision);
             *tip = to;
@@ -163,7 +160,7 @@ impl Core {
     }
 
     fn trouble(&self) -> MutexGuard<'_, Trouble> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trouble.lock()
     }
 
     pub(super) fn count(&self, which: impl FnOnce(&Counts) -> &AtomicU64) {

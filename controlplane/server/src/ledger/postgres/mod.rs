@@ -101,9 +101,6 @@ impl Drop for PostgresLedger {
 impl PostgresLedger {
     /// Opens the ledger of a database, making its tables when they are missing or older. Waits up to 30 s for a server.
     /// Blocking.
-    ///
-    /// # Errors
-    /// [`PostgresRefused`].
     pub fn open(address: Address, cluster: &ClusterId) -> Result<Self, PostgresRefused> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use felix_journal::{Disk, LogOptions};
 use felix_model::ClusterId;
 use openraft::error::Fatal;
 use openraft::{Raft, RaftMetrics, ServerState, SnapshotPolicy};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -260,14 +261,14 @@ impl Core {
                 timeout(self.options.timing.election_max, answered).await,
                 Ok(Ok(()))
             ) {
-                *self.pulse.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+                *self.pulse.lock() = Instant::now();
             }
         }
     }
 
     /// Whether openraft answered lately.
     fn is_awake(&self) -> bool {
-        let pulse = *self.pulse.lock().unwrap_or_else(PoisonError::into_inner);
+        let pulse = *self.pulse.lock();
         pulse.elapsed() <= self.options.timing.election_max
     }
 

@@ -1,9 +1,8 @@
 //! Pools broker heartbeats, disk space and reports in the memory of the raft leader.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use felix_meta::BrokerId;
 use felix_meta::limits::BROKERS_MAX;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::core::Core;
 use super::message::{Ask, Refused, Said};
@@ -82,7 +81,7 @@ impl Core {
         if leader != Some(self.options.member) {
             return Err(Refused::NotLeader { leader });
         }
-        Ok(pool.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(pool.lock())
     }
 
     /// Asks the leader, if that is another member.

@@ -7,13 +7,14 @@
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_journal::{Log, LogOptions, LogReader, durable};
 use felix_model::{BatchBuilder, BatchOptions, BatchRefused, Generation, Offset, Records, patch};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, Malformed};
@@ -151,7 +152,7 @@ impl LogStore {
     }
 
     fn held(&self) -> MutexGuard<'_, StoreState> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// Whether nothing was ever promised or written here.

@@ -5,13 +5,14 @@
 
 use std::io::Cursor;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use openraft::storage::{RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{
     AnyError, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder,
     StorageIOError,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::raft_dir::{RaftDir, RaftDirRefused};
@@ -94,7 +95,7 @@ impl Machine {
     fn remember(&self, meta: &Meta, revision: u64) -> Description {
         let staged = None;
         let description = Description { revision, staged };
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         *current = Some((meta.clone(), description.clone()));
         description
     }
@@ -242,7 +243,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         Ok(current
             .clone()
             .map(|(meta, description)| describe(meta, &description)))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -17,6 +17,7 @@ use openraft::raft::{
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, Snapshot};
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tokio::task::JoinHandle;
 
@@ -103,10 +104,8 @@ impl Caller {
         Err(refused.into())
     }
 
-    fn strangers(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, StorageId>> {
-        self.strangers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn strangers(&self) -> MutexGuard<'_, BTreeMap<u64, StorageId>> {
+        self.strangers.lock()
     }
 
     /// The members found on other disks since this was asked last.

@@ -45,9 +45,6 @@ enum Tried {
 impl Core {
     /// Adds records behind a revision: all of them or none. When it returns they are on the disks of a majority, and
     /// readable here.
-    ///
-    /// # Errors
-    /// [`AppendRefused`].
     pub async fn append(&self, expected: Revision, records: &[Bytes]) -> Result<(), AppendRefused> {
         let found = Revision(self.reach().revision);
         if found > expected {

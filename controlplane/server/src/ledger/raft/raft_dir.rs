@@ -225,9 +225,6 @@ fn sum_of(json: &[u8]) -> String {
 }
 
 /// Who a directory says it belongs to, if it says so.
-///
-/// # Errors
-/// [`RaftDirRefused`].
 pub fn member_of(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Option<Identity>, RaftDirRefused> {
     RaftDir::new(disk, data_dir).read(MEMBER)
 }

@@ -10,12 +10,13 @@
 //! So the records say by themselves how far they go, and need not be synced when they are written: what a power cut takes
 //! off the end is applied again from the raft log, which keeps everything behind the last point that was written down.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_journal::{AppendFailed, Log, LogOptions, OpenRefused, SyncFailed};
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, Record, patch};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -120,9 +121,6 @@ pub(crate) struct RecordState {
 
 impl RecordLog {
     /// Opens the records of a disk, creating them when missing.
-    ///
-    /// # Errors
-    /// [`RecordsFailed`].
     pub(crate) fn open(raft_dir: RaftDir, options: LogOptions) -> Result<Self, RecordsFailed> {
         let kept: Applied = raft_dir.read(APPLIED)?.unwrap_or_default();
         let (log, recovered) =
@@ -162,7 +160,7 @@ impl RecordLog {
     }
 
     pub(crate) fn held(&self) -> MutexGuard<'_, RecordState> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// Moves the records so far into the archive. Each member does this by itself.
@@ -186,7 +184,7 @@ impl RecordLog {
 
     /// How far it goes, as everybody may know.
     pub(crate) fn reach(&self) -> Reach {
-        *self.told.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.told.lock()
     }
 
     /// Waits until `enough` is so.
@@ -207,7 +205,7 @@ impl RecordLog {
     pub(crate) fn tell(&self) {
         let reach = self.held().reach();
         // Together: who sees it told finds it with those who watch, and who is woken finds it told.
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock();
         *told = reach;
         self.revision.send_if_modified(|known| {
             let moved = known.0 != reach.revision;

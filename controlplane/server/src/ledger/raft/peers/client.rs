@@ -1,11 +1,12 @@
 //! Calling members over HTTP.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use felix_process::tls::{Reloading, client_config};
+use parking_lot::Mutex;
 use reqwest::{Client, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 
@@ -64,7 +65,7 @@ impl HttpTransport {
     }
 
     fn client(&self, member: u64) -> Result<Client, TlsRefused> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let made = match clients.remove(&member) {
             Some(made) => made,
             None => client_for(member, self.security.tls.as_ref())?,

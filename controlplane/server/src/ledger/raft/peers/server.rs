@@ -61,9 +61,6 @@ impl std::fmt::Debug for PeerListener {
 
 impl PeerListener {
     /// Binds the address.
-    ///
-    /// # Errors
-    /// [`ServeFailed`].
     pub async fn bind(
         address: SocketAddr,
         member: u64,
@@ -92,9 +89,6 @@ impl PeerListener {
     }
 
     /// Where it listens.
-    ///
-    /// # Errors
-    /// The operating system's.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.listener.tcp.local_addr()
     }

@@ -121,9 +121,6 @@ impl TlsFiles {
 }
 
 /// Whether a certificate names a member.
-///
-/// # Errors
-/// What the check says.
 pub(crate) fn names(certificate: &CertificateDer<'_>, member: u64) -> Result<(), String> {
     let name = ServerName::try_from(certificate_name(member)).map_err(|error| error.to_string())?;
     let parsed = ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;

@@ -1,0 +1,276 @@
+//! Lists, creates, reads, updates and deletes the streams and caches of a namespace.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{FromRequestParts, Path};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use felix_auth::{Action, NamePattern, Object, Resource};
+use felix_meta::http::Page;
+use felix_meta::{CacheRecord, CacheSpec, Command, Event, Missing, StreamRecord, StreamSpec};
+use serde::{Deserialize, Serialize};
+
+use super::body::{Raw, name};
+use super::caller::{Caller, Ticket};
+use super::error::Refusal;
+use super::page::Paging;
+use crate::app::App;
+use crate::authority::WriteFailed;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Stream,
+    Cache,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum Record {
+    Stream(Arc<StreamRecord>),
+    Cache(Arc<CacheRecord>),
+}
+
+/// A request about the streams or caches of a namespace, not yet authorised.
+pub(crate) struct Call {
+    app: App,
+    ticket: Ticket,
+    path: Names,
+}
+
+#[derive(Deserialize)]
+struct Names {
+    tenant_id: String,
+    namespace: String,
+    /// Empty in the paths that list and create.
+    #[serde(default, alias = "stream", alias = "cache")]
+    name: String,
+}
+
+impl FromRequestParts<App> for Call {
+    type Rejection = PathRejection;
+
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, PathRejection> {
+        Ok(Self {
+            path: Path::<Names>::from_request_parts(parts, app).await?.0,
+            ticket: Ticket::of(parts),
+            app: app.clone(),
+        })
+    }
+}
+
+impl Call {
+    pub(super) fn list(&self, kind: Kind, paging: &Paging) -> Result<Json<Page<Record>>, Refusal> {
+        let (tenant, namespace) = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
+        let caller = self.app.caller_of(&self.ticket, tenant)?;
+        let any = match kind {
+            Kind::Stream => Object::Stream {
+                tenant: tenant.into(),
+                namespace: NamePattern::Exact(namespace.into()),
+                stream: NamePattern::Any,
+            },
+            Kind::Cache => Object::Cache {
+                tenant: tenant.into(),
+                namespace: NamePattern::Exact(namespace.into()),
+                cache: NamePattern::Any,
+            },
+        };
+        caller.must_to_some(kind.action(), &any)?;
+        let window = paging.read()?;
+        let catalogue = self.app.authority.catalogue();
+        let Some(space) = catalogue.namespace(tenant, namespace) else {
+            let close = catalogue.close_namespaces(tenant, namespace, |namespace| {
+                caller.may(
+                    Action::NamespaceManage,
+                    &Resource::Namespace { tenant, namespace },
+                )
+            });
+            let missing = Refusal::not_found(format!("no namespace `{namespace}`"));
+            return Err(missing.did_you_mean(&close));
+        };
+        let visible = |(name, _): &(String, Record)| self.manages(kind, &caller, name);
+        let streams = (space.streams.iter())
+            .map(|(name, record)| (name.to_string(), Record::Stream(Arc::clone(record))));
+        let caches = (space.caches.iter())
+            .map(|(name, record)| (name.to_string(), Record::Cache(Arc::clone(record))));
+        Ok(Json(match kind {
+            Kind::Stream => window.cut(streams.filter(visible)),
+            Kind::Cache => window.cut(caches.filter(visible)),
+        }))
+    }
+
+    pub(super) async fn create(
+        mut self,
+        kind: Kind,
+        body: &Raw,
+    ) -> Result<(StatusCode, Json<Record>), Refusal> {
+        let caller = self.app.caller_of(&self.ticket, &self.path.tenant_id)?;
+        let (streams, caches);
+        (self.path.name, streams, caches) = match kind {
+            Kind::Stream => {
+                let spec: StreamSpec = body.read()?;
+                (spec.stream.to_string(), vec![spec], vec![])
+            }
+            Kind::Cache => {
+                let spec: CacheSpec = body.read()?;
+                (spec.cache.to_string(), vec![], vec![spec])
+            }
+        };
+        caller.must(kind.action(), &self.resource(kind, &self.path.name))?;
+        let command = self.app.with_default_sync(Command::CreateResources {
+            tenant_id: name("tenant_id", &self.path.tenant_id)?,
+            namespace: name("namespace", &self.path.namespace)?,
+            streams,
+            caches,
+        });
+        match self.app.authority.submit(command).await?.and_then(written) {
+            Some(record) => Ok((StatusCode::CREATED, Json(record))),
+            None => Ok((StatusCode::OK, Json(self.unchanged(kind)?))),
+        }
+    }
+
+    pub(super) fn get(&self, kind: Kind) -> Result<Json<Record>, Refusal> {
+        let caller = self.authorise(kind)?;
+        let found = self.find(kind);
+        found.map(Json).map_err(|missing| {
+            Refusal::not_found(missing.to_string()).did_you_mean(&self.close(kind, &caller))
+        })
+    }
+
+    pub(super) async fn update(self, kind: Kind, body: &Raw) -> Result<Json<Record>, Refusal> {
+        let caller = self.authorise(kind)?;
+        let tenant = name("tenant_id", &self.path.tenant_id)?;
+        let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
+        let command = match kind {
+            Kind::Stream => {
+                Command::UpdateStream(tenant, namespace, name("stream", own)?, body.read()?)
+            }
+            Kind::Cache => {
+                Command::UpdateCache(tenant, namespace, name("cache", own)?, body.read()?)
+            }
+        };
+        let outcome = self
+            .app
+            .authority
+            .submit_observing(command, self.app.observed());
+        let event =
+            (outcome.await).map_err(|failed| with_close(failed, &self.close(kind, &caller)))?;
+        let record = event.and_then(written);
+        record.map_or_else(|| self.unchanged(kind), Ok).map(Json)
+    }
+
+    pub(super) async fn delete(self, kind: Kind) -> Result<StatusCode, Refusal> {
+        let caller = self.authorise(kind)?;
+        let tenant = name("tenant_id", &self.path.tenant_id)?;
+        let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
+        let command = match kind {
+            Kind::Stream => Command::DeleteStream(tenant, namespace, name("stream", own)?),
+            Kind::Cache => Command::DeleteCache(tenant, namespace, name("cache", own)?),
+        };
+        match self.app.authority.submit(command).await {
+            Ok(_) => Ok(StatusCode::NO_CONTENT),
+            Err(failed) => Err(with_close(failed, &self.close(kind, &caller))),
+        }
+    }
+
+    fn authorise(&self, kind: Kind) -> Result<Caller, Refusal> {
+        let caller = self.app.caller_of(&self.ticket, &self.path.tenant_id)?;
+        caller.must(kind.action(), &self.resource(kind, &self.path.name))?;
+        Ok(caller)
+    }
+
+    fn manages(&self, kind: Kind, caller: &Caller, name: &str) -> bool {
+        caller.may(kind.action(), &self.resource(kind, name))
+    }
+
+    fn resource<'a>(&'a self, kind: Kind, name: &'a str) -> Resource<'a> {
+        let (tenant, namespace) = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
+        match kind {
+            Kind::Stream => Resource::Stream {
+                tenant,
+                namespace,
+                stream: name,
+            },
+            Kind::Cache => Resource::Cache {
+                tenant,
+                namespace,
+                cache: name,
+            },
+        }
+    }
+
+    fn find(&self, kind: Kind) -> Result<Record, Missing> {
+        let catalogue = self.app.authority.catalogue();
+        let (tenant, namespace, name) =
+            (&self.path.tenant_id, &self.path.namespace, &self.path.name);
+        Ok(match kind {
+            Kind::Stream => {
+                Record::Stream(Arc::clone(catalogue.find_stream(tenant, namespace, name)?))
+            }
+            Kind::Cache => {
+                Record::Cache(Arc::clone(catalogue.find_cache(tenant, namespace, name)?))
+            }
+        })
+    }
+
+    /// The record after a write that changed nothing.
+    fn unchanged(&self, kind: Kind) -> Result<Record, Refusal> {
+        let found = self.find(kind);
+        found.map_err(|missing| {
+            Refusal::not_found(format!("the {} was deleted meanwhile", missing.kind))
+        })
+    }
+
+    /// The names that are close to the one in the path, among those that the caller manages.
+    fn close(&self, kind: Kind, caller: &Caller) -> Vec<String> {
+        let (tenant, namespace, name) =
+            (&self.path.tenant_id, &self.path.namespace, &self.path.name);
+        let catalogue = self.app.authority.catalogue();
+        let visible = |name: &str| self.manages(kind, caller, name);
+        match kind {
+            Kind::Stream => catalogue.close_streams(tenant, namespace, name, visible),
+            Kind::Cache => catalogue.close_caches(tenant, namespace, name, visible),
+        }
+    }
+}
+
+impl Kind {
+    const fn action(self) -> Action {
+        match self {
+            Self::Stream => Action::StreamManage,
+            Self::Cache => Action::CacheManage,
+        }
+    }
+}
+
+/// The record that an event created or updated.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "these routes cause no other event"
+)]
+fn written(event: Event) -> Option<Record> {
+    match event {
+        Event::ResourcesCreated {
+            mut streams,
+            mut caches,
+            ..
+        } => {
+            let stream = streams.pop().map(Record::Stream);
+            stream.or_else(|| caches.pop().map(Record::Cache))
+        }
+        Event::StreamUpdated { stream, .. } => Some(Record::Stream(stream)),
+        Event::CacheUpdated { cache, .. } => Some(Record::Cache(cache)),
+        _ => None,
+    }
+}
+
+/// Turns a failed write into a refusal, with the close names if something was missing.
+pub(super) fn with_close(failed: WriteFailed, close: &[String]) -> Refusal {
+    let refusal = Refusal::from(failed);
+    if refusal.status == StatusCode::NOT_FOUND {
+        refusal.did_you_mean(close)
+    } else {
+        refusal
+    }
+}
