@@ -6,7 +6,7 @@
 //!
 //! What never lives here: a second implementation of anything that is checked, a real clock, a thread, a socket, or
 //! chance that does not come from the seed. Networks are simulated for the replicas of a log, in [`cluster`], and for the
-//! members of a raft ledger, in [`ledger`].
+//! members of a raft ledger, in [`ledger`]. [`moves`] runs the control plane's planner.
 //!
 //! Where to begin: [`Plan`] says what a seed stands for and [`run`] runs it; `world/steps.rs` lists what can happen,
 //! `world/lives.rs` how a broker ends and starts again, `oracle.rs` what is then checked. [`Twin`] lists the brokers
@@ -18,6 +18,7 @@ pub mod cluster;
 mod faults;
 pub mod history;
 pub mod ledger;
+pub mod moves;
 mod oracle;
 mod plan;
 mod pool;

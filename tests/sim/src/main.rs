@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 use felix_sim::campaign::Campaign;
 use felix_sim::readings::{self, Kind};
-use felix_sim::{Mode, Plan, cluster, ledger, run_twice};
+use felix_sim::{Mode, Plan, cluster, ledger, moves, run_twice};
 
 /// Simulates a broker from seeds and checks every promise it makes about its log.
 #[derive(Debug, Parser)]
@@ -61,6 +61,18 @@ enum Command {
         /// How many seeds.
         #[arg(long, default_value_t = 1_000)]
         seeds: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Run the first seed only, and print what happens.
+        #[arg(long)]
+        print: bool,
+    },
+    /// Runs seeds in which the control plane moves shards while brokers die, fill up, join and drain. Fails at the first broken rule.
+    Moves {
+        /// How many seeds.
+        #[arg(long, default_value_t = 1_000)]
+        seeds: usize,
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -163,6 +175,13 @@ fn main() -> ExitCode {
                 ..cluster::Plan::of(seed)
             }))
         }
+        Command::Moves { seeds, seed, print } => {
+            let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds });
+            plan_moves(seeds.map(|seed| moves::Plan {
+                is_printed: print,
+                ..moves::Plan::of(seed)
+            }))
+        }
         Command::Replay { seed, mode, quiet } => replay(seed, mode, quiet),
     }
 }
@@ -216,6 +235,21 @@ fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {
     }
     println!("no rule was broken: {tally:?}");
     println!("all kinds of data answered {answered} requests across {failovers} failovers");
+    ExitCode::SUCCESS
+}
+
+fn plan_moves(plans: impl Iterator<Item = moves::Plan>) -> ExitCode {
+    let mut tally = moves::Tally::default();
+    for plan in plans {
+        let outcome = moves::run(plan);
+        if let Some(violation) = outcome.violation {
+            println!("{violation}");
+            println!("replay with: felix-sim moves --seed {} --print", plan.seed);
+            return ExitCode::FAILURE;
+        }
+        tally += outcome.tally;
+    }
+    println!("no rule was broken: {tally:?}");
     ExitCode::SUCCESS
 }
 

@@ -4,6 +4,7 @@ mod cluster;
 mod copies;
 mod ledger;
 mod lost_tail;
+mod moves;
 mod readings;
 mod replica_races;
 mod seeds;
