@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use felix_controlplane_client::{
     CallFailed, Credential, Follower, FollowerState, Given, Held, NoCredential,
@@ -282,10 +282,7 @@ impl Shared {
 
 /// Unix milliseconds.
 pub(crate) fn now() -> TimeMs {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    TimeMs(since.as_millis().try_into().unwrap_or(u64::MAX))
+    TimeMs(felix_process::unix_ms())
 }
 
 async fn follow(

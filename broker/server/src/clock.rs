@@ -2,13 +2,14 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use felix_model::TimeMs;
+use felix_process::unix_time;
 
 /// Milliseconds since 1970 by this host's clock.
 pub(crate) fn now() -> TimeMs {
-    TimeMs(micros(wall()) / 1000)
+    TimeMs(micros(unix_time()) / 1000)
 }
 
 /// The time of day at the first call, plus the time since. Setting the host's clock moves no claim, session or lease.
@@ -22,7 +23,7 @@ pub(crate) fn steady() -> TimeMs {
 pub(crate) fn expiry_now() -> TimeMs {
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
     static CLOCK: SteadyClock = SteadyClock(AtomicU64::new(0));
-    CLOCK.read(wall(), STARTED.elapsed())
+    CLOCK.read(unix_time(), STARTED.elapsed())
 }
 
 /// The largest lead of the wall clock over the slowed uptime so far, in microseconds.
@@ -35,12 +36,6 @@ impl SteadyClock {
         let lead = self.0.fetch_max(lead, Ordering::Relaxed).max(lead);
         TimeMs(lead.saturating_add(slowed) / 1000)
     }
-}
-
-fn wall() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
 }
 
 fn micros(time: Duration) -> u64 {

@@ -109,8 +109,5 @@ async fn forget(
 }
 
 fn now() -> TimeMs {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    TimeMs(since.map_or(0, |since| {
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    }))
+    TimeMs(felix_process::unix_ms())
 }

@@ -1,7 +1,5 @@
 //! What somebody's own token says of him. Nothing is verified: whoever is asked with the token does that.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_auth::{Permissions, TOKEN_BYTES_MAX};
 use serde::Deserialize;
 
@@ -39,15 +37,10 @@ struct Actor {
 impl Claims {
     /// Reads a token.
     pub(super) fn read(token: &str) -> Result<Self, Refusal> {
-        let none = || Refusal::signed_out("this is not a Felix token");
-        let body = token
-            .split('.')
-            .nth(1)
-            .filter(|_| token.len() <= TOKEN_BYTES_MAX);
-        let body = URL_SAFE_NO_PAD
-            .decode(body.ok_or_else(none)?)
-            .map_err(|_| none())?;
-        serde_json::from_slice(&body).map_err(|_| none())
+        (token.len() <= TOKEN_BYTES_MAX)
+            .then(|| felix_auth::unverified_claims(token))
+            .flatten()
+            .ok_or_else(|| Refusal::signed_out("this is not a Felix token"))
     }
 
     /// What it allows, as servers would judge it.
@@ -67,6 +60,9 @@ impl Claims {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     #[test]

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_auth::{Audience, NamePattern, Object, Permission, Permissions, Resource};
 use felix_meta::http::ExchangeSpec;
 use felix_model::TimeMs;
@@ -145,9 +143,7 @@ impl Minted {
             #[serde(default)]
             perms: Vec<String>,
         }
-        let body = token.split('.').nth(1).ok_or(Unreadable)?;
-        let body = URL_SAFE_NO_PAD.decode(body).map_err(|_| Unreadable)?;
-        let claims: Claims = serde_json::from_slice(&body).map_err(|_| Unreadable)?;
+        let claims: Claims = felix_auth::unverified_claims(token).ok_or(Unreadable)?;
         let perms = claims.perms.iter().map(String::as_str);
         Ok(Self {
             token: Secret::new(token),
@@ -167,6 +163,9 @@ impl Minted {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use felix_auth::Action;
 
     use super::*;

@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_model::TimeMs;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
 use super::Secret;
@@ -120,7 +117,7 @@ pub(crate) fn expiry(token: &Secret) -> TimeMs {
     struct Claims {
         exp: u64,
     }
-    let claims = claims::<Claims>(token);
+    let claims = felix_auth::unverified_claims::<Claims>(token.reveal());
     TimeMs(claims.map_or(0, |claims| claims.exp.saturating_mul(1000)))
 }
 
@@ -130,11 +127,5 @@ pub(super) fn subject(token: &Secret) -> Option<String> {
     struct Claims {
         sub: String,
     }
-    claims::<Claims>(token).map(|claims| claims.sub)
-}
-
-fn claims<T: DeserializeOwned>(token: &Secret) -> Option<T> {
-    let body = token.reveal().split('.').nth(1)?;
-    let body = URL_SAFE_NO_PAD.decode(body).ok()?;
-    serde_json::from_slice(&body).ok()
+    felix_auth::unverified_claims::<Claims>(token.reveal()).map(|claims| claims.sub)
 }

@@ -19,7 +19,6 @@ mod tests;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use felix_auth::{Permission, Permissions};
 use felix_client::TokenSource;
@@ -255,8 +254,5 @@ impl Drop for Granted {
 
 /// The wall clock, which tokens go by.
 pub(crate) fn now() -> TimeMs {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    TimeMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    TimeMs(felix_process::unix_ms())
 }

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, Bytes};
+pub(crate) use felix_meta::http::Hidden;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -158,16 +159,6 @@ pub(crate) enum Named {
 pub(crate) enum Condition {
     Absent,
     Version(u64),
-}
-
-/// A token on its way; never shown.
-#[derive(PartialEq, Eq, Deserialize)]
-pub(crate) struct Hidden(pub(crate) String);
-
-impl std::fmt::Debug for Hidden {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Hidden(..)")
-    }
 }
 
 impl std::fmt::Debug for Join {

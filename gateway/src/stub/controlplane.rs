@@ -129,9 +129,7 @@ impl ControlPlane {
 
 /// The subject of a token, unverified; a text without one is its own.
 fn subject(token: &str) -> String {
-    let body = token.split('.').nth(1).unwrap_or_default();
-    let body = URL_SAFE_NO_PAD.decode(body).unwrap_or_default();
-    let claims: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let claims: Value = felix_auth::unverified_claims(token).unwrap_or_default();
     claims["sub"].as_str().unwrap_or(token).to_owned()
 }
 

@@ -59,17 +59,11 @@ fn felix_token(secret: &str, named: Option<&str>) -> Option<TenantId> {
 
 /// Whether a token says that it is one of ours. Nothing is believed of it here.
 fn issued_by_us(token: &str) -> bool {
-    use base64::Engine;
     #[derive(serde::Deserialize)]
     struct Claim {
         iss: String,
     }
-    let body = token.split('.').nth(1).unwrap_or_default();
-    let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(body);
-    let claim = body
-        .ok()
-        .and_then(|body| serde_json::from_slice::<Claim>(&body).ok());
-    claim.is_some_and(|claim| claim.iss == ISSUER)
+    felix_auth::unverified_claims::<Claim>(token).is_some_and(|claim| claim.iss == ISSUER)
 }
 
 async fn principal(

@@ -1,7 +1,6 @@
 //! The endpoints.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::rejection::{FormRejection, QueryRejection};
 use axum::extract::{DefaultBodyLimit, Form, Query, Request, State as Shared};
@@ -354,7 +353,5 @@ fn random(bytes: usize) -> Option<String> {
 
 /// Unix seconds.
 fn now() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
+    felix_process::unix_time().as_secs()
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use felix_controlplane_client::routes::{self, Route};
 use felix_journal::backup::tree::Contents;
@@ -200,8 +200,5 @@ fn show(app: &App, to: &Path, manifest: &Manifest) -> Result<(), Failure> {
 
 /// Unix milliseconds by this machine's clock.
 pub(super) fn now_ms() -> i64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    i64::try_from(felix_process::unix_ms()).unwrap_or(i64::MAX)
 }

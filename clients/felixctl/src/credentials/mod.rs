@@ -16,7 +16,6 @@ pub use source::{Holder, Source};
 pub use store::{CredentialsRefused, Locked, Store};
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use felix_auth::Audience;
 use serde::{Deserialize, Serialize};
@@ -131,9 +130,7 @@ impl Credentials {
 /// Unix seconds by this machine's clock.
 #[must_use]
 pub fn now_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
+    felix_process::unix_time().as_secs()
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Picks which of the provider's tokens is exchanged at the control plane.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_login::Tokens;
 use serde_json::Value;
 
@@ -57,9 +55,7 @@ impl Claimed {
     /// Reads a token without verifying it.
     fn of(token: &Secret) -> Result<Self, Failure> {
         let unreadable = || Failure::failed("the identity provider's token is unreadable");
-        let body = token.reveal().split('.').nth(1).ok_or_else(unreadable)?;
-        let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| unreadable())?;
-        let body = serde_json::from_slice(&bytes).map_err(|_| unreadable())?;
+        let body = felix_auth::unverified_claims(token.reveal()).ok_or_else(unreadable)?;
         Ok(Self { body })
     }
 
@@ -80,6 +76,9 @@ impl Claimed {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
     use serde_json::json;
 

@@ -294,6 +294,35 @@ async fn a_heartbeat_from_ahead_of_the_ledger_starts_one_new_epoch_that_follower
     until(&follower, |cluster| cluster.epoch() == epochs[0]).await;
 }
 
+#[tokio::test]
+async fn neither_more_copies_nor_a_registration_sends_a_shard_to_a_full_broker() {
+    let world = World::new().await;
+    let _first = Membership::join(world.api(), spec(1)).await.unwrap();
+    let streams = "/v1/tenants/acme/namespaces/ns/streams";
+    assert_eq!(world.post(streams, &stream("s")).await.status, 201);
+    let _full = Membership::join(world.api(), spec(2)).await.unwrap();
+    let beat = json!({"disk_id": "disk-2", "disk": {"free_bytes": 0, "total_bytes": 1 << 30}});
+    let path = "/v1/nodes/b2/heartbeat";
+    world.call("POST", path, &world.operator, Some(&beat)).await;
+    let generation = || {
+        let resource = ResourceId::Stream(StreamId::new("acme", "ns", "s").unwrap());
+        let catalogue = world.plane.authority().catalogue();
+        let shard = catalogue.cluster().assignment(&resource, ShardIndex(0));
+        shard.unwrap().generation
+    };
+
+    let (path, patch) = (format!("{streams}/s"), json!({"replication_factor": 2}));
+    assert_eq!(world.patch(&path, &patch).await.status, 200);
+    assert_eq!(generation(), Generation(1));
+
+    let moved = BrokerSpec {
+        client_addr: "b:6000".into(),
+        ..spec(1)
+    };
+    world.api().register_broker(&moved).await.unwrap();
+    assert_eq!(generation(), Generation(1));
+}
+
 async fn until(follower: &Follower, holds: impl Fn(&Cluster) -> bool) {
     let mut changes = follower.watch();
     let seen = changes.wait_for(|catalogue| holds(catalogue.cluster()));

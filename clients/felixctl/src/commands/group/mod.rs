@@ -7,7 +7,7 @@ mod policy;
 mod print;
 mod workers;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use felix_client::{
     CallFailed, Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled,
@@ -398,8 +398,7 @@ pub(super) fn in_json(shape: Shape) -> bool {
 
 /// This machine's clock as Unix milliseconds; used for names that are drawn.
 pub(super) fn now_ms() -> u128 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.unwrap_or_default().as_millis()
+    felix_process::unix_time().as_millis()
 }
 
 #[cfg(test)]
