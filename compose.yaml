@@ -262,7 +262,7 @@ services:
       test: ["CMD", "felix-ready", "8787", "/live"]
     volumes:
       - trust:/etc/felix/trust:ro
-      - ./clients/dev/src/board.toml:/etc/felix-gateway/scope.toml:ro
+      - ./clients/felixctl/dev/src/board.toml:/etc/felix-gateway/scope.toml:ro
       - ./clients/typescript:/srv/typescript:ro
 
   prometheus:

@@ -117,7 +117,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "the replicas of {{ $value }} logs led by {{ $labels.instance }} hold different records"
-          action: "That broker's log names the shard and the followers. Replace the odd copy: see Troubleshooting in docs/OPERATING.md."
+          action: "That broker's log names the shard and the followers. Replace the odd copy: see Troubleshooting in docs/operating.md."
       - alert: FelixBrokerDown
         expr: max(felix_cluster_brokers_down) > 0
         for: 5m

@@ -1,4 +1,4 @@
-/* Models the take-over of a log and the change of its replica set (docs/REPLICATION.md).
+/* Models the take-over of a log and the change of its replica set (docs/internals/replication.md).
  *
  * A request and its answer are one step, but the leader acts on answers in later steps, when they may be out of date.
  * A lost message is a step that is never taken. A record is the number of the generation that wrote it.

@@ -4,7 +4,7 @@ import itertools
 import os
 import struct
 
-# The sizes in bytes of the fields, as docs/reference/STORAGE.md draws them.
+# The sizes in bytes of the fields, as docs/reference/storage.md draws them.
 BATCH = {
     "base offset": 8,
     "length": 4,
@@ -34,7 +34,7 @@ HEADERS = {
     "state": [8, 4, 8, 4, 1, 4, 4],
     "producers.snapshot": [4, 4, 8, 8],
 }
-# The first block of `promises`, as docs/REPLICATION.md draws it.
+# The first block of `promises`, as docs/internals/replication.md draws it.
 PROMISES = [4, 4, 4, 16, 8, 8]
 
 

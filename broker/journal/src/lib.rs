@@ -2,7 +2,7 @@
 //!
 //! What lives here: the [`Disk`] trait with the real and the simulated disk, one shard's [`Log`] with its
 //! [`LogReader`], the [`Journal`] that writes many logs with a few threads, the data directory's identity, and
-//! inspection, repair and backup. The bytes on disk are drawn in `docs/reference/STORAGE.md`.
+//! inspection, repair and backup. The bytes on disk are drawn in `docs/reference/storage.md`.
 //!
 //! What never lives here: what an acknowledgement means, who may read, which offsets a batch gets. Batches arrive
 //! with their final offsets and leave as they were written; nothing here looks inside a record, except to find

@@ -1,4 +1,4 @@
-//! Encodes messages between brokers, and promises on disk. `docs/REPLICATION.md` draws the formats.
+//! Encodes messages between brokers, and promises on disk. `docs/internals/replication.md` draws the formats.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_engine::replica::{

@@ -5,7 +5,7 @@
 //!
 //! What never lives here: the rules of the protocol, the choice of leaders, and the meaning of records.
 //!
-//! Where to begin: [`Replicas`] and [`Leader`], then `task.rs`. `docs/REPLICATION.md` has the protocol and its formats.
+//! Where to begin: [`Replicas`] and [`Leader`], then `task.rs`. `docs/internals/replication.md` has the protocol and its formats.
 
 mod checksums;
 mod cleanup;

@@ -1,6 +1,6 @@
 //! The native protocol as bytes: frames and their flags, the JSON messages, the binary layouts of
 //! publishes, answers and events, error codes, what two peers may say to each other, and our own
-//! extension frames. `docs/reference/PROTOCOL.md` says the same in words.
+//! extension frames. `docs/reference/protocol.md` says the same in words.
 //!
 //! Nothing here opens a connection, judges a token, knows a stream or a shard, or asks for the
 //! time: bytes go in and values come out, and the other way round. Nothing is reserved for a length

@@ -1,6 +1,6 @@
 //! `cargo xtask tidy` keeps the house rules; `cargo xtask docs` writes the tables that are made from the code.
 //!
-//! What lives here: each rule of docs/STYLE.md that a program can keep, as a function from the repository's text to
+//! What lives here: each rule of docs/internals/style.md that a program can keep, as a function from the repository's text to
 //! complaints, with a small bad example that it must catch.
 //!
 //! What never does: rules that need judgement, and anything the product needs at run time.

@@ -1,7 +1,7 @@
 //! Replicates one log: a state machine without IO for one member of a replica set.
 //!
 //! The control plane names a leader and a generation. The leader fences a majority, fetches the furthest log, appends a
-//! start record and serves once that is committed. `docs/REPLICATION.md` gives the rules and their reasons.
+//! start record and serves once that is committed. `docs/internals/replication.md` gives the rules and their reasons.
 //!
 //! Pass inputs to [`Replica::handle`], then carry out what [`Replica::poll`] returns. `takeover.rs` and `lead.rs` are the
 //! leader's side. `send.rs` and `receive.rs` move a log between two members, in either direction.

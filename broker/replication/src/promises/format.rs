@@ -1,4 +1,4 @@
-//! The blocks of the promises file. `docs/REPLICATION.md` draws them.
+//! The blocks of the promises file. `docs/internals/replication.md` draws them.
 //!
 //! Every block with entries is written twice in a row, so damage to one copy loses nothing. Applying a block twice has the
 //! same effect as applying it once, which lets earlier releases read the file.

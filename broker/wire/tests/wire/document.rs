@@ -1,4 +1,4 @@
-//! What `docs/reference/PROTOCOL.md` says, compared with what the code does.
+//! What `docs/reference/protocol.md` says, compared with what the code does.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use felix_wire::extension::{Extension, Kind};
 use felix_wire::{Code, Message, Retry};
 
 fn document() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/PROTOCOL.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/protocol.md");
     fs::read_to_string(path).unwrap()
 }
 

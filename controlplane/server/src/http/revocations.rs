@@ -1,6 +1,6 @@
 //! Taking back what was given: tokens, sessions, everything of a principal.
 //!
-//! Brokers learn of it by the catalogue and end what was opened; see docs/OPERATING.md for how soon.
+//! Brokers learn of it by the catalogue and end what was opened; see docs/operating.md for how soon.
 
 use axum::Json;
 use axum::extract::{Path, State};

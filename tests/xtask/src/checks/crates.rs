@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::metadata::Workspace;
 use crate::tree::{Complaint, Tree, table_after};
 
-const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
-const DEPENDENCIES: &str = "docs/DEPENDENCIES.md";
+const ARCHITECTURE: &str = "docs/internals/architecture.md";
+const DEPENDENCIES: &str = "docs/internals/dependencies.md";
 
-/// Every arrow between our crates stands in the table of ARCHITECTURE.md, and every crate has a row there: what it may
+/// Every arrow between our crates stands in the table of architecture.md, and every crate has a row there: what it may
 /// name, and what its tests may name besides.
 pub(crate) fn arrows(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let rows = table_after(tree.text(ARCHITECTURE), "arrows");
@@ -113,7 +113,7 @@ pub(crate) fn manifests(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     found
 }
 
-/// Every direct dependency has a line in DEPENDENCIES.md with its use and the way to leave it, and no line is stale.
+/// Every direct dependency has a line in dependencies.md with its use and the way to leave it, and no line is stale.
 pub(crate) fn dependencies(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
     let rows = table_after(tree.text(DEPENDENCIES), "dependencies");
     let ours = workspace.names();

@@ -7,7 +7,7 @@ use crate::rust::Source;
 use crate::tree::{Complaint, Tree};
 
 const OPERATING: &str = "docs/reference/configuration.md";
-const PROTOCOL: &str = "docs/reference/PROTOCOL.md";
+const PROTOCOL: &str = "docs/reference/protocol.md";
 /// The map stays short enough to be read in one sitting.
 const ARCHITECTURE_LINES_MAX: usize = 250;
 
@@ -90,10 +90,10 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// The map is short.
 pub(crate) fn short_map(tree: &Tree) -> Vec<Complaint> {
-    let lines = tree.text("docs/ARCHITECTURE.md").lines().count();
+    let lines = tree.text("docs/internals/architecture.md").lines().count();
     let what = || format!("{lines} lines; the map stays under {ARCHITECTURE_LINES_MAX}");
     (lines > ARCHITECTURE_LINES_MAX)
-        .then(|| Complaint::new("docs/ARCHITECTURE.md", 0, what()))
+        .then(|| Complaint::new("docs/internals/architecture.md", 0, what()))
         .into_iter()
         .collect()
 }
@@ -228,7 +228,7 @@ pub(crate) fn metric_names(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Every error code stands in PROTOCOL.md.
+/// Every error code stands in protocol.md.
 pub(crate) fn error_codes(tree: &Tree) -> Vec<Complaint> {
     let path = "broker/wire/src/error.rs";
     code_names(tree.text(path))
@@ -325,10 +325,13 @@ mod tests {
     fn a_long_map_is_refused() {
         let long = "x\n".repeat(ARCHITECTURE_LINES_MAX + 1);
         assert_eq!(
-            short_map(&Tree::of(&[("docs/ARCHITECTURE.md", &long)])).len(),
+            short_map(&Tree::of(&[("docs/internals/architecture.md", &long)])).len(),
             1
         );
-        assert_eq!(short_map(&Tree::of(&[("docs/ARCHITECTURE.md", "x\n")])), []);
+        assert_eq!(
+            short_map(&Tree::of(&[("docs/internals/architecture.md", "x\n")])),
+            []
+        );
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
     }
 }
 
-/// A new producer id of 63 random bits, or the next epoch of the given one. Ids are not secret; see docs/SECURITY.md.
+/// A new producer id of 63 random bits, or the next epoch of the given one. Ids are not secret; see docs/security.md.
 fn producer_id(ask: &RawProducerId) -> Result<RawProducerGiven, Failure> {
     const EPOCH_MAX: u16 = i16::MAX.cast_unsigned() - 1;
     match ask.id {

@@ -22,7 +22,7 @@ const PREFIX: &str = "board-";
 
 /// The whiteboard as it was compiled; empty where it was not.
 #[derive(RustEmbed)]
-#[folder = "../typescript/examples/whiteboard/dist"]
+#[folder = "../../typescript/examples/whiteboard/dist"]
 #[allow_missing = true]
 struct Whiteboard;
 
