@@ -37,6 +37,7 @@ step compat-data        quick clients  10 'programs python faketime' "$python" t
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
 step manual             quick clients   5 programs python3 tests/docs/commands.py "$bin"
 step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafka/robot.py "$bin"
+step kafka-one-broker   full  clients  10 'programs python' env FELIX_TEST_NODES=1 "$python" tests/kafka/robot.py "$bin"
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
 step kafka-topics       quick clients  10 'programs python' "$python" tests/kafka/topics.py "$bin"
 step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests/kafka/recovery.py "$bin"
@@ -69,6 +70,8 @@ step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --read
 
 step python-client      quick web      15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
+step gateway-one-broker full  web       5 'programs python' env FELIX_TEST_NODES=1 "$python" tests/conformance/gateway.py "$bin" \
+  a_publish_is subscription_ a_watch_begins the_shared
 step typescript         quick web      10 typescript npm --prefix clients/typescript test
 step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
@@ -82,6 +85,7 @@ step long-crashes       long  first   240 cc cargo run "${optimised[@]}" -p feli
 step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- readings --seeds 5000
 step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
 step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- cluster --seeds 10000
+step long-sim-moves     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- moves --seeds 400
 step long-model         long  first    60 'cc spin' tests/model/run --long
 step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
@@ -91,6 +95,11 @@ step long-cluster-faults long first   240 'programs cluster identity chromium' "
 step long-system        long  first   480 'programs cluster' "$cache/cluster-venv/bin/python" -m pytest tests/system -m long -s
 step long-overload      long  first    30 'programs cluster' python3 tests/cluster/overload.py "$bin"
 step long-moves         long  first    60 'programs cluster identity chromium faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin"
+step long-gateway-moves long  first    30 'programs python' env FELIX_TEST_MOVES=1 "$python" tests/conformance/gateway.py "$bin"
+step long-browser-moves long  first    60 'programs identity typescript chromium firefox' env FELIX_TEST_MOVES=1 \
+  node --test --test-concurrency=1 tests/browser/*.test.mjs
+step long-pipeline-moves long first    20 'programs kafka' env FELIX_TEST_MOVES=1 "$kafka_python" tests/pipeline/cutover.py "$bin"
+step long-client-moves  long  first    30 'programs python bindings faketime' env FELIX_TEST_MOVES=1 "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step long-upgrade       long  first    90 'cc programs hosts' python3 tests/compat/upgrade.py "$bin"
 step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
 step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
