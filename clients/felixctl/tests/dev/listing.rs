@@ -36,7 +36,7 @@ fn counters_are_listed_and_stay_deleted_after_a_restart() {
 
 #[test]
 fn the_right_to_add_to_counters_does_not_list_or_delete_them() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     node.sh("rbac policy add role:w cache:dev/default/config counter.add")
         .ok();
     node.sh("service-account create w --role role:w --out w.key")

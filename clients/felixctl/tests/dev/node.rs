@@ -1,8 +1,11 @@
 //! A node in a process of its own, and the commands of the person who started it.
 
+#![expect(clippy::indexing_slicing, reason = "a missing field fails the test")]
+
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -11,12 +14,61 @@ use serde_json::Value;
 pub(crate) struct Node {
     pub(crate) home: tempfile::TempDir,
     process: Child,
+    /// Leaders move until this is dropped.
+    _mover: Option<mpsc::Sender<()>>,
 }
 
 impl Node {
     /// Starts a node whose data goes with it.
     pub(crate) fn ephemeral() -> Self {
         Self::start(tempfile::tempdir().expect("a home"), &["--ephemeral"])
+    }
+
+    /// Starts three brokers, or as many as `FELIX_TEST_NODES` says. The stream `orders` and the cache `config` have two
+    /// shards, and commands connect to the broker that leads no shard of `orders`. With `FELIX_TEST_MOVES=1`, the leaders
+    /// of both move all the time.
+    pub(crate) fn cluster() -> Self {
+        let mut node = Self::steady_cluster();
+        let brokers = node.ready()["nodes"].as_array().map_or(0, Vec::len);
+        if brokers > 1 && std::env::var_os("FELIX_TEST_MOVES").is_some_and(|it| it == "1") {
+            let (running, stopped) = mpsc::channel();
+            let home = node.home.path().to_owned();
+            std::thread::spawn(move || move_leaders(&home, &stopped));
+            node._mover = Some(running);
+        }
+        node
+    }
+
+    /// As [`Self::cluster`], for tests that hold a claim: a new leader hands claimed records out again.
+    pub(crate) fn steady_cluster() -> Self {
+        let brokers = std::env::var_os("FELIX_TEST_NODES").and_then(|it| it.into_string().ok());
+        let flags = ["--ephemeral", "--nodes", brokers.as_deref().unwrap_or("3")];
+        let node = Self::start(tempfile::tempdir().expect("a home"), &flags);
+        for (kind, name) in [("stream", "orders"), ("cache", "config")] {
+            node.ok(&[kind, "rm", name, "--yes"]);
+            node.ok(&[kind, "create", name, "--shards", "2"]);
+        }
+        let shards = node.json(&["shard", "ls", "orders"]);
+        let shards = shards["items"].as_array().expect("a list");
+        let mut brokers = node.ready()["nodes"].as_array().expect("a list").clone();
+        brokers.sort_by_key(|broker| shards.iter().any(|shard| shard["leader"] == broker["name"]));
+        let addresses = brokers
+            .iter()
+            .filter_map(|broker| broker["address"].as_str());
+        let file = node.home.path().join(".config/felixctl/config.toml");
+        let contexts = std::fs::read_to_string(&file).expect("the contexts");
+        let mut contexts: toml::Table = toml::from_str(&contexts).expect("toml");
+        contexts["contexts"]["dev"]["brokers"] = addresses.collect::<Vec<_>>().into();
+        std::fs::write(file, toml::to_string(&contexts).expect("toml")).expect("written");
+        node
+    }
+
+    /// The shard and offset of each record. Every new leader of a replicated shard takes an offset for itself.
+    pub(crate) fn positions(&self, stream: &str) -> Vec<(u32, u64)> {
+        let read = self.ok(&["read", stream, "-f", "%p %o\\n"]);
+        let pairs = read.lines().filter_map(|line| line.split_once(' '));
+        let parsed = pairs.map(|(shard, offset)| Some((shard.parse().ok()?, offset.parse().ok()?)));
+        parsed.collect::<Option<_>>().expect("numbers")
     }
 
     /// Starts a node and returns when it said that it is ready.
@@ -33,7 +85,11 @@ impl Node {
         assert!(ready, "the node ended before it was ready");
         // The node writes on; somebody has to read.
         std::thread::spawn(move || lines.for_each(drop));
-        Self { home, process }
+        Self {
+            home,
+            process,
+            _mover: None,
+        }
     }
 
     pub(crate) fn run(&self, args: &[&str]) -> Output {
@@ -84,6 +140,24 @@ impl Drop for Node {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
+    }
+}
+
+fn move_leaders(home: &Path, stopped: &mpsc::Receiver<()>) {
+    for broker in ["dev", "dev-2", "dev-3"].into_iter().cycle() {
+        for shard in [
+            "orders",
+            "orders --shard 1",
+            "config --cache",
+            "config --cache --shard 1",
+        ] {
+            if stopped.try_recv() == Err(mpsc::TryRecvError::Disconnected) {
+                return;
+            }
+            // The move is refused if that broker leads the shard already.
+            let line = format!("shard move {shard} --to {broker} --wait");
+            let _ = felixctl(home).args(line.split(' ')).output();
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::shell::{Ran, numbers};
 
 #[test]
 fn under_a_rate_quota_every_line_is_stored_once_and_in_order() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     node.sh("quota set --publish-records-per-second 500").ok();
     // A broker that knows this stream also knows the quota.
     node.sh("stream create s").ok();
@@ -22,7 +22,7 @@ fn under_a_rate_quota_every_line_is_stored_once_and_in_order() {
 
 #[test]
 fn nothing_is_stored_after_a_refused_line_and_the_rest_can_be_resumed() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let input = numbers(1..=100) + &"x".repeat(5000) + "\n" + &numbers(101..=200);
     for (stream, flag) in [("a", ""), ("b", "--idempotent")] {
         node.sh(&format!("stream create {stream} --max-record-size 1KiB"))
@@ -40,7 +40,7 @@ fn nothing_is_stored_after_a_refused_line_and_the_rest_can_be_resumed() {
 
 #[test]
 fn a_bad_line_is_named_and_every_line_before_it_is_stored() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     node.sh("stream create s --shards 4").ok();
     let good: String = (1..=2500)
         .map(|n| format!("{{\"key\":\"{n}\",\"value\":\"v\"}}\n\n"))
@@ -59,9 +59,8 @@ fn a_bad_line_is_named_and_every_line_before_it_is_stored() {
 
 #[test]
 fn when_one_shard_refuses_the_stored_lines_are_listed_exactly() {
-    let node = Node::ephemeral();
-    let line =
-        |n: u64| json!({"value": n.to_string(), "shard": u8::from(n > 900 && n.is_multiple_of(7))});
+    let node = Node::cluster();
+    let line = |n: u64| json!({"value": n.to_string(), "shard": 2 * u8::from(n > 900 && n.is_multiple_of(7))});
     let input: String = (1..=3000).map(|n| format!("{}\n", line(n))).collect();
     let error = node
         .feed("pub orders --ndjson --keep-shards --json", input)
@@ -77,7 +76,7 @@ fn when_one_shard_refuses_the_stored_lines_are_listed_exactly() {
 
 #[test]
 fn an_interrupted_import_says_where_to_resume() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     for (stream, signal) in [("a", Signal::INT), ("b", Signal::TERM)] {
         node.ok(&["stream", "create", stream]);
         let mut child = node.spawn(&format!("pub {stream} --json"), Stdio::piped());
@@ -88,10 +87,9 @@ fn an_interrupted_import_says_where_to_resume() {
         kill_process(Pid::from_child(&child), signal).unwrap();
         let error = Ran::from(child).error();
         assert_eq!(error["exit"], 130);
-        assert_eq!(
-            error["last_offset"],
-            error["published"].as_u64().unwrap() - 1
-        );
+        let stored = node.positions(stream);
+        assert_eq!(error["published"], stored.len());
+        assert_eq!(error["last_offset"], stored.last().unwrap().1);
         let skip = error["skip_lines"].as_str().unwrap();
         node.feed(
             &format!("pub {stream} --skip-lines {skip}"),
@@ -104,7 +102,7 @@ fn an_interrupted_import_says_where_to_resume() {
 
 #[test]
 fn an_export_imports_with_its_nulls_headers_timestamps_and_shards() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let headers = json!([
         {"name": "h", "value": null, "value_encoding": null},
         {"name": "h", "value": "", "value_encoding": "utf-8"},
@@ -145,15 +143,17 @@ fn an_export_imports_with_its_nulls_headers_timestamps_and_shards() {
 
 #[test]
 fn lines_saved_on_windows_become_the_same_records() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let saved = "\u{feff}one\r\n\r\nGrüße 🦀";
     let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
     node.feed("pub orders", saved).ok();
     node.feed("pub orders", utf16).ok();
     assert_eq!(node.sh("read orders").ok(), "one\n\nGrüße 🦀\n".repeat(2));
     node.feed("pub orders", b"\xff\x01\n").ok();
+    let last = node.positions("orders")[6].1.to_string();
     assert_eq!(
-        node.run(&["read", "orders", "--from", "6"]).stdout,
+        node.run(&["read", "orders", "--shard", "0", "--from", &last])
+            .stdout,
         b"\xff\x01\n"
     );
 }
@@ -184,7 +184,7 @@ fn nothing_is_dropped_or_cut_in_silence() {
 
 #[test]
 fn a_list_says_when_there_is_more() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     for key in ["a", "b", "c"] {
         node.ok(&["cache", "put", "config", key, "v"]);
     }

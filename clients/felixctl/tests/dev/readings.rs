@@ -16,7 +16,7 @@ fn refused(node: &Node, args: &[&str]) -> (i32, Value) {
 /// Case B49: the current version is in the JSON of the refusal, and the exit status is a conflict.
 #[test]
 fn a_key_is_set_read_changed_under_a_condition_and_removed() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let said = node.ok(&["cache", "put", "config", "k", "one", "--if-absent"]);
     assert!(said.starts_with("k is set at version "), "{said}");
     assert_eq!(node.ok(&["cache", "get", "config", "k"]), "one");
@@ -68,7 +68,7 @@ fn a_value_comes_from_standard_input_byte_for_byte_and_lives_for_a_while() {
 
 #[test]
 fn keys_are_listed_and_watched_from_what_they_hold() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     for key in ["a-1", "a-2", "b"] {
         node.ok(&["cache", "put", "config", key, "v"]);
     }
@@ -100,7 +100,7 @@ fn a_misspelt_cache_exits_with_3_and_names_the_right_one() {
 
 #[test]
 fn a_counter_counts() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     assert_eq!(node.ok(&["counter", "add", "config", "hits"]), "1\n");
     assert_eq!(node.ok(&["counter", "add", "config", "hits", "-3"]), "-2\n");
     let once = ["counter", "add", "config", "hits", "10", "--once", "job-1"];
@@ -115,37 +115,47 @@ fn a_counter_counts() {
 
 #[test]
 fn a_group_is_polled_settled_and_looked_after() {
-    let node = Node::ephemeral();
+    let node = Node::steady_cluster();
     for value in ["one", "two", "three"] {
         node.ok(&["pub", "orders", value]);
     }
+    let (_, first) = node.positions("orders")[0];
+    let (second, claim) = ((first + 1).to_string(), format!("{}:1", first + 1));
     let group = ["orders", "billing"];
     let polled = node.ok(&[&["group", "poll"], &group[..], &["--max", "2"]].concat());
     assert_eq!(polled, "one\ntwo\n");
-    let acked = node.ok(&[&["group", "ack"], &group[..], &["0:1"]].concat());
+    let acked = node.ok(&[
+        &["group", "ack"],
+        &group[..],
+        &[format!("{first}:1").as_str()],
+    ]
+    .concat());
     assert_eq!(acked, "1 finished\n");
     let held = [
         &["group", "extend"],
         &group[..],
-        &["1:1", "--visibility", "5m"],
+        &[claim.as_str(), "--visibility", "5m"],
     ]
     .concat();
     assert_eq!(node.ok(&held), "1 extended\n");
-    node.ok(&[&["group", "nack"], &group[..], &["1"]].concat());
+    node.ok(&[&["group", "nack"], &group[..], &[second.as_str()]].concat());
     let again = node.json(&[&["group", "poll"], &group[..]].concat());
     assert_eq!(
         (&again["offset"], &again["attempts"]),
-        (&json!(1), &json!(2))
+        (&json!(first + 1), &json!(2))
     );
     for settle in ["nack", "extend"] {
-        let (exit, error) = refused(&node, &[&["group", settle], &group[..], &["1:1"]].concat());
+        let (exit, error) = refused(
+            &node,
+            &[&["group", settle], &group[..], &[claim.as_str()]].concat(),
+        );
         assert_eq!((exit, &error["code"]), (7, &json!("stale_claim")));
     }
     let described = node.json(&[&["group", "describe"], &group[..]].concat());
     let standing = &described["items"][0];
     assert_eq!(
         (&standing["committed"], &standing["lag"]),
-        (&json!(1), &json!(1))
+        (&json!(first + 1), &json!(1))
     );
     assert_eq!(
         node.ok(&["group", "ls", "orders", "-o", "name"]),
@@ -160,7 +170,7 @@ fn a_group_is_polled_settled_and_looked_after() {
 
 #[test]
 fn a_worker_runs_a_command_for_each_record_and_gives_back_what_failed() {
-    let node = Node::ephemeral();
+    let node = Node::steady_cluster();
     for value in ["good", "bad"] {
         node.ok(&["pub", "orders", value, "--key", "k"]);
     }
@@ -169,25 +179,35 @@ fn a_worker_runs_a_command_for_each_record_and_gives_back_what_failed() {
     let worked = node.ok(&[
         "group", "consume", "orders", "g", "--exec", command, "--delay", "1ms", "--count", "3",
     ]);
-    assert_eq!(worked, "0 1 k good\n1 1 k bad\n1 2 k bad\n");
+    let (shard, good) = node.positions("orders")[0];
+    let bad = good + 1;
+    assert_eq!(
+        worked,
+        format!("{good} 1 k good\n{bad} 1 k bad\n{bad} 2 k bad\n")
+    );
     let described = node.json(&["group", "describe", "orders", "g"]);
-    assert_eq!(described["items"][0]["committed"], json!(2));
+    assert_eq!(
+        described["items"][shard as usize]["committed"],
+        json!(bad + 1)
+    );
 }
 
 #[test]
 fn what_cannot_be_processed_is_listed_redriven_and_discarded() {
-    let node = Node::ephemeral();
+    let node = Node::steady_cluster();
     node.ok(&["pub", "orders", "poison"]);
+    let (_, offset) = node.positions("orders")[0];
+    let poison = offset.to_string();
     for _ in 0..5 {
         node.ok(&["group", "poll", "orders", "g", "--wait", "5s"]);
-        node.ok(&["group", "nack", "orders", "g", "0"]);
+        node.ok(&["group", "nack", "orders", "g", &poison]);
     }
     let letters = ["group", "dead-letters"];
     let listed = node.json(&[&letters[..], &["ls", "orders", "g"]].concat());
     let letter = &listed["items"][0];
     assert_eq!(
         (&letter["offset"], &letter["attempts"]),
-        (&json!(0), &json!(5))
+        (&json!(offset), &json!(5))
     );
     assert_eq!(letter["value"], json!("poison"));
     let moved = node.json(&[&letters[..], &["redrive", "orders", "g"]].concat());
@@ -197,7 +217,14 @@ fn what_cannot_be_processed_is_listed_redriven_and_discarded() {
         &[
             &letters[..],
             &[
-                "discard", "orders", "g", "--shard", "0", "--offset", "0", "-y",
+                "discard",
+                "orders",
+                "g",
+                "--shard",
+                "0",
+                "--offset",
+                poison.as_str(),
+                "-y",
             ],
         ]
         .concat(),
@@ -207,7 +234,7 @@ fn what_cannot_be_processed_is_listed_redriven_and_discarded() {
 
 #[test]
 fn a_commit_lands_with_its_state_and_names_what_stood_in_its_way() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let commit = ["commit", "orders", "order-7"];
     let paid = [
         &commit[..],
@@ -232,7 +259,7 @@ fn a_commit_lands_with_its_state_and_names_what_stood_in_its_way() {
 
 #[test]
 fn a_record_waits_for_its_time_or_is_taken_back() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let made = node.json(&["pub", "orders", "later", "--in", "1h"]);
     let id = made["items"][0]["id"].as_str().expect("a name").to_owned();
     let listed = node.json(&["schedule", "ls", "orders"]);

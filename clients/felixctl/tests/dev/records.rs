@@ -10,7 +10,7 @@ use super::node::{Node, felixctl, text};
 
 #[test]
 fn a_newcomer_publishes_and_reads_back_key_headers_and_value() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let said = node.ok(&[
         "pub",
         "orders",
@@ -20,18 +20,22 @@ fn a_newcomer_publishes_and_reads_back_key_headers_and_value() {
         "-H",
         "source=web",
     ]);
-    assert_eq!(said, "published 1 record to orders at offset 0\n");
+    let (shard, offset) = node.positions("orders")[0];
+    assert_eq!(
+        said,
+        format!("published 1 record to orders at offset {offset}\n")
+    );
     assert_eq!(node.ok(&["read", "orders"]), "hello\n");
     let format = "%p %o %k %h %v\\n";
     let shown = node.ok(&[
         "sub", "orders", "--from", "earliest", "--count", "1", "-f", format,
     ]);
-    assert_eq!(shown, "0 0 cust-7 source=web hello\n");
+    assert_eq!(shown, format!("{shard} {offset} cust-7 source=web hello\n"));
 }
 
 #[test]
 fn what_read_prints_as_json_is_published_again_by_pub() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     node.ok(&["pub", "orders", "one", "--key", "k", "-H", "a=b"]);
     node.ok(&["stream", "create", "copy"]);
     let records = node.run(&["read", "orders", "--json"]).stdout;
@@ -56,7 +60,7 @@ fn what_read_prints_as_json_is_published_again_by_pub() {
 /// Case B71: a misspelt name does not hang; it exits with 3 and names the right one.
 #[test]
 fn a_misspelt_stream_exits_with_3_and_names_the_right_one() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     for args in [
         &["sub", "ordrs"][..],
         &["read", "ordrs"],
@@ -77,7 +81,7 @@ fn a_misspelt_stream_exits_with_3_and_names_the_right_one() {
 /// The other half of case B71: who wants to wait says so.
 #[test]
 fn with_wait_a_subscription_begins_when_the_stream_appears() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let mut waiting = felixctl(node.home.path())
         .args([
             "sub", "later", "--wait", "--from", "earliest", "--count", "1",
@@ -99,7 +103,7 @@ fn with_wait_a_subscription_begins_when_the_stream_appears() {
 /// Case B72: JSON on every read command, with a versioned schema and reviewed fields.
 #[test]
 fn streams_are_created_changed_and_removed() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     let created = node.json(&[
         "stream",
         "create",
@@ -140,7 +144,7 @@ fn streams_are_created_changed_and_removed() {
 
 #[test]
 fn records_of_all_shards_are_read_and_each_key_keeps_its_order() {
-    let node = Node::ephemeral();
+    let node = Node::cluster();
     node.ok(&["stream", "create", "clicks", "--shards", "3"]);
     for number in 0..12 {
         let key = format!("k{}", number % 4);
