@@ -143,7 +143,7 @@ mod tests {
         let closed = || -> BoxFuture<'static, _> { Box::pin(async { Err(ConnectFailed::Closed) }) };
         let slots = Slots::new(3, closed);
         let counts = || {
-            let slots = slots.slots.read().unwrap();
+            let slots = slots.slots.read();
             let people = slots.iter().map(|slot| &slot.people);
             people
                 .map(|one| one.load(Ordering::Relaxed))
