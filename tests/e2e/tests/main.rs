@@ -9,6 +9,7 @@ mod compaction;
 mod counters;
 mod credentials;
 mod damage;
+mod direct;
 mod disk;
 mod drain;
 mod expiry;

@@ -113,7 +113,7 @@ pub(crate) struct Cluster {
     pub(super) hold: Duration,
     pub(super) lease: Lease,
     pub(super) started: TimeMs,
-    /// Requests that were forwarded and are not answered yet.
+    /// Requests that are held, or were forwarded and are not answered yet.
     pub(crate) forwarded: TaskTracker,
     pub(super) takeovers: AtomicU64,
     pub(super) handovers: AtomicU64,

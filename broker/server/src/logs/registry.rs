@@ -323,6 +323,8 @@ impl<S: Spec> Registry<S> {
         };
         // A dropped sender also means that nothing is in flight.
         let _ = actor.close(reason).await;
+        // Waits for the end of that turn, which may ask the log to confirm its last answers.
+        drop(actor.lock());
         let Some(log) = actor.log() else { return true };
         if reason == CloseReason::Stopping {
             let (registry, handle) = (Arc::clone(self), Arc::clone(handle));

@@ -15,7 +15,7 @@ use super::client::Client;
 use super::forward::{self, Leader};
 use super::shared::Shared;
 use super::submit::{self, Target, submit};
-use crate::logs::cache::shard::{CacheActor, Request, added_bytes};
+use crate::logs::cache::shard::{CacheActor, Request};
 use crate::logs::cache::values::{Done, Outcome};
 use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
 
@@ -28,8 +28,18 @@ impl submit::Request for Vec<Request> {
     }
 
     fn bytes(&self) -> usize {
-        let sizes = self.iter().filter_map(|request| added_bytes(&request.op));
-        sizes.sum::<u64>() as usize + size_of_val(self.as_slice())
+        let bytes = |request: &Request| match &request.op {
+            CacheOp::Put { key, value, .. } => key.len() + value.len(),
+            CacheOp::Add { key, id, .. } => key.len() + id.as_ref().map_or(0, Bytes::len),
+            CacheOp::Get { key }
+            | CacheOp::Delete { key, .. }
+            | CacheOp::Sum { key }
+            | CacheOp::DeleteCounter { key } => key.len(),
+            CacheOp::List { prefix, after, .. } | CacheOp::ListCounters { prefix, after, .. } => {
+                prefix.len() + after.as_ref().map_or(0, Bytes::len)
+            }
+        };
+        self.iter().map(bytes).sum::<usize>() + size_of_val(self.as_slice())
     }
 
     fn may_forward(&self) -> bool {

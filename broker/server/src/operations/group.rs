@@ -98,6 +98,9 @@ impl<D: Done> Request for Call<D> {
     }
 
     fn bytes(&self) -> usize {
+        if let GroupRequest::Settle(settle) = &self.0.ask {
+            return size_of_val(settle.items.as_slice());
+        }
         scheduled_bytes(&self.0.ask).unwrap_or_default()
     }
 

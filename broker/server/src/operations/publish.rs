@@ -257,7 +257,11 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
     }
 
     fn bytes(&self) -> usize {
-        self.body.size().bytes as usize
+        let key = match &self.body {
+            Body::Native(publish, _) => publish.key.as_deref().unwrap_or_default(),
+            Body::Kafka(_) => &[],
+        };
+        self.body.size().bytes as usize + key.len()
     }
 
     fn may_forward(&self) -> bool {

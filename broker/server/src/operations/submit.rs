@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use felix_engine::routing::{Decision, Location, Route};
 use felix_model::ShardIndex;
@@ -95,6 +95,8 @@ pub(crate) struct Router {
     room: Arc<Semaphore>,
     /// The last unanswered request of some route was answered.
     answered: Notify,
+    /// Why held requests must no longer be carried out.
+    revoked: OnceLock<Failure>,
     /// `None` on a standalone broker.
     tunnels: Option<Box<dyn Tunnels>>,
     /// Whether the requests come from another broker.
@@ -122,7 +124,8 @@ impl<S: Spec> Way<S> {
 
 /// Sends a request on its way. Requests of one client to one shard arrive in the order of these calls.
 ///
-/// It never waits for a shard. It does wait for room: in the tenant's queue, in a tunnel, or among the held requests.
+/// It waits for no leader and no opening. It does wait for room: in the tenant's queue, in a tunnel, or among the held
+/// requests. A shard's first commit and a coordinator's first call also wait for the shard to prepare for them.
 pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
     let way = find_way::<R>(to, request.may_forward());
     let location = way.location();
@@ -166,15 +169,24 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
         .acquire_many_owned(bytes as u32)
         .await;
     let (client, handle, shard) = (Arc::clone(to.client), Arc::clone(to.handle), to.shard);
+    // A broker that shuts down waits for these as it does for forwarded ones.
+    let unanswered = client
+        .shared
+        .shards
+        .cluster()
+        .map(|it| it.forwarded.token());
     let held = Box::pin(async move {
-        let (_room, router) = (room, &client.router);
+        let (_counted, router) = ((room, unanswered), &client.router);
         let to = Target {
             client: &client,
             handle: &handle,
             shard,
         };
         loop {
-            let way = Box::pin(wait_for_way::<R>(to, request.may_forward())).await;
+            let mut way = Box::pin(wait_for_way::<R>(to, request.may_forward())).await;
+            if let Some(failure) = router.revoked.get() {
+                way = Way::Unavailable(failure.clone());
+            }
             let location = way.location();
             let decision = router.update(key, |route| route.decide(location));
             match Box::pin(carry_out(to, request, way, decision)).await {
@@ -257,9 +269,15 @@ impl Router {
             routes: Mutex::default(),
             room: Arc::new(Semaphore::new(HELD_BYTES_MAX)),
             answered: Notify::new(),
+            revoked: OnceLock::new(),
             tunnels,
             is_relay,
         }
+    }
+
+    /// Refuses the held requests instead of carrying them out.
+    pub(crate) fn revoke(&self, failure: Failure) {
+        self.revoked.get_or_init(|| failure);
     }
 
     /// Waits until no request is held.

@@ -78,6 +78,9 @@ impl StreamState {
             LoginState::For(principal) => self.client = self.client.renewed(principal),
             LoginState::Over(over) => self.over = Some(over),
         }
+        if let Some(over @ Over::Revoked(_)) = self.over {
+            self.client.router.revoke(over.failure());
+        }
         self.over
     }
 

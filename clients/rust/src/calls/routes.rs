@@ -13,7 +13,7 @@ use felix_wire::message::ObjectKind;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, unconstrained};
 use tokio::time::{Instant, timeout};
 
 use super::metadata::{Width, ask_owners, ask_width};
@@ -102,7 +102,7 @@ impl Routes {
     /// The path for a call about one key of a cache.
     pub(super) async fn to_cache(&self, names: &Names, slot: usize, key: &str) -> Lease {
         let shard = ShardChoice::Key(Some(key.as_bytes()));
-        self.lease(ObjectKind::Cache, names, slot, shard).await
+        unconstrained(self.lease(ObjectKind::Cache, names, slot, shard)).await
     }
 
     /// The publish stream for one shard of a stream.
@@ -113,7 +113,7 @@ impl Routes {
         shard: ShardChoice<'_>,
     ) -> Result<(Pipe, Lease), ConnectFailed> {
         loop {
-            let lease = self.lease(ObjectKind::Stream, names, slot, shard).await;
+            let lease = unconstrained(self.lease(ObjectKind::Stream, names, slot, shard)).await;
             let Some(leader) = lease.leader() else {
                 return Ok((self.brokers.pipe(slot).await?, lease));
             };
@@ -130,6 +130,7 @@ impl Routes {
         route.is_stale.store(true, Relaxed);
     }
 
+    /// Run it [`unconstrained`]. Otherwise tokio may suspend a call between two free locks, and the next one overtakes it.
     async fn lease(
         &self,
         kind: ObjectKind,
@@ -203,7 +204,8 @@ impl Routes {
             Path::Direct(link) => {
                 (is_pinned || leader == Some(&link.broker))
                     && link.is_alive()
-                    && !self.is_unreachable(&link.broker, slot)
+                    && ((is_pinned && link.open_pipe().is_some())
+                        || !self.is_unreachable(&link.broker, slot))
             }
         }
     }

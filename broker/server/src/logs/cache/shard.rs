@@ -74,7 +74,8 @@ impl Answered {
     }
 
     fn refuse(self, failure: Failure) {
-        (self.done)(Err(if self.effect == Effect::Deletes {
+        let is_unchanged = matches!(self.outcome, Ok(CacheAnswer::Unmet { .. }));
+        (self.done)(Err(if self.effect == Effect::Deletes && !is_unchanged {
             failure.with_retry(Retry::OutcomeUnknown)
         } else {
             failure
@@ -332,7 +333,7 @@ impl CacheActor {
 }
 
 /// The bytes of new data in an op, if it has any.
-pub(crate) fn added_bytes(op: &CacheOp) -> Option<u64> {
+fn added_bytes(op: &CacheOp) -> Option<u64> {
     match op {
         CacheOp::Put { key, value, .. } => Some((key.len() + value.len()) as u64),
         CacheOp::Add { key, .. } => Some(key.len() as u64),

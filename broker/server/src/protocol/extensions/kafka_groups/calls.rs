@@ -83,7 +83,11 @@ fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
 )]
 async fn across_groups(client: Arc<Client>, ask: Ask, caller: Caller) {
     match ask {
-        Ask::KafkaDelete(ask) => offsets::delete(&client, &ask.groups, caller).await,
+        Ask::KafkaDelete(ask) => {
+            // It must not overtake a held leave or commit.
+            client.router.settle().await;
+            offsets::delete(&client, &ask.groups, caller).await;
+        }
         Ask::KafkaDescribe(ask) => describe::describe(&client, &ask.groups, caller).await,
         Ask::KafkaList(ask) => describe::list_groups(&client, &ask, caller).await,
         Ask::ConsumerDescribe(ask) => {

@@ -36,7 +36,7 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
             Ask::RawDescribe(ask) => describe::describe(state, &names, &ask, caller).await,
             Ask::RawOffsets(ask) => lookup::offsets(state, &names, &ask, caller).await,
             Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
-            Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller),
+            Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller).await,
             _ => caller.fail(Failure::new(Code::Internal, "the call is another family's")),
         }
     }

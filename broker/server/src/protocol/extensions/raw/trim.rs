@@ -14,19 +14,25 @@ use crate::operations::trim::Trim;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-/// Waits for the shard on a task of its own, so that other calls go on.
-pub(super) fn delete_records(
+pub(super) async fn delete_records(
     state: &StreamState,
     names: &Names,
     ask: RawDeleteRecords,
     caller: Caller,
 ) {
     let (client, names) = (Arc::clone(&state.client), names.clone());
-    state.conn.tasks.spawn(async move {
+    let is_to_the_end = ask.before.is_none();
+    let deleting = Box::pin(async move {
         let start = delete(&client, &names, &ask).await;
         let deleted = start.map(|start| RawRecordsDeleted { start: start.0 });
         answer(caller, deleted.map(Reply::RawDeleteRecords));
     });
+    // Later calls wait only if their records could otherwise be deleted too.
+    if is_to_the_end {
+        deleting.await;
+    } else {
+        state.conn.tasks.spawn(deleting);
+    }
 }
 
 async fn delete(client: &Client, names: &Names, ask: &RawDeleteRecords) -> Result<Offset, Failure> {
