@@ -87,6 +87,21 @@ def test_a_change_of_modes_and_owners_is_no_restore(cluster):
     assert cluster.read("ledger", *cluster.via(followers[1])) == OLD + NEW
 
 
+def test_a_copied_directory_counts_again_once_it_has_caught_up(cluster):
+    _, copied, other = ledger(cluster)
+    cluster.stop(copied)
+    copy = cluster.home / "copy"
+    restore_with_rsync(cluster.data(copied), copy)
+    shutil.rmtree(cluster.data(copied))
+    copy.rename(cluster.data(copied))
+    cluster.start(copied)
+    until(lambda: cluster.attempt("broker", "can-stop", other).returncode, "the copy to catch up")
+    cluster.kill(*cluster.nodes)
+    cluster.start(copied)
+    cluster.start(other)
+    all_records_return(cluster, OLD)
+
+
 @pytest.mark.parametrize("progress", ["saved", "unsaved"])
 def test_going_down_to_one_copy_does_not_choose_a_restored_one(cluster, progress):
     leader, restored = ledger(cluster, copies=2)

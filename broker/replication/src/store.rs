@@ -138,7 +138,7 @@ impl Store {
                 }
                 self.check_start()?;
                 let forgotten = self.context.promises.get(&self.id).forgotten;
-                if forgotten == Forgotten::Nothing && stamp::has_copied_files(dir) {
+                if forgotten == Forgotten::Nothing && stamp::copied_at(dir).is_some() {
                     let why = "the log's files were restored from a copy".to_owned();
                     return Err(Failure(Fault::Restored, why));
                 }
@@ -173,6 +173,7 @@ impl Store {
             let why = format!("the log ends at {}, but it once reached {held}", opened.end);
             return Err(Failure(Fault::Restored, why));
         }
+        stamp::accept_copy(dir);
         Ok(Input::Opened(opened))
     }
 

@@ -3,7 +3,7 @@
 //! The promises file stores when it was created, which no tool can give to a copy. It also stores when the broker's key
 //! was modified, so that an operator can announce a restore by touching that file. Modes, owners and labels change neither.
 
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
@@ -34,18 +34,29 @@ pub(super) fn matches(file: &Path, stored: u128) -> bool {
     stored == of(file) || stored == legacy(file)
 }
 
-/// Whether files were copied into a log's directory after its last write, keeping their times.
+/// When files were copied into a log's directory, if that was after its last write and has not been accepted.
 ///
 /// `rsync` leaves the promises file alone if that has not changed since the backup, and it lags a moment behind the logs.
-pub(crate) fn has_copied_files(dir: &Path) -> bool {
-    let entries = dir.read_dir().into_iter().flatten().flatten();
+pub(crate) fn copied_at(dir: &Path) -> Option<SystemTime> {
+    let entries = dir.read_dir().ok()?.flatten();
     let files = entries.filter_map(|entry| entry.metadata().ok().filter(Metadata::is_file));
     let (mut created, mut modified) = (None, None);
     for file in files {
         created = created.max(file.created().ok());
         modified = modified.max(file.modified().ok());
     }
-    created > modified
+    let accepted = dir.metadata().and_then(|dir| dir.modified()).ok();
+    created.filter(|_| created > modified && created != accepted)
+}
+
+/// Keeps a copy from counting as a restore again, once the log's promise says so. It sets the directory's time, because
+/// retention goes by the times of the files.
+pub(crate) fn accept_copy(dir: &Path) {
+    if let Some(at) = copied_at(dir)
+        && let Err(error) = File::open(dir).and_then(|dir| dir.set_modified(at))
+    {
+        tracing::warn!(directory = %dir.display(), %error, "a restored log will have to catch up again after the next start");
+    }
 }
 
 fn key(beside: &Path) -> Option<Metadata> {
