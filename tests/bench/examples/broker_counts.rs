@@ -50,6 +50,10 @@ fn get(times: u64) -> Outcome<()> {
     run(put.into(), &CacheGet { key: "key".into() }.into(), times)
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the whole program is configured by the environment"
+)]
 fn run(first: Ask, repeated: &Ask, times: u64) -> Outcome<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
