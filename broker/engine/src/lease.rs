@@ -12,7 +12,7 @@ pub const LEASE_MS: u64 = 2_000;
 /// How long a new leader waits for a silent broker. The excess covers clock rates and messages on their way.
 pub const WAIT_MS: u64 = 2_500;
 
-/// A revision of the catalogue, and when this broker learned that somebody has it.
+/// A broker's catalogue revision, and when this broker learned of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The revision.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use felix_model::TimeMs;
 
-/// Where a shard is served, as far as this broker knows.
+/// A shard's location, as this broker sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Location {
     /// It is open on this broker.
@@ -17,7 +17,7 @@ pub enum Location {
     Unavailable,
 }
 
-/// What to do with a request.
+/// The next step for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Give it to the shard.

@@ -50,7 +50,7 @@ pub(crate) const CALLS_UNANSWERED_MAX: usize = 4096;
 /// Bytes of one client stream's requests that may wait for their shards. Beyond it the stream is not read.
 pub(crate) const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// What a held request takes beside its payload.
+/// Memory counted for each held request, in addition to its payload.
 pub(crate) const HELD_REQUEST_BYTES: usize = 1024;
 
 /// Subscriptions on one connection.

@@ -32,7 +32,7 @@ pub(crate) trait StateMachine: Send + Sized + 'static {
     fn answer(driver: &Arc<Driver<Self>>, answers: Vec<Self::Answer>);
 }
 
-/// What happens to a state machine.
+/// An input to a state machine.
 pub(crate) enum Input<R> {
     Request(R),
     Write(WriteReport),
@@ -48,7 +48,7 @@ pub(crate) trait Run: Send + Sync {
     fn run(self: Arc<Self>, woken: &mut Vec<Arc<dyn Run>>);
 }
 
-/// What a state machine may do during a turn.
+/// Carries out or queues the effects of a turn.
 pub(crate) struct Io<M: StateMachine> {
     pub(super) log: Option<Log>,
     driver: Weak<Driver<M>>,

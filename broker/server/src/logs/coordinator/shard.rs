@@ -41,7 +41,7 @@ struct Write {
     done: Option<Callback<bool>>,
 }
 
-/// What the stream shard reports.
+/// A report from the stream shard.
 pub(crate) enum Event {
     Written { write: usize, is_committed: bool },
     Closed,

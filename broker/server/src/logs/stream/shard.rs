@@ -277,6 +277,7 @@ impl Stream {
         let Some(waiting) = self.waiting.get_mut(key) else {
             return;
         };
+        // Stands in the slot only while its two callbacks are taken out.
         let placeholder = Reply::Committed(Box::new(|_, _| {}));
         if let Reply::Early { queued, written } = std::mem::replace(waiting, placeholder) {
             *waiting = Reply::Committed(written);
