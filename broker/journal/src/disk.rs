@@ -138,6 +138,12 @@ pub trait DiskFile: Send + Sync + Debug {
     /// # Errors
     /// `Unsupported` where the file system cannot; `StorageFull` when there is no room.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
+
+    /// Whether another program has deleted the file, or cut it below `bytes`. With a `path`, it also notices that the
+    /// file was moved away from there, which takes longer. `false` when the disk cannot say.
+    fn was_changed(&self, _bytes: u64, _path: Option<&Path>) -> bool {
+        false
+    }
 }
 
 /// One name in a directory.

@@ -211,6 +211,7 @@ impl Log {
         let Some(file) = self.active.live().file.clone() else {
             return Err(AppendFailed::Poisoned);
         };
+        self.check_active_file(file.as_ref())?;
         self.reserve(file.as_ref(), position + total);
         let buffers: Vec<IoSlice<'_>> = batches.iter().map(|batch| IoSlice::new(batch)).collect();
         if let Err(error) = file.write_at(&buffers, position) {

@@ -366,6 +366,12 @@ impl LogReader {
         Offset(self.shared.readable_end())
     }
 
+    /// Like [`LogReader::end`], but it does not fall back to the durable end after a failure.
+    #[must_use]
+    pub fn written_end(&self) -> Offset {
+        Offset(self.shared.end())
+    }
+
     /// One past the newest offset known to be durable (exclusive).
     #[must_use]
     pub fn durable_end(&self) -> Offset {

@@ -181,6 +181,17 @@ impl DiskFile for RealFile {
             bytes,
         )?)
     }
+
+    fn was_changed(&self, bytes: u64, path: Option<&Path>) -> bool {
+        let Ok(open) = rustix::fs::fstat(&self.0) else {
+            return false;
+        };
+        let is_moved = |path| match rustix::fs::stat(path) {
+            Ok(named) => named.st_ino != open.st_ino,
+            Err(error) => error == rustix::io::Errno::NOENT,
+        };
+        open.st_nlink == 0 || (open.st_size as u64) < bytes || path.is_some_and(is_moved)
+    }
 }
 
 /// Most buffers the kernel takes in one call (`IOV_MAX` on Linux).

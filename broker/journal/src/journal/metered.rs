@@ -180,4 +180,8 @@ impl DiskFile for MeteredFile {
         self.room.note_used(bytes);
         Ok(())
     }
+
+    fn was_changed(&self, bytes: u64, path: Option<&Path>) -> bool {
+        self.inner.was_changed(bytes, path)
+    }
 }

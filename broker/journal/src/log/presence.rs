@@ -1,4 +1,4 @@
-//! Notices segments that something other than the broker has removed.
+//! Notices segments that something other than the broker has removed, replaced or cut.
 //!
 //! A log without its oldest segment looks as if retention had run. So a replica keeps an empty file, `first.<base>`, which
 //! retention renames before it removes the segment of that base.
@@ -8,24 +8,46 @@ use std::path::{Path, PathBuf};
 
 use felix_model::Offset;
 
-use super::{Kind, Segment, Shared, names};
-use crate::disk::{Disk, DiskError, Doing};
+use super::{AppendFailed, Kind, Log, Segment, Shared, names};
+use crate::disk::{Disk, DiskError, DiskFile, Doing};
 use crate::durable;
 
 const PREFIX: &str = "first.";
 
+impl Log {
+    /// Stops the log if a write to `file` would be lost, or would leave a hole. Only the first write after a flush looks
+    /// the path up.
+    pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
+        let is_flushed = self.shared.durable() == self.shared.end();
+        let path = is_flushed.then(|| self.active.path(&self.shared));
+        if file.was_changed(self.active.bytes(), path.as_deref()) {
+            tracing::error!(dir = %self.shared.dir.display(), "another program changed the files of an open log");
+            self.shared.poison();
+            return Err(AppendFailed::Poisoned);
+        }
+        Ok(())
+    }
+}
+
 impl Shared {
-    pub(crate) fn missing_segment(&self) -> Option<PathBuf> {
+    pub(crate) fn changed_segment(&self) -> Option<PathBuf> {
         let (disk, segments) = (self.files.disk().as_ref(), self.segments().clone());
         let missing = segments.iter().find(|segment| {
             // Retention and compaction take a segment out of the log before they remove its file.
             is_missing(disk, &segment.path(self))
                 && self.segments().iter().any(|it| it.id == segment.id)
         });
-        // A closed log may have been cut or replaced.
-        missing
-            .filter(|_| self.source().is_some())
-            .map(|segment| segment.path(self))
+        let changed = missing.or_else(|| segments.last().filter(|active| self.was_changed(active)));
+        changed.map(|segment| segment.path(self))
+    }
+
+    fn was_changed(&self, active: &Segment) -> bool {
+        let (bytes, path) = (active.bytes(), active.path(self));
+        let open = active.live().file.clone();
+        let file = open.or_else(|| self.files.disk().open_read_only(&path).ok());
+        // Once it is no longer the newest, compaction may have replaced it.
+        file.is_some_and(|file| file.was_changed(bytes, Some(&path)))
+            && self.segments().last().is_some_and(|it| it.id == active.id)
     }
 
     pub(crate) fn mark_first(&self) -> Result<(), DiskError> {

@@ -49,10 +49,18 @@ impl LogReader {
         Ok(total)
     }
 
-    /// The file of a segment that has been removed under a replica's open log.
+    /// The file of a segment that was removed, or of the newest one if it was replaced or cut. The answer means nothing
+    /// once the log is closed.
+    #[must_use]
+    pub fn changed_segment(&self) -> Option<PathBuf> {
+        self.shared.changed_segment()
+    }
+
+    /// Like [`LogReader::changed_segment`], for a replica. `None` once its log is closed.
     #[must_use]
     pub fn missing_segment(&self) -> Option<PathBuf> {
-        self.shared.missing_segment()
+        self.changed_segment()
+            .filter(|_| self.shared.source().is_some())
     }
 
     /// Notes which segment of a replica's open log is the oldest, for [`crate::replica::missing_start`].
