@@ -39,7 +39,7 @@ enum Command {
         controlplane_url: String,
         /// The cluster's certificate authority
         #[arg(long, env = "FELIX_CONTROLPLANE_CA", value_name = "FILE")]
-        controlplane_ca_file: PathBuf,
+        controlplane_ca_file: Option<PathBuf>,
     },
     /// Read a whole backup and check it
     Verify {
@@ -109,7 +109,10 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             controlplane_url,
             controlplane_ca_file,
         } => {
-            let cluster = create::Cluster::new(controlplane_url, controlplane_ca_file)?;
+            let why = "this needs --controlplane-ca-file of a cluster made by `felixctl cluster init`; of `felixctl dev`, only a single node can be copied, with `felixctl backup`";
+            let ca_file = controlplane_ca_file.as_ref();
+            let ca_file = ca_file.ok_or_else(|| Failure::Invalid(why.into()))?;
+            let cluster = create::Cluster::new(controlplane_url, ca_file)?;
             (create::run(&cluster, to).await?, "The backup is complete")
         }
         Command::Verify { from } => {
