@@ -112,6 +112,12 @@ groups:
         annotations:
           summary: "{{ $value }} brokers cut acknowledged records from a log and kept them"
           action: "`felixctl doctor` names the directories. Publish again what you need, then delete them."
+      - alert: FelixDataLost
+        expr: felix_broker_losses > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} lists acknowledged data that no copy has any more"
+          action: "`felixctl doctor` names it. Publish again what you need, then delete losses.txt in that broker's data directory."
       - alert: FelixReplicasDiverged
         expr: felix_broker_logs_diverged > 0
         labels: { severity: page }

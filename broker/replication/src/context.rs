@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use felix_engine::replica::{Assignment, Event, Extent, Health, Input, Status};
+use felix_engine::replica::{Assignment, Event, Extent, Health, Input, Shortfall, Status};
 use felix_journal::{Completions, LogReader};
 use felix_model::{Generation, Offset, TimeMs};
 use tokio::runtime::Handle;
@@ -83,6 +83,8 @@ pub(crate) struct Context {
     /// Held by the one leader that reads its log before the set shrinks.
     pub(crate) scrub: Semaphore,
     pub(crate) open_logs: Mutex<HashMap<LogId, Watched>>,
+    /// See [`crate::Replicas::take_shortfall`].
+    pub(crate) shortfalls: Mutex<HashMap<LogId, Shortfall>>,
 }
 
 /// How the task of one log is reached.
@@ -122,6 +124,7 @@ impl Context {
             compaction: Semaphore::new(1),
             scrub: Semaphore::new(1),
             open_logs: Mutex::default(),
+            shortfalls: Mutex::default(),
         });
         tokio::spawn(sweep(Arc::downgrade(&context)));
         context

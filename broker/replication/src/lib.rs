@@ -31,7 +31,8 @@ mod watch;
 
 pub use compare::Compared;
 pub use felix_engine::replica::{
-    Assignment, Cause, Event, Follower, FollowerState, Health, Loss, MemberId, Phase, Status,
+    Assignment, Cause, Event, Follower, FollowerState, Health, Loss, MemberId, Phase, Shortfall,
+    Status,
 };
 pub use leader::{Leader, NotLeading};
 pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY, PROTOCOL};

@@ -177,11 +177,16 @@ impl Promises {
         let is_news = state.lost.is_none();
         state.lost = state.lost.max(Some(remembered));
         if is_news {
+            state.went_back = true;
             warn_of_restore();
             state.table.mark_restored();
         }
         self.noted.notify_one();
         is_news
+    }
+
+    pub(crate) fn went_back(&self) -> bool {
+        lock(&self.state).went_back
     }
 
     /// Notes that a log has changed, and how far it is held and committed.

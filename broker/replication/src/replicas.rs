@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use felix_engine::replica::{
-    Assignment, Event, Fault, Forgotten, Health, Input, MemberId, Message, Status,
+    Assignment, Event, Fault, Forgotten, Health, Input, MemberId, Message, Shortfall, Status,
 };
 use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
 use felix_model::Offset;
@@ -137,6 +137,25 @@ impl Replicas {
     /// must catch up before they count.
     pub fn check_progress(&self, remembered: u64) {
         self.context.peers.check_progress(remembered);
+    }
+
+    /// Whether a peer or the control plane has shown, since this broker started, that its disk is an older copy.
+    #[must_use]
+    pub fn went_back(&self) -> bool {
+        self.context.promises.went_back()
+    }
+
+    /// Raises [`Replicas::progress`] for a change of the logs that are not replicated.
+    pub fn note_single_copies(&self) {
+        // Marks are kept only for logs with a promise, so these leave nothing but the progress.
+        let (log, marks) = (LogId::from("single-copies"), (Offset::ZERO, Offset::ZERO));
+        self.context.promises.note_marks(&log, marks);
+    }
+
+    /// Tells once, after [`Event::Leading`], what the log lacked in that take-over.
+    #[must_use]
+    pub fn take_shortfall(&self, log: &LogId) -> Option<Shortfall> {
+        lock(&self.context.shortfalls).remove(log)
     }
 
     /// Tells all peers whether this broker's disk takes new records.

@@ -272,6 +272,7 @@ impl Task {
                     Effect::Event(event) => {
                         if matches!(event, Event::Leading { .. }) {
                             self.cleanup.cancel().await;
+                            self.keep_shortfall();
                         }
                         self.report(event);
                     }
@@ -374,6 +375,13 @@ impl Task {
                 Input::Failed(fault)
             });
         self.replica.handle(self.now(), result);
+    }
+
+    fn keep_shortfall(&mut self) {
+        if let Some(shortfall) = self.replica.take_shortfall() {
+            let Store { context, id, .. } = &self.store;
+            lock(&context.shortfalls).insert(Arc::clone(id), shortfall);
+        }
     }
 
     fn report(&mut self, event: Event) {

@@ -1,4 +1,4 @@
-//! Notices files that were removed under an open log. Without this, an idle copy would count as current for ever.
+//! Notices files that were removed or cut under an open log. Without this, an idle copy would count as current for ever.
 
 use std::sync::{Arc, Weak};
 
@@ -25,7 +25,7 @@ fn check_all(context: &Context) {
     let logs: Vec<_> = lock(&context.open_logs).iter().map(parts).collect();
     for (id, reader, task) in logs {
         if let Some(file) = reader.missing_segment() {
-            tracing::error!(log = &*id, file = %file.display(), "a segment was removed from the disk; the replica is compared with its peers");
+            tracing::error!(log = &*id, file = %file.display(), "a segment was removed from the disk or cut; the replica is compared with its peers");
             task.post(Command::Input(Input::Failed(Fault::Refused)));
         } else {
             mark_first(context, &reader);

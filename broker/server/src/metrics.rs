@@ -105,6 +105,8 @@ metrics! {
         "Streams open now.";
     shards_corrupt = "gauge" "felix_broker_shards_corrupt"
         "Shards whose log is damaged, as found by opening or by a read.";
+    losses = "gauge" "felix_broker_losses"
+        "Lines in losses.txt, which lists acknowledged data that no copy has any more.";
     shards_orphaned = "gauge" "felix_broker_shards_orphaned"
         "Shard directories of streams that the catalogue does not know.";
     cache_shards_open = "gauge" "felix_cache_shards_open"
@@ -253,6 +255,7 @@ mod tests {
             &metrics.subscriptions,
             &metrics.shards_open,
             &metrics.shards_corrupt,
+            &metrics.losses,
             &metrics.shards_orphaned,
             &metrics.cache_shards_open,
             &metrics.cache_keys,

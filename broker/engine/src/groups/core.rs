@@ -1,6 +1,7 @@
 //! What the groups of a shard share: the group log, the claims, the clockwork, and answers on their way out.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use felix_model::{Offset, TimeMs};
@@ -144,6 +145,8 @@ pub(super) struct Core {
     pub(super) crowded: bool,
     /// The disk has no room for dead letters, which are copies of records.
     pub(super) are_dead_letters_paused: bool,
+    /// Offsets of the stream that were skipped after an accepted loss.
+    pub(super) skipped: Vec<Range<Offset>>,
     /// The group that got something last.
     pub(super) last: GroupId,
     /// Polls that wait, of all groups.
@@ -172,6 +175,7 @@ impl Core {
             open: 0,
             crowded: false,
             are_dead_letters_paused: false,
+            skipped: Vec::new(),
             last: GroupId(0),
             polls: BTreeMap::new(),
             timers: BTreeSet::new(),

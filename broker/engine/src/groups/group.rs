@@ -313,7 +313,10 @@ impl Group {
         let open = self.fold.open.len();
         let ahead: u64 = self.fold.ahead.iter().map(|run| run.count).sum();
         let first_new = self.fold.next.max(core.moment.start.0);
-        let never = core.moment.visible_end.0.saturating_sub(first_new);
+        let end = core.moment.visible_end.0;
+        let skipped = core.skipped.iter();
+        let skipped = skipped.map(|it| it.end.0.min(end).saturating_sub(it.start.0.max(first_new)));
+        let never = end.saturating_sub(first_new + skipped.sum::<u64>());
         Description {
             group: self.name.clone(),
             committed: self.fold.persisted.then(|| Offset(self.fold.position())),

@@ -39,6 +39,7 @@ mod settings;
 mod settle;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use felix_model::{Generation, Offset, TimeMs};
 
@@ -177,6 +178,11 @@ impl Groups {
     /// Lets the records rest that would become dead letters, so that acknowledgements get the last of the disk.
     pub fn pause_dead_letters(&mut self, is_paused: bool) {
         self.core.are_dead_letters_paused = is_paused;
+    }
+
+    /// Names the offsets that the stream skipped after accepted losses, so that lags leave them out.
+    pub fn set_skipped(&mut self, skipped: Vec<Range<Offset>>) {
+        self.core.skipped = skipped;
     }
 
     /// Whether the group log failed, and the groups must be opened anew from it.

@@ -6,6 +6,8 @@ use super::assignment::{MemberId, Phase, Status};
 use super::io::Forgotten;
 use super::local::Disk;
 use super::member::{Replica, Role};
+use super::send::Sender;
+use super::start::{OFFSETS_SKIPPED, Shortfall};
 
 /// The state of one log, as one of its replicas knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +34,8 @@ pub struct Follower {
     pub member: MemberId,
     /// Whether it keeps up.
     pub state: FollowerState,
-    /// Committed offsets that it is not known to hold.
+    /// Committed records that it is not known to hold. Of a replica that has not answered this leader, only the records
+    /// of this generation count.
     pub lag: u64,
     /// Whether it may lack records that it once acknowledged.
     pub may_have_forgotten: bool,
@@ -50,6 +53,11 @@ pub enum FollowerState {
 }
 
 impl Replica {
+    /// Tells once what the log lacked in the latest take-over.
+    pub fn take_shortfall(&mut self) -> Option<Shortfall> {
+        self.shortfall.take()
+    }
+
     /// Overwrites `health`, which saves an allocation for each write.
     pub fn update_health(&self, health: &mut Health) {
         health.phase = self.phase();
@@ -70,13 +78,27 @@ impl Replica {
             Follower {
                 member: *member,
                 state,
-                lag: self.local.committed.0.saturating_sub(sender.matched.0),
+                lag: self.lag_of(*member, sender),
                 may_have_forgotten: state != FollowerState::Current
                     && forgotten > Some(Forgotten::Nothing),
             }
         });
         health.followers.clear();
         health.followers.extend(followers);
+    }
+
+    fn lag_of(&self, member: MemberId, sender: &Sender) -> u64 {
+        let is_unheard = sender.answer.is_none() && self.assignment.replicas.contains(&member);
+        let generation = self.local.promise.history.0.last();
+        let held = match generation {
+            Some((_, start)) if is_unheard => sender.matched.max(*start),
+            _ => sender.matched,
+        };
+        let lag = self.local.committed.0.saturating_sub(held.0);
+        match self.assignment.loss {
+            Some(_) => lag % u64::from(OFFSETS_SKIPPED),
+            None => lag,
+        }
     }
 
     /// How far it holds the log, and how much of that it knows to be committed.

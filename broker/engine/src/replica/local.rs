@@ -49,6 +49,8 @@ pub(super) struct Local {
     pub(super) committed: Offset,
     /// The committed mark from before the broker restarted.
     pub(super) was_committed: Offset,
+    /// The highest committed mark that lay beyond the log's end when the log was opened.
+    pub(super) lost_committed: Offset,
     /// The generation in which an operator last accepted a loss.
     pub(super) loss: Generation,
     /// See [`Opened::flushes`].
@@ -75,6 +77,7 @@ impl Local {
             held: Offset::ZERO,
             committed: Offset::ZERO,
             was_committed: Offset::ZERO,
+            lost_committed: Offset::ZERO,
             loss: Generation::ZERO,
             flushes: true,
             flush: Flush::NotNeeded,
@@ -221,6 +224,9 @@ impl Local {
         self.disk = Disk::Open;
         self.extent = opened.extent;
         (self.end, self.held) = (opened.end, opened.end);
+        if opened.end < self.known_committed() {
+            self.lost_committed = self.lost_committed.max(self.known_committed());
+        }
         self.committed = self.committed.min(opened.end);
         self.was_committed = self.was_committed.min(opened.end);
         self.note_progress();

@@ -12,6 +12,7 @@ use super::local::{Disk, Local};
 use super::message::{Body, Downstream, Message, Upstream};
 use super::receive::Receiver;
 use super::send::Sender;
+use super::start::Shortfall;
 use super::tail::Tail;
 
 /// One member's replica of one log.
@@ -30,6 +31,8 @@ pub struct Replica {
     pub(super) role: Role,
     pub(super) senders: BTreeMap<MemberId, Sender>,
     pub(super) receiver: Option<Receiver>,
+    /// See [`Replica::take_shortfall`].
+    pub(super) shortfall: Option<Shortfall>,
 }
 
 #[derive(Debug)]
@@ -67,6 +70,7 @@ impl Replica {
             role: Role::Follower,
             senders: BTreeMap::new(),
             receiver: None,
+            shortfall: None,
         };
         replica.follow();
         replica

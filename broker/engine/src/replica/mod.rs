@@ -31,5 +31,4 @@ pub use io::{
 pub use member::Replica;
 pub use message::{Answer, Body, Chunk, Downstream, Message, Offer, Upstream};
 pub use progress::Progress;
-pub use start::StartRecord;
-pub use takeover::OFFSETS_SKIPPED;
+pub use start::{OFFSETS_SKIPPED, Shortfall, StartRecord};

@@ -1,14 +1,29 @@
 //! Writes and reads the record that starts a generation.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 use felix_model::batch::{ATTR_CONTROL, BuildRefused};
-use felix_model::{BatchBuilder, BatchOptions, Generation, Records, TimeMs};
+use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Records, TimeMs};
 
 use super::assignment::MemberId;
 
 /// Version 0 and type 2.
 const KEY: [u8; 4] = [0, 0, 0, 2];
 const HEADER: &[u8] = b"continues";
+
+/// How many offsets a log skips after its first accepted loss. Nobody knows where the lost log ended, so this is far
+/// more than a replica falls behind.
+pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
+
+/// What a log lacked when this replica began to lead it, although no operator had accepted a loss.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shortfall {
+    /// These offsets were committed, and no copy had them any more.
+    Lost(Range<Offset>),
+    /// Most copies may have lost records, and nobody knows whether they did.
+    Possible,
+}
 
 /// Kafka's `LEADER_CHANGE` control batch, so that its clients skip it and its tools can print it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +75,7 @@ impl StartRecord {
     ) -> Result<BytesMut, BuildRefused> {
         /// The low byte of a batch's attributes.
         const ATTRIBUTES_AT: usize = 22;
-        const LAST_OFFSET_DELTA: std::ops::Range<usize> = 23..27;
+        const LAST_OFFSET_DELTA: Range<usize> = 23..27;
         // Version 0, the leader, two empty lists of voters and no tagged fields.
         let value = [&[0, 0][..], &leader.0.to_be_bytes(), &[1, 1, 0]].concat();
         let numbers = self.generations.iter();

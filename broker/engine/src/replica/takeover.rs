@@ -1,6 +1,6 @@
 //! Takes over a log: fences a majority, fetches the furthest log and appends the start record.
 
-use felix_model::TimeMs;
+use felix_model::{Offset, TimeMs};
 
 use super::assignment::{Cause, Event, MemberId};
 use super::history::Tip;
@@ -11,11 +11,7 @@ use super::member::{Replica, Role};
 use super::message::Answer;
 use super::receive::Receiver;
 use super::send::Sender;
-use super::start::StartRecord;
-
-/// How many offsets a log skips after its first accepted loss. Nobody knows where the lost log ended, so this is far
-/// more than a replica falls behind.
-pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
+use super::start::{OFFSETS_SKIPPED, Shortfall, StartRecord};
 
 /// The skip doubles with each loss up to this one. Every two billion offsets cost the log a segment.
 const LOSSES_DOUBLED: u32 = 10;
@@ -90,26 +86,27 @@ impl Replica {
     /// The joining set has no say here: until it is seated, every commit includes a majority of the replica set.
     fn is_fenced(&self) -> bool {
         let replicas = &self.assignment.replicas;
-        let count = |at_most: Forgotten| {
-            let answers = replicas.iter().filter_map(|id| self.answer_of(*id));
-            answers.filter(|answer| answer.forgotten <= at_most).count()
-        };
-        let answered = count(Forgotten::Anything);
+        let answered = self.answers(Forgotten::Anything);
         let tolerated = match replicas.len() {
             1 => Forgotten::Anything,
             all if all == answered => Forgotten::Suffix,
             _ => Forgotten::Nothing,
         };
         // Half of the set, rounded up, overlaps every majority.
-        answered > replicas.len() / 2 && count(tolerated) >= replicas.len().div_ceil(2)
+        answered > replicas.len() / 2 && self.answers(tolerated) >= replicas.len().div_ceil(2)
+    }
+
+    /// How many replicas have answered the fence, and have forgotten no more than `at_most`.
+    fn answers(&self, at_most: Forgotten) -> usize {
+        let replicas = self.assignment.replicas.iter();
+        let answers = replicas.filter_map(|id| self.answer_of(*id));
+        answers.filter(|answer| answer.forgotten <= at_most).count()
     }
 
     /// Whether a majority has answered the fence, and that is not enough.
     pub(super) fn lacks_trusted_copies(&self) -> bool {
-        let replicas = &self.assignment.replicas;
-        let answers = || replicas.iter().filter_map(|id| self.answer_of(*id));
         matches!(self.role, Role::Fencing)
-            && answers().count() > replicas.len() / 2
+            && self.answers(Forgotten::Anything) > self.assignment.replicas.len() / 2
             && !self.is_fenced()
     }
 
@@ -149,7 +146,24 @@ impl Replica {
         (done < skips).then(|| skips - done)
     }
 
+    /// What the furthest log lacks. Call it before the start record is appended.
+    fn find_shortfall(&self) -> Option<Shortfall> {
+        let (local, replicas) = (&self.local, self.assignment.replicas.len());
+        let latest = local.promise.history.0.last().map(|(known, _)| *known);
+        let is_accepted = self.assignment.loss.map(|loss| loss.generation) > latest;
+        if is_accepted || self.answers(Forgotten::Nothing) >= replicas.div_ceil(2) {
+            return None;
+        }
+        Some(if local.end < local.lost_committed {
+            Shortfall::Lost(local.end..local.lost_committed)
+        } else {
+            Shortfall::Possible
+        })
+    }
+
     fn start(&mut self, wall_clock: TimeMs) {
+        self.shortfall = self.find_shortfall().or(self.shortfall.take());
+        self.local.lost_committed = Offset::ZERO;
         let (records, offsets) = self
             .skips_owed()
             .map_or((1, 1), |skips| (skips, OFFSETS_SKIPPED));

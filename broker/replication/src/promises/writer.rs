@@ -26,6 +26,8 @@ pub(super) struct State {
     pub(super) starts_progress: bool,
     /// A remembered progress that this disk has lost, until the file says so.
     pub(super) lost: Option<u64>,
+    /// Such a loss was found since the broker started.
+    pub(super) went_back: bool,
 }
 
 pub(super) struct Writer {

@@ -112,6 +112,9 @@ impl<S: Spec> Registry<S> {
         if is_member && is_replicated(&assignment) {
             let logs = S::logs(self, &spec, shard).unwrap_or_default();
             let logs = logs.iter().map(LogSpec::storage).collect();
+            if let Some(store) = &self.store {
+                store.forget_single_copy(&key);
+            }
             cluster.replicate(&key, logs, &assignment);
             return cluster.hand_to_successor(key);
         }

@@ -1,6 +1,7 @@
 //! Tracks which shards this broker leads or follows, and connects its replicas to the control plane.
 
 use std::collections::{HashMap, HashSet};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -45,12 +46,31 @@ impl ShardKey {
         .into()
     }
 
+    /// The shard and the kind of log that an id from [`ShardKey::log`] names.
+    pub(super) fn of_log(log: &str) -> Option<(Self, &str)> {
+        let mut parts = log.rsplitn(4, '/');
+        let kind = parts.next()?;
+        let key = Self {
+            shard: ShardIndex(parts.next()?.parse().ok()?),
+            incarnation: Incarnation(parts.next()?.parse().ok()?),
+            resource: parts.next()?.to_owned().try_into().ok()?,
+        };
+        Some((key, kind))
+    }
+
     pub(crate) fn assignment<'a>(&self, catalogue: &'a Catalogue) -> Option<&'a Assignment> {
         let placement = catalogue.cluster().placement(&self.resource)?;
         placement
             .shards
             .get(self.shard.0 as usize)
             .filter(|_| placement.incarnation == self.incarnation)
+    }
+}
+
+impl fmt::Display for ShardKey {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ([kind, tenant, namespace, name], shard) = (self.resource.parts(), self.shard.0);
+        write!(out, "shard {shard} of {kind} {tenant}/{namespace}/{name}")
     }
 }
 
@@ -73,10 +93,10 @@ pub(crate) enum NotServed {
     Elsewhere(BrokerId, Owner),
     #[error("the shard is not assigned to a broker yet; see `felixctl broker ls`")]
     Unassigned,
-    #[error("broker {0} leads this shard and is down; start it again")]
+    #[error("broker {0} leads this shard and is down or has lost its disk; run `felixctl doctor`")]
     LeaderDown(String),
     #[error(
-        "the shard is waiting for a majority of its replicas; see `felixctl broker ls` and start those that are down"
+        "the shard is waiting for a majority of its replicas; `felixctl doctor` says what to do"
     )]
     TakingOver,
     #[error(
@@ -109,6 +129,8 @@ pub(crate) struct Cluster {
     pub(crate) replicas: Replicas,
     pub(crate) me: BrokerId,
     pub(crate) catalogue: Follower,
+    /// The catalogue when this broker joined.
+    first_catalogue: Arc<Catalogue>,
     /// How long requests wait for a leader.
     pub(super) hold: Duration,
     pub(super) lease: Lease,
@@ -173,6 +195,7 @@ impl Cluster {
         Self {
             replicas,
             me,
+            first_catalogue: catalogue.current(),
             catalogue,
             hold,
             lease: Lease::default(),
@@ -227,6 +250,12 @@ impl Cluster {
             }
             _ => Err(NotServed::TakingOver),
         }
+    }
+
+    /// Whether this broker's disk went back in time, and held the shard when the broker started.
+    pub(super) fn was_restored(&self, key: &ShardKey) -> bool {
+        let assignment = key.assignment(&self.first_catalogue);
+        self.replicas.went_back() && assignment.is_some_and(|it| it.replicas.contains(&self.me))
     }
 
     /// The sets that this broker remembers, if the assignment is older.

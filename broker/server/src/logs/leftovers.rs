@@ -66,8 +66,11 @@ impl<S: Spec> Registry<S> {
             for shard in handle.indexes() {
                 let _opening = handle.opening(shard).await;
                 registry.close(&handle, shard, CloseReason::Deleted).await;
+                let key = spec.key(shard);
+                if let Some(store) = &registry.store {
+                    store.forget_single_copy(&key);
+                }
                 if let Some(cluster) = registry.cluster() {
-                    let key = spec.key(shard);
                     cluster.lease.release(&key);
                     cluster.stop_replicating(&key).await;
                     if files == Files::Remove {

@@ -21,10 +21,12 @@ use felix_wire::error::Failure;
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::task::TaskTracker;
 
-use super::cluster::{Cluster, NotServed, Role};
+use super::cluster::{Cluster, LOG_KINDS, NotServed, Role, ShardKey};
 use super::commit_wait::CommitWait;
 use super::leadership::Leadership;
+use super::losses::Losses;
 pub(crate) use super::open_failed::RecoveryError;
+use super::single_copies::SingleCopies;
 use super::space::SpaceGate;
 use crate::metrics::Metrics;
 
@@ -42,6 +44,8 @@ pub(crate) struct Store {
     pub(crate) root: PathBuf,
     /// Set at start on a member of a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
+    pub(crate) losses: Losses,
+    pub(super) single_copies: SingleCopies,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
     metrics: Arc<Metrics>,
 }
@@ -132,6 +136,8 @@ impl Store {
     ) -> Arc<Self> {
         Arc::new(Self {
             journal: Arc::new(journal),
+            losses: Losses::new(Arc::clone(&disk), root),
+            single_copies: SingleCopies::load(Arc::clone(&disk), root),
             disk,
             root: root.to_owned(),
             cluster: OnceLock::new(),
@@ -197,9 +203,11 @@ impl Store {
             let (bytes, end) = (recovered.truncated_bytes, recovered.end.0);
             tracing::warn!(%directory, bytes, end, "a torn tail was cut");
         }
-        // A crash may have lost offsets that readers saw. A new generation tells the new records from the lost ones.
-        let last = recovered.last_generation;
-        let generation = last.next().filter(|_| !recovered.clean).unwrap_or(last);
+        let log = (handle.reader(), spec.sync);
+        let (generation, lost) = self.single_copies.opened(&spec.id, log, &recovered);
+        for offsets in lost {
+            self.losses.note_offsets(&spec.id, offsets);
+        }
         Ok(Opened {
             log: Log {
                 handle,
@@ -215,6 +223,13 @@ impl Store {
                 SyncMode::Periodic { .. } | SyncMode::None => CommitWhen::Written,
             },
         })
+    }
+
+    /// Forgets how far a shard's logs had come as single copies.
+    pub(super) fn forget_single_copy(&self, key: &ShardKey) {
+        for kind in LOG_KINDS {
+            self.single_copies.forget(&key.log(kind));
+        }
     }
 
     /// The damaged logs by directory, each with a description of the damage.

@@ -5,10 +5,11 @@
 //! on readers being ended when the generation changes.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 
-use felix_engine::replica::StartRecord;
+use felix_engine::replica::{OFFSETS_SKIPPED, StartRecord};
 use felix_journal::{LogReader, ReadRefused};
-use felix_model::{Generation, Incarnation, Offset};
+use felix_model::{BatchHeader, Generation, Incarnation, Offset};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::message::{LogId, LogReset, ResetCause};
 
@@ -79,6 +80,20 @@ pub(crate) fn kept_by_takeover(
         Some(_) => Some(log.start()),
         None => None,
     })
+}
+
+/// The offsets that a log skipped after accepted losses. A log of under a billion offsets is not read. Blocking.
+pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
+    // Each skip is one batch of this many offsets, so exactly one probe lands in it.
+    let step = OFFSETS_SKIPPED as usize;
+    let probes = (log.start().0..log.end().0).skip(step - 1).step_by(step);
+    let skip_at = |probe| {
+        let page = log.read(Offset(probe), 1, log.end()).ok()?;
+        let header = BatchHeader::parse(page.batches.first()?).ok()?;
+        let offsets = header.base()..header.next_offset();
+        (header.is_control() && offsets.contains(&Offset(probe))).then_some(offsets)
+    };
+    probes.filter_map(skip_at).collect()
 }
 
 /// Where the log was cut, if it lost any of what it held below `offset` in `generation`. Blocking.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use felix_meta::health::{CopyReport, CopyState, Fault, ShardReport};
 use felix_meta::{BrokerId, Position};
 use felix_model::ShardIndex;
-use felix_replication::{Follower, FollowerState, LogId, MemberId, Phase};
+use felix_replication::{Follower, FollowerState, Health, LogId, MemberId, Phase};
 
 use super::cluster::{Cluster, ShardKey};
 
@@ -201,12 +201,23 @@ impl Cluster {
         let found = self.logs_of(key).into_iter().find_map(|log| {
             let health = self.replicas.health(&log)?;
             if health.lacks_trusted_copies {
-                return Some((Fault::Untrusted, String::new()));
+                return Some((Fault::Untrusted, self.untrusted(&health)));
             }
             let unopened = (health.phase == Phase::Damaged).then(|| "its log does not open".into());
             Some((Fault::Damaged, self.replicas.damage(&log).or(unopened)?))
         });
         found.unwrap_or_else(|| (Fault::TakingOver, String::new()))
+    }
+
+    /// The names of the brokers whose copies may have lost records.
+    fn untrusted(&self, health: &Health) -> String {
+        let followers = health.followers.iter().filter(|it| it.may_have_forgotten);
+        let followers = followers.map(|it| BrokerId(it.member.0));
+        let brokers = followers.chain(health.may_have_forgotten.then_some(self.me));
+        let catalogue = self.catalogue.current();
+        let mut names: Vec<_> = brokers.map(|id| catalogue.cluster().label(id)).collect();
+        names.sort();
+        names.join(", ")
     }
 
     fn logs_of(&self, key: &ShardKey) -> Vec<LogId> {

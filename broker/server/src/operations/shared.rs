@@ -192,6 +192,25 @@ impl Shared {
         })
     }
 
+    /// Looks for changes that others made to the files of single copies. Blocking.
+    pub(crate) fn watch_single_copies(&self) {
+        self.shards.watch_single_copies();
+        self.caches.watch_single_copies();
+    }
+
+    /// Saves how far the single copies have come. Blocking.
+    pub(crate) fn save_single_copies(&self) {
+        if let Some(store) = &self.shards.store {
+            store.save_single_copies();
+        }
+    }
+
+    /// The lines of `losses.txt`. Blocking.
+    pub(crate) fn losses(&self) -> Vec<String> {
+        let store = self.shards.store.as_ref();
+        store.map(|store| store.losses.list()).unwrap_or_default()
+    }
+
     /// Whether this broker's disk takes no new records.
     pub(crate) fn is_disk_full(&self) -> bool {
         let store = self.shards.store.as_ref();
@@ -219,6 +238,7 @@ impl Shared {
                 + self.shards.damaged()
                 + self.caches.damaged(),
         ));
+        metrics.losses.set(as_gauge(self.losses().len() as u64));
         metrics
             .catalogue_revision
             .set(as_gauge(self.names.catalogue().revision().0));

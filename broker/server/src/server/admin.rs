@@ -56,8 +56,14 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
 async fn shards(State(shared): State<Arc<Shared>>) -> Response {
     let mut shards = shared.shards.listing();
     shards.extend(shared.caches.listing());
-    Json(json!({ "version": 1, "node_id": shared.config.node_id, "shards": shards, "disk_full": shared.is_disk_full() }))
-        .into_response()
+    Json(json!({
+        "version": 1,
+        "node_id": shared.config.node_id,
+        "shards": shards,
+        "disk_full": shared.is_disk_full(),
+        "losses": shared.losses(),
+    }))
+    .into_response()
 }
 
 /// Every consumer group of every open shard, with its position, lag and dead letters.

@@ -123,8 +123,8 @@ async fn follow_urgent_changes(service: &Service) {
 }
 
 impl Shared {
-    /// Opens every shard that has a directory.
-    pub(crate) async fn verify_shards(&self) {
+    /// Opens every single copy that has a directory, or had one.
+    pub(crate) async fn verify_shards(self: &Arc<Self>) {
         let catalogue = self.names.catalogue();
         let orphans = self
             .shards
@@ -134,6 +134,22 @@ impl Shared {
         self.caches
             .verify_all(&catalogue, cache_spec, ResourceId::Cache)
             .await;
+        let known = self.shards.store.as_ref().map(|it| it.single_copies());
+        for (log, key) in known.unwrap_or_default() {
+            let catalogue = self.names.catalogue();
+            match &key.resource {
+                ResourceId::Stream(id) => {
+                    let spec = stream_spec(&catalogue, id);
+                    self.shards.open_single_copy((&log, &key), spec).await;
+                }
+                ResourceId::Cache(id) => {
+                    let spec = cache_spec(&catalogue, id);
+                    self.caches.open_single_copy((&log, &key), spec).await;
+                }
+            }
+        }
+        let shared = Arc::clone(self);
+        tokio::task::spawn_blocking(move || shared.watch_single_copies());
     }
 }
 

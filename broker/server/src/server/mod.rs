@@ -46,7 +46,7 @@ use crate::transport::in_process::InProcess;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
 use crate::transport::{listen, tunnel};
 
-/// How often replicas are checked for damage that reads found, and shards are measured.
+/// How often shards are measured, and the ends of single copies are saved.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A takeover replays about this much of a log.
@@ -321,6 +321,9 @@ impl Running {
             shared.shards.close_all().await + shared.caches.close_all().await
         });
         let unflushed_logs = closing.await.unwrap_or(usize::MAX);
+        let shared = Arc::clone(shared);
+        let saving = tokio::task::spawn_blocking(move || shared.save_single_copies());
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, saving).await;
         self.stop_heartbeats.cancel();
         if let Some(cluster) = cluster {
             cluster.replicas.stop().await;
@@ -367,6 +370,8 @@ impl Running {
                 keep_identity(shared, &identity)
             });
         }
+        self.every(RETENTION_INTERVAL, Shared::watch_single_copies);
+        self.every(REPAIR_INTERVAL, Shared::save_single_copies);
         self.every(STANDBY_INTERVAL, update_standbys);
         self.every(REPAIR_INTERVAL, |shared| {
             shared.shards.close_left_behind();

@@ -17,6 +17,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 const DETAIL_BYTES_MAX: usize = 300;
 const SET_ASIDE_MAX: usize = 20;
+const LOSSES_MAX: usize = 20;
 const SUSPENDED_MAX: usize = 100;
 
 /// Runs until the broker stops.
@@ -71,6 +72,11 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
     }
     let set_aside = cluster.replicas.set_aside().into_iter().take(SET_ASIDE_MAX);
     let suspended = shared.shards.retention_suspended().into_iter();
+    let mut losses = shared.losses();
+    losses.truncate(LOSSES_MAX);
+    for loss in &mut losses {
+        loss.truncate(loss.floor_char_boundary(DETAIL_BYTES_MAX));
+    }
     BrokerReport {
         disk_id: cluster.replicas.fingerprint().to_owned(),
         sequence,
@@ -80,6 +86,7 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
         unreachable: survey.unreachable,
         set_aside: set_aside.map(|path| path.display().to_string()).collect(),
         retention_suspended: suspended.take(SUSPENDED_MAX).collect(),
+        losses,
         shards,
         is_partial,
     }

@@ -1,5 +1,7 @@
 //! Asks the brokers about a stream's contents and limits.
 
+use std::ops::Range;
+
 use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
 use felix_client::{Client, PageLimits};
 use serde_json::{Map, Value};
@@ -8,6 +10,9 @@ use super::connect::connect;
 use super::{App, tail};
 use crate::output::Shape;
 use crate::parse::show_time;
+
+/// The fewest offsets that a shard skips after an accepted loss.
+const OFFSETS_SKIPPED: u64 = 1_000_000_000;
 
 /// Measuring opens each shard, so a longer list of streams goes without numbers.
 const SHARDS_MAX: u64 = 1024;
@@ -92,25 +97,38 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
         let Some(&(last, micros)) = last.back() else {
             continue;
         };
-        // A replicated log begins with a control record, and may end with one.
-        let limits = PageLimits {
-            records: 1,
-            ..PageLimits::default()
-        };
-        let page = client
-            .stream_read(&name, index, shard.start, limits)
-            .await
-            .ok()?;
-        let first = page
-            .records
-            .first()
-            .map_or(page.next_offset, |it| it.offset);
-        records += (last + 1).saturating_sub(first);
+        records += count(client, &name, index, shard.start..last + 1).await?;
         newest = newest.max(i64::try_from(micros / 1_000).ok());
     }
     stream.insert("records".into(), Value::from(records));
     stream.insert("newest".into(), newest.map(show_time).into());
     Some(())
+}
+
+/// Counts by subtracting offsets. It leaves out the start records before the first record, and the offsets that were
+/// skipped after accepted losses.
+async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -> Option<u64> {
+    let limits = PageLimits {
+        records: 1,
+        ..PageLimits::default()
+    };
+    let (mut from, mut records) = (offsets.start, 0);
+    while from < offsets.end {
+        let page = client.stream_read(stream, shard, from, limits).await.ok()?;
+        let Some(first) = page.records.first().map(|record| record.offset) else {
+            from = Some(page.next_offset).filter(|next| *next > from)?;
+            continue;
+        };
+        // If a skip begins before this offset, it also covers it.
+        from = offsets.end.min(first + OFFSETS_SKIPPED + 1);
+        let mut end = from;
+        if from < offsets.end {
+            let last = tail::last_records(client, stream, (shard, from), 1).await;
+            end = last.ok()?.back()?.0 + 1;
+        }
+        records += end.saturating_sub(first);
+    }
+    Some(records)
 }
 
 fn is_exempt(stream: &DescribedStream) -> bool {

@@ -138,7 +138,7 @@ pub(super) async fn send<R: Request>(
 
 /// Brokers hold requests while a shard has no leader, so an outage often shows as a timeout.
 pub(super) fn timed_out() -> NotAsked {
-    let why = "no answer in time; `felixctl broker ls` shows whether brokers are down".to_owned();
+    let why = "no answer in time; `felixctl doctor` shows whether the shard is served".to_owned();
     NotAsked::Lost { sent: true, why }
 }
 

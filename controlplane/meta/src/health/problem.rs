@@ -98,9 +98,12 @@ impl Subject<'_> {
             ),
             Fault::Untrusted => Problem::new(
                 "copies_untrusted",
-                "too many copies may have lost acknowledged records",
+                match detail {
+                    "" => "too many copies may have lost acknowledged records".to_owned(),
+                    names => format!("the copies on {names} may have lost acknowledged records"),
+                },
                 format!(
-                    "if brokers are down, start them with their own disks; otherwise stop those whose logs say that they lost records, and run {}",
+                    "if brokers are down, start them with their own disks; otherwise stop the brokers that lost records, but leave one copy running, and run {}",
                     self.promote()
                 ),
             ),
@@ -113,7 +116,7 @@ impl Subject<'_> {
                     )
                 } else {
                     format!(
-                        "run `felix-broker inspect DIR` on {leader}, and restore the shard from a backup"
+                        "stop {leader}, and replace the shard's directory by a backup, or move it out of the data directory to start the shard empty"
                     )
                 },
             ),

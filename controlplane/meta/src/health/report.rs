@@ -29,6 +29,9 @@ pub struct BrokerReport {
     /// Directories with records that it cut from a log and kept.
     #[serde(default)]
     pub set_aside: Vec<String>,
+    /// The first lines of its `losses.txt`, which lists acknowledged data that no copy has any more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<String>,
     /// Streams whose limits are not applied, because they have commits from an older release. It may list only some.
     #[serde(default)]
     pub retention_suspended: Vec<String>,
@@ -49,6 +52,7 @@ impl BrokerReport {
         let copies_max = 2 * (REPLICATION_FACTOR_MAX as usize + 1);
         self.unreachable.len() <= BROKERS_MAX
             && self.set_aside.len() <= SHARDS_REPORTED_MAX
+            && self.losses.len() <= SHARDS_REPORTED_MAX
             && self.shards.len() <= SHARDS_REPORTED_MAX
             && self.shards.iter().all(|it| it.copies.len() <= copies_max)
     }

@@ -243,6 +243,7 @@ fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
                 "disk": disk,
                 "disk_full": report.map(|report| report.is_full),
                 "set_aside": report.map(|report| &report.set_aside),
+                "losses": report.map(|report| &report.losses),
                 "retention_suspended": report.map(|report| &report.retention_suspended),
             },
         },

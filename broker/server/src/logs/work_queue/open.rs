@@ -15,7 +15,7 @@ use super::shard::{QueueActor, WorkQueue, moment};
 use crate::logs::cluster::Role;
 use crate::logs::log::{self, Log, LogSpec, RecoveryError, Store};
 use crate::logs::open_failed::OpenFailed;
-use crate::logs::position::kept_by_takeover;
+use crate::logs::position::{kept_by_takeover, skipped_offsets};
 use crate::logs::readers::Readable;
 use crate::logs::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
@@ -87,7 +87,8 @@ impl Streams {
             Ok(files) => !files.is_empty(),
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
         };
-        if !is_there {
+        let id = spec.key(shard).log("groups");
+        if !is_there && !store.single_copies.had_records(&id) {
             return Ok(());
         }
         if let Err(error) = self.open_group_log(handle, spec, shard, actor) {
@@ -212,7 +213,8 @@ impl Streams {
         if let Some(end) = cut {
             replay.cut(end);
         }
-        let core = replay.finish(moment, opened.end, &appended);
+        let mut core = replay.finish(moment, opened.end, &appended);
+        core.set_skipped(skipped_offsets(&data.reader()));
         actor.adopt(core.retained(), state_options);
         // A second power cut must not keep the records that follow a cut and lose the cut itself.
         let needs_flush =

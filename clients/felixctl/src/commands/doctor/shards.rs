@@ -124,6 +124,7 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
             "read them with `felix-broker inspect --records DIR`, publish again what you need, then delete the directory; a `group` log holds only positions and schedules",
         );
     }
+    check_losses(check, broker.pointer("/node/status/losses"), findings);
     for obstacle in items("/placement/stuck").into_iter().flatten() {
         let name = text(broker, "/node/node_id");
         let detail = format!(
@@ -131,6 +132,13 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
             text(obstacle, "/reason")
         );
         findings.add(Status::Problem, MOVES, detail, text(obstacle, "/advice"));
+    }
+}
+
+fn check_losses(check: &str, losses: Option<&Value>, findings: &mut Findings) {
+    for loss in losses.and_then(Value::as_array).into_iter().flatten() {
+        let advice = "publish again what you need, or restore a backup; then delete losses.txt in the broker's data directory";
+        findings.add(Status::Problem, check, text(loss, ""), advice);
     }
 }
 
@@ -160,8 +168,8 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
                 text(log, "/stream")
             );
             let advice = format!(
-                "run `felix-broker inspect {}`, and restore the shard from a backup",
-                text(log, "/directory")
+                "stop the broker, and replace {} by a backup, or move it out of the data directory to start the shard empty",
+                text(log, "/directory").trim_end_matches("/data")
             );
             findings.add(Status::Problem, SHARDS, detail, &advice);
         }
@@ -169,5 +177,6 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
     if findings.0.len() == before {
         findings.add(Status::Ok, SHARDS, "all are served", "");
     }
+    check_losses("losses", listing.get("losses"), findings);
     super::retention::check_logs(logs.map(Vec::as_slice).unwrap_or_default(), findings);
 }

@@ -17,7 +17,7 @@ use crate::cli::{AckWord, Pub};
 /// Lets the client give up first, because its error names the broker's last refusal.
 const GRACE: Duration = Duration::from_secs(1);
 
-const TIMED_OUT: &str = "--timeout has passed; `felixctl broker ls` shows whether brokers are down";
+const TIMED_OUT: &str = "--timeout has passed; `felixctl doctor` shows whether the shard is served";
 
 /// Records for one shard. The broker stores all of them or none.
 pub(super) struct Batch {

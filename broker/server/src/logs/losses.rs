@@ -1,0 +1,108 @@
+//! Lists the losses of acknowledged data that no copy can repair. They count as problems until an operator deletes the file.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use felix_journal::{Disk, DiskError, durable};
+use felix_model::Offset;
+use parking_lot::Mutex;
+
+use super::cluster::ShardKey;
+
+const FILE: &str = "losses.txt";
+
+/// The file `losses.txt`, with one loss on each line. All methods block.
+#[derive(Debug)]
+pub(crate) struct Losses {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// Lines that the disk has not taken yet.
+    unsaved: Mutex<Vec<String>>,
+    has_noted_restore: AtomicBool,
+}
+
+impl Losses {
+    pub(super) fn new(disk: Arc<dyn Disk>, root: &Path) -> Self {
+        Self {
+            disk,
+            path: root.join(FILE),
+            unsaved: Mutex::default(),
+            has_noted_restore: AtomicBool::new(false),
+        }
+    }
+
+    /// Notes that a log no longer has some offsets.
+    pub(super) fn note_offsets(&self, log: &str, lost: Range<Offset>) {
+        let (first, last) = (lost.start, lost.end.0.saturating_sub(1));
+        self.note(&match ShardKey::of_log(log) {
+            Some((key, "groups")) => format!("{key} lost changes to its groups and schedules"),
+            Some((key, _)) => format!("{key} lost the offsets {first} to {last}"),
+            None => format!("{log} lost the offsets {first} to {last}"),
+        });
+    }
+
+    /// Notes that a shard is served from a data directory that went back in time. One line stands for all such shards.
+    pub(super) fn note_restore(&self, key: &ShardKey) {
+        if !self.has_noted_restore.swap(true, Ordering::Relaxed) {
+            self.note(&format!(
+                "the data directory was restored from an older copy; {key} and other shards without a current copy elsewhere may have lost their newest records"
+            ));
+        }
+    }
+
+    fn note(&self, loss: &str) {
+        tracing::error!(loss, file = %self.path.display(), "acknowledged data is lost; delete the file once you have dealt with it");
+        let time = felix_process::show_time(crate::clock::now().0.cast_signed());
+        self.unsaved.lock().push(format!("{time} {loss}"));
+        self.list();
+    }
+
+    /// The losses, oldest first. It also saves those that are not in the file yet.
+    pub(crate) fn list(&self) -> Vec<String> {
+        let mut unsaved = self.unsaved.lock();
+        let mut lines = match self.read() {
+            Ok(lines) => lines,
+            Err(error) => return [vec![error.to_string()], unsaved.clone()].concat(),
+        };
+        if !unsaved.is_empty() {
+            lines.extend(unsaved.iter().cloned());
+            let text = lines.join("\n") + "\n";
+            if durable::replace(self.disk.as_ref(), &self.path, text.as_bytes()).is_ok() {
+                unsaved.clear();
+            }
+        }
+        lines
+    }
+
+    /// An operator may have removed lines with any editor.
+    fn read(&self) -> Result<Vec<String>, DiskError> {
+        let bytes = durable::read(self.disk.as_ref(), &self.path)?.unwrap_or_default();
+        let text = felix_process::text::decode(&bytes)
+            .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        Ok(lines.map(str::to_owned).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_journal::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_list_that_was_edited_or_emptied_in_any_editor_keeps_only_its_lines() {
+        let disk = Arc::new(SimDisk::new(1));
+        let losses = Losses::new(Arc::clone(&disk) as _, Path::new("/"));
+        for (saved, expected) in [
+            (&b"\xef\xbb\xbf\r\n"[..], &[][..]),
+            (b"\xff\xfe\r\0\n\0", &[]),
+            (b"\xef\xbb\xbfone\r\n\r\ntwo", &["one", "two"]),
+        ] {
+            durable::replace(disk.as_ref(), &losses.path, saved).unwrap();
+            assert_eq!(losses.list(), expected);
+        }
+    }
+}

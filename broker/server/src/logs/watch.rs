@@ -1,0 +1,90 @@
+//! Looks for losses that no request would bring to light: in idle single copies, and in take-overs.
+
+use std::sync::Arc;
+
+use felix_replication::{LogId, Shortfall};
+
+use super::cluster::{Role, ShardKey, is_replicated};
+use super::log::Store;
+use super::registry::Registry;
+use super::spec::Spec;
+
+impl<S: Spec> Registry<S> {
+    /// Reopens the single copies whose files were removed or cut, which finds out what they have lost. Blocking.
+    pub(crate) fn watch_single_copies(self: &Arc<Self>) {
+        let Some(store) = &self.store else { return };
+        for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_some()) {
+            if actor.log().is_none_or(|log| log.is_replicated()) {
+                continue;
+            }
+            let key = handle.spec().key(shard);
+            if self.cluster().is_some_and(|it| it.was_restored(&key)) {
+                store.losses.note_restore(&key);
+            }
+            let mut logs = [actor.log(), actor.group_log()].into_iter().flatten();
+            if let Some(file) = logs.find_map(|log| log.reader().changed_segment()) {
+                self.reopen_if(&handle, shard, move |open| {
+                    let is_open = Arc::ptr_eq(open, &actor);
+                    if is_open {
+                        tracing::error!(file = %file.display(), "a segment was removed from the disk or cut; its shard is reopened");
+                    }
+                    is_open
+                });
+            }
+        }
+    }
+
+    /// Opens a single copy that this broker held before it started, even if its directory is gone. `spec` is what the
+    /// catalogue has under its name.
+    pub(crate) async fn open_single_copy(
+        self: &Arc<Self>,
+        (log, key): (&LogId, &ShardKey),
+        spec: Option<S>,
+    ) {
+        let Some(store) = &self.store else { return };
+        let is_replicated = self.cluster().is_some_and(|cluster| {
+            let catalogue = cluster.catalogue.current();
+            let assignment = key.assignment(&catalogue);
+            assignment.is_some_and(|it| it.leader != cluster.me || is_replicated(it))
+        });
+        match spec.filter(|spec| spec.key(key.shard) == *key && !is_replicated) {
+            Some(spec) if self.role(&spec, key.shard).ok() == Some(Role::Alone) => {
+                // A failure is logged and listed where it is found.
+                let _ = self.open(&self.handle(spec), key.shard).await;
+            }
+            Some(_) => {}
+            None => store.single_copies.forget(log),
+        }
+    }
+}
+
+impl Store {
+    /// The logs that this broker holds alone, each with its shard.
+    pub(crate) fn single_copies(&self) -> Vec<(LogId, ShardKey)> {
+        let ids = self.single_copies.ids().into_iter();
+        ids.filter_map(|id| ShardKey::of_log(&id).map(|(key, _)| (Arc::clone(&id), key)))
+            .collect()
+    }
+
+    /// Saves how far the single copies have come. Blocking.
+    pub(crate) fn save_single_copies(&self) {
+        if self.single_copies.save()
+            && let Some(cluster) = self.cluster.get()
+        {
+            cluster.replicas.note_single_copies();
+        }
+    }
+
+    /// Lists what a log lacked when this broker took it over. Blocking.
+    pub(crate) fn note_shortfall(&self, log: &LogId, shortfall: Shortfall) {
+        match (shortfall, self.cluster.get().zip(ShardKey::of_log(log))) {
+            (Shortfall::Lost(offsets), _) => self.losses.note_offsets(log, offsets),
+            // Otherwise the copies were only moved to other disks, or lost power within their stream's promise.
+            (Shortfall::Possible, Some((cluster, (key, _)))) if cluster.was_restored(&key) => {
+                tracing::error!(%log, "the log is served from restored copies, and may lack acknowledged records");
+                self.losses.note_restore(&key);
+            }
+            (Shortfall::Possible, _) => {}
+        }
+    }
+}
