@@ -193,6 +193,7 @@ def test_a_backup_fails_rather_than_leave_out_a_damaged_log(node, log):
     node.start()
     refused = node.attempt(f"backup {node.backup}")
     assert refused.returncode != 0 and "orders" in refused.stderr, refused
+    assert "remove the directory" in refused.stderr
     assert not (node.backup / "backup.json").exists()
 
 

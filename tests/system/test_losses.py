@@ -58,7 +58,8 @@ def test_a_single_copy_whose_files_change_under_it_loses_no_later_write(cluster,
     until(lambda: cluster.attempt("pub", "ledger", "after").returncode, "a write to be acknowledged")
     cluster.stop(holder)
     cluster.start(holder)
-    assert cluster.read("ledger", *cluster.via(holder)) == [*left, "after"]
+    # A publish whose outcome was unknown may have been stored as well.
+    assert list(dict.fromkeys(cluster.read("ledger", *cluster.via(holder)))) == [*left, "after"]
     until(lambda: f"ledger lost the offsets {len(left)} to 109" not in problems(cluster), "doctor to name the loss")
     assert cluster.metric(holder, "losses") == 1
 
@@ -78,6 +79,22 @@ def test_a_removed_single_copy_fails_doctor_until_the_list_is_deleted(cluster, s
     cluster.publish("ledger", ["after"])
     until(lambda: problems(cluster), "doctor to pass")
     assert cluster.metric(holder, "losses") == 0
+
+
+def test_a_loss_is_reported_although_the_single_copy_gets_more_copies_at_once(cluster):
+    holder, backup = single_copy(cluster)
+    remove(backup, cluster.data(holder))
+    cluster.run("stream", "set", "ledger", "--replication", "3")
+    until(lambda: "ledger lost" not in problems(cluster), "doctor to name the loss")
+
+
+def test_a_damaged_single_copy_is_still_reported_after_its_move_is_cancelled(cluster):
+    holder, _ = single_copy(cluster)
+    flip(cluster.segments(holder, "ledger")[0], 100)
+    cluster.run("shard", "move", "ledger", "--to", cluster.others(holder)[0])
+    until(lambda: "is damaged" not in problems(cluster), "doctor to name the damage")
+    cluster.run("shard", "cancel", "ledger")
+    until(lambda: "start the shard empty" not in problems(cluster), "the advice for a single copy")
 
 
 def test_a_directory_that_is_only_moved_or_has_a_damaged_hint_reports_no_loss(cluster):
@@ -139,11 +156,16 @@ def test_the_advice_works_when_every_copy_is_removed(cluster):
         remove(None, cluster.data(name))
         cluster.start(name)
     until(lambda: "the copies on dev, dev-2, dev-3 may have lost" not in problems(cluster), "doctor to name the copies")
-    advice = cluster.json("shard", "info", "ledger")["advice"]
-    assert "leave one copy running" in advice
+    said = []
+
+    def lacks_advice():
+        said.append(cluster.json("shard", "info", "ledger")["advice"])
+        return "leave one copy running" not in said[-1]
+
+    until(lacks_advice, "the advice")
     cluster.kill("dev-2", "dev-3")
     until(lambda: cluster.run("broker", "ls", "--json").count('"down"') != 2, "the others to be marked down")
-    cluster.run(*advice.split("`")[1].split()[1:])
+    cluster.run(*said[-1].split("`")[1].split()[1:])
     cluster.publish("ledger", ["after"], *cluster.via("dev"))
     assert cluster.read("ledger", *cluster.via("dev")) == ["after"]
 
@@ -167,8 +189,11 @@ def test_a_new_leader_does_not_take_a_copy_that_is_down_for_empty(cluster):
     cluster.kill(leader)
     cluster.publish("ledger", ["after"], *cluster.via(cluster.others(leader)[0]))
 
-    def lags():
-        return [copy["lag_records"] for copy in cluster.json("shard", "info", "ledger")["lagging"] if copy["lag_records"]]
+    lags = []
 
-    until(lambda: not lags(), "the lag to be reported")
-    assert lags()[0] < len(OLD)
+    def lacks_lag():
+        lags.extend(copy["lag_records"] for copy in cluster.json("shard", "info", "ledger")["lagging"])
+        return not any(lags)
+
+    until(lacks_lag, "the lag to be reported")
+    assert max(lags) < len(OLD)

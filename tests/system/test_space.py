@@ -198,6 +198,9 @@ def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(program
 
         fill_to_the_last_byte(node.data("dev"))
         wait_until_full(node, "dev")
+        node.kill("dev")
+        fill_to_the_last_byte(node.data("dev"))
+        node.start("dev")
         check_refusals(node)
         node.run("stream", "purge", "orders", "--yes")
         eventually(node, "pub", "orders", "after the purge")

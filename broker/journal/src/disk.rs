@@ -139,8 +139,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// `Unsupported` where the file system cannot; `StorageFull` when there is no room.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
 
-    /// Whether another program has deleted the file, or cut it below `bytes`. With a `path`, it also notices that the
-    /// file was moved away from there, which takes longer. `false` when the disk cannot say.
+    /// Whether the file is shorter than `bytes`, or is no longer the one at `path`. Without a path it only looks whether the
+    /// file has any name, which is quicker, but which some file systems get wrong. `false` when the disk cannot say.
     fn was_changed(&self, _bytes: u64, _path: Option<&Path>) -> bool {
         false
     }

@@ -83,8 +83,8 @@ pub(crate) struct Context {
     /// Held by the one leader that reads its log before the set shrinks.
     pub(crate) scrub: Semaphore,
     pub(crate) open_logs: Mutex<HashMap<LogId, Watched>>,
-    /// See [`crate::Replicas::take_shortfall`].
-    pub(crate) shortfalls: Mutex<HashMap<LogId, Shortfall>>,
+    /// See [`crate::Replicas::take_shortfalls`].
+    pub(crate) shortfalls: Mutex<Vec<(LogId, Shortfall)>>,
 }
 
 /// How the task of one log is reached.

@@ -152,10 +152,10 @@ impl Replicas {
         self.context.promises.note_marks(&log, marks);
     }
 
-    /// Tells once, after [`Event::Leading`], what the log lacked in that take-over.
+    /// What logs lacked in this broker's take-overs since the last call.
     #[must_use]
-    pub fn take_shortfall(&self, log: &LogId) -> Option<Shortfall> {
-        lock(&self.context.shortfalls).remove(log)
+    pub fn take_shortfalls(&self) -> Vec<(LogId, Shortfall)> {
+        std::mem::take(&mut lock(&self.context.shortfalls))
     }
 
     /// Tells all peers whether this broker's disk takes new records.

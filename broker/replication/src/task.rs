@@ -272,12 +272,15 @@ impl Task {
                     Effect::Event(event) => {
                         if matches!(event, Event::Leading { .. }) {
                             self.cleanup.cancel().await;
-                            self.keep_shortfall();
                         }
                         self.report(event);
                     }
                 }
             }
+        }
+        if let Some(shortfall) = self.replica.take_shortfall() {
+            let Store { context, id, .. } = &self.store;
+            lock(&context.shortfalls).push((Arc::clone(id), shortfall));
         }
         self.reads.release_copies(&self.replica);
         self.hand_out_leader();
@@ -375,13 +378,6 @@ impl Task {
                 Input::Failed(fault)
             });
         self.replica.handle(self.now(), result);
-    }
-
-    fn keep_shortfall(&mut self) {
-        if let Some(shortfall) = self.replica.take_shortfall() {
-            let Store { context, id, .. } = &self.store;
-            lock(&context.shortfalls).insert(Arc::clone(id), shortfall);
-        }
     }
 
     fn report(&mut self, event: Event) {

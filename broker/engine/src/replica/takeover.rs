@@ -162,7 +162,7 @@ impl Replica {
     }
 
     fn start(&mut self, wall_clock: TimeMs) {
-        self.shortfall = self.find_shortfall().or(self.shortfall.take());
+        self.shortfall = self.find_shortfall();
         self.local.lost_committed = Offset::ZERO;
         let (records, offsets) = self
             .skips_owed()

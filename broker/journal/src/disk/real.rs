@@ -186,11 +186,12 @@ impl DiskFile for RealFile {
         let Ok(open) = rustix::fs::fstat(&self.0) else {
             return false;
         };
-        let is_moved = |path| match rustix::fs::stat(path) {
-            Ok(named) => named.st_ino != open.st_ino,
-            Err(error) => error == rustix::io::Errno::NOENT,
+        let is_gone = match path.map(rustix::fs::stat) {
+            None => open.st_nlink == 0,
+            Some(Ok(named)) => named.st_ino != open.st_ino,
+            Some(Err(error)) => error == rustix::io::Errno::NOENT,
         };
-        open.st_nlink == 0 || (open.st_size as u64) < bytes || path.is_some_and(is_moved)
+        is_gone || open.st_size.cast_unsigned() < bytes
     }
 }
 

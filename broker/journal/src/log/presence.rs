@@ -15,14 +15,14 @@ use crate::durable;
 const PREFIX: &str = "first.";
 
 impl Log {
-    /// Stops the log if a write to `file` would be lost, or would leave a hole. Only the first write after a flush looks
-    /// the path up.
+    /// Stops the log if a write to `file` would be lost, or would leave a hole. The path is looked up only after a flush,
+    /// or to confirm a suspicion.
     pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
-        let is_flushed = self.shared.durable() == self.shared.end();
-        let path = is_flushed.then(|| self.active.path(&self.shared));
-        if file.was_changed(self.active.bytes(), path.as_deref()) {
-            tracing::error!(dir = %self.shared.dir.display(), "another program changed the files of an open log");
-            self.shared.poison();
+        let (shared, bytes) = (&self.shared, self.active.bytes());
+        let is_due = shared.durable() == shared.end() || file.was_changed(bytes, None);
+        if is_due && file.was_changed(bytes, Some(&self.active.path(shared))) {
+            tracing::error!(dir = %shared.dir.display(), "another program changed the files of an open log");
+            shared.poison();
             return Err(AppendFailed::Poisoned);
         }
         Ok(())

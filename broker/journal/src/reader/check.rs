@@ -50,7 +50,7 @@ impl LogReader {
     }
 
     /// The file of a segment that was removed, or of the newest one if it was replaced or cut. The answer means nothing
-    /// once the log is closed.
+    /// once the directory has been opened again.
     #[must_use]
     pub fn changed_segment(&self) -> Option<PathBuf> {
         self.shared.changed_segment()

@@ -51,10 +51,11 @@ impl<S: Spec> Registry<S> {
             if handle.is_gone() || registry.is_stopping() {
                 return;
             }
-            let was_open = handle.open_actor(shard).is_some();
+            let was_open = handle.open_actor(shard).is_some()
+                || cluster.generation(&handle.spec().key(shard)).is_some();
             registry.apply(&cluster, &handle, shard).await;
             drop(opening);
-            // Opened without waiting for a request, so that schedules, expiry and retention go on.
+            // Opened without waiting for a request, so that schedules, expiry and retention go on, and damage shows.
             let serves = registry
                 .role(&handle.spec(), shard)
                 .is_ok_and(|role| was_open || role != Role::Alone);
@@ -112,9 +113,7 @@ impl<S: Spec> Registry<S> {
         if is_member && is_replicated(&assignment) {
             let logs = S::logs(self, &spec, shard).unwrap_or_default();
             let logs = logs.iter().map(LogSpec::storage).collect();
-            if let Some(store) = &self.store {
-                store.forget_single_copy(&key);
-            }
+            self.end_single_copy(&key).await;
             cluster.replicate(&key, logs, &assignment);
             return cluster.hand_to_successor(key);
         }
@@ -124,6 +123,23 @@ impl<S: Spec> Registry<S> {
         if !is_member {
             self.drop_copy(cluster, &spec, &key, &assignment).await;
         }
+    }
+
+    /// Looks at a closed single copy for the last time. Its replicas will take whatever is left for the whole log.
+    async fn end_single_copy(&self, key: &ShardKey) {
+        let Some(store) = self.store.clone() else {
+            return;
+        };
+        let (logs, key) = (store.forget_single_copy(key), key.clone());
+        if logs.is_empty() {
+            return;
+        }
+        let check = tokio::task::spawn_blocking(move || {
+            if let Some(file) = logs.iter().find_map(LogReader::changed_segment) {
+                store.losses.note_segment(&key, &file);
+            }
+        });
+        let _ = check.await;
     }
 
     /// Removes the files of a shard if this broker was in its sets and no longer is.

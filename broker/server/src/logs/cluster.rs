@@ -252,10 +252,10 @@ impl Cluster {
         }
     }
 
-    /// Whether this broker's disk went back in time, and held the shard when the broker started.
-    pub(super) fn was_restored(&self, key: &ShardKey) -> bool {
+    /// If this broker's copy of a shard went back in time with its disk, the shard's assignment when the broker started.
+    pub(super) fn restored(&self, key: &ShardKey) -> Option<&Assignment> {
         let assignment = key.assignment(&self.first_catalogue);
-        self.replicas.went_back() && assignment.is_some_and(|it| it.replicas.contains(&self.me))
+        assignment.filter(|it| it.replicas.contains(&self.me) && self.replicas.went_back())
     }
 
     /// The sets that this broker remembers, if the assignment is older.

@@ -44,7 +44,7 @@ pub(crate) struct Store {
     pub(crate) root: PathBuf,
     /// Set at start on a member of a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
-    pub(crate) losses: Losses,
+    pub(super) losses: Losses,
     pub(super) single_copies: SingleCopies,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
     metrics: Arc<Metrics>,
@@ -225,11 +225,10 @@ impl Store {
         })
     }
 
-    /// Forgets how far a shard's logs had come as single copies.
-    pub(super) fn forget_single_copy(&self, key: &ShardKey) {
-        for kind in LOG_KINDS {
-            self.single_copies.forget(&key.log(kind));
-        }
+    /// Forgets how far a shard's logs had come as single copies, and returns those that held records in this run.
+    pub(super) fn forget_single_copy(&self, key: &ShardKey) -> Vec<LogReader> {
+        let logs = LOG_KINDS.map(|kind| self.single_copies.forget(&key.log(kind)));
+        logs.into_iter().flatten().collect()
     }
 
     /// The damaged logs by directory, each with a description of the damage.

@@ -43,6 +43,12 @@ impl Losses {
         });
     }
 
+    /// Notes a loss whose offsets are not known.
+    pub(super) fn note_segment(&self, key: &ShardKey, file: &Path) {
+        let file = file.display();
+        self.note(&format!("{key} lost data: {file} was removed or cut"));
+    }
+
     /// Notes that a shard is served from a data directory that went back in time. One line stands for all such shards.
     pub(super) fn note_restore(&self, key: &ShardKey) {
         if !self.has_noted_restore.swap(true, Ordering::Relaxed) {
@@ -60,7 +66,7 @@ impl Losses {
     }
 
     /// The losses, oldest first. It also saves those that are not in the file yet.
-    pub(crate) fn list(&self) -> Vec<String> {
+    pub(super) fn list(&self) -> Vec<String> {
         let mut unsaved = self.unsaved.lock();
         let mut lines = match self.read() {
             Ok(lines) => lines,

@@ -104,9 +104,10 @@ impl SingleCopies {
         self.logs.lock().keys().cloned().collect()
     }
 
-    /// For a log that is deleted, or replicated from now on.
-    pub(super) fn forget(&self, id: &LogId) {
-        self.logs.lock().remove(id);
+    /// For a log that is deleted, or replicated from now on. Returns its latest opening, if that held records.
+    pub(super) fn forget(&self, id: &LogId) -> Option<LogReader> {
+        let (log, _) = self.logs.lock().remove(id)?.opened?;
+        (log.written_end() > log.start()).then_some(log)
     }
 
     /// Writes the file if anything has changed, and returns whether it did. Blocking.

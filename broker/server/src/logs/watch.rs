@@ -18,7 +18,8 @@ impl<S: Spec> Registry<S> {
                 continue;
             }
             let key = handle.spec().key(shard);
-            if self.cluster().is_some_and(|it| it.was_restored(&key)) {
+            let restored = self.cluster().and_then(|cluster| cluster.restored(&key));
+            if restored.is_some_and(|assignment| !is_replicated(assignment)) {
                 store.losses.note_restore(&key);
             }
             let mut logs = [actor.log(), actor.group_log()].into_iter().flatten();
@@ -42,18 +43,18 @@ impl<S: Spec> Registry<S> {
         spec: Option<S>,
     ) {
         let Some(store) = &self.store else { return };
-        let is_replicated = self.cluster().is_some_and(|cluster| {
+        let has_left = self.cluster().is_some_and(|cluster| {
             let catalogue = cluster.catalogue.current();
             let assignment = key.assignment(&catalogue);
             assignment.is_some_and(|it| it.leader != cluster.me || is_replicated(it))
         });
-        match spec.filter(|spec| spec.key(key.shard) == *key && !is_replicated) {
+        match spec.filter(|spec| spec.key(key.shard) == *key && !has_left) {
             Some(spec) if self.role(&spec, key.shard).ok() == Some(Role::Alone) => {
                 // A failure is logged and listed where it is found.
                 let _ = self.open(&self.handle(spec), key.shard).await;
             }
             Some(_) => {}
-            None => store.single_copies.forget(log),
+            None => drop(store.single_copies.forget(log)),
         }
     }
 }
@@ -75,16 +76,21 @@ impl Store {
         }
     }
 
-    /// Lists what a log lacked when this broker took it over. Blocking.
-    pub(crate) fn note_shortfall(&self, log: &LogId, shortfall: Shortfall) {
-        match (shortfall, self.cluster.get().zip(ShardKey::of_log(log))) {
-            (Shortfall::Lost(offsets), _) => self.losses.note_offsets(log, offsets),
-            // Otherwise the copies were only moved to other disks, or lost power within their stream's promise.
-            (Shortfall::Possible, Some((cluster, (key, _)))) if cluster.was_restored(&key) => {
-                tracing::error!(%log, "the log is served from restored copies, and may lack acknowledged records");
-                self.losses.note_restore(&key);
+    /// Adds what logs lacked in the latest take-overs to the losses, and lists them all. Blocking.
+    pub(crate) fn list_losses(&self) -> Vec<String> {
+        if let Some(cluster) = self.cluster.get() {
+            for (log, shortfall) in cluster.replicas.take_shortfalls() {
+                if let Shortfall::Lost(offsets) = shortfall {
+                    self.losses.note_offsets(&log, offsets);
+                } else if let Some((key, _)) = ShardKey::of_log(&log)
+                    // Otherwise the copies were only moved to other disks, or lost power.
+                    && cluster.restored(&key).is_some()
+                {
+                    tracing::error!(%log, "the log is served from restored copies, and may lack acknowledged records");
+                    self.losses.note_restore(&key);
+                }
             }
-            (Shortfall::Possible, _) => {}
         }
+        self.losses.list()
     }
 }

@@ -208,7 +208,7 @@ impl Shared {
     /// The lines of `losses.txt`. Blocking.
     pub(crate) fn losses(&self) -> Vec<String> {
         let store = self.shards.store.as_ref();
-        store.map(|store| store.losses.list()).unwrap_or_default()
+        store.map(|store| store.list_losses()).unwrap_or_default()
     }
 
     /// Whether this broker's disk takes no new records.

@@ -147,12 +147,6 @@ impl Member {
     pub(super) async fn run(mut self, shared: Arc<Shared>) {
         let events = async {
             while let Some((log, event)) = self.events.recv().await {
-                if let Some(shortfall) = self.cluster.replicas.take_shortfall(&log)
-                    && let Some(store) = shared.shards.store.clone()
-                {
-                    let log = Arc::clone(&log);
-                    tokio::task::spawn_blocking(move || store.note_shortfall(&log, shortfall));
-                }
                 let Some(key) = self.cluster.on_event(&log, event) else {
                     continue;
                 };

@@ -33,6 +33,12 @@ pub enum CertificateFailed {
     Made(#[from] rcgen::Error),
 }
 
+impl CertificateFailed {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+    }
+}
+
 /// Where the certificates are.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Files {

@@ -62,6 +62,13 @@ impl Home {
         (!self.ephemeral).then_some(self.path.as_path())
     }
 
+    /// Frees a piece of the space that the broker has reserved, and returns whether there was one.
+    pub(crate) fn release_ballast(&self) -> bool {
+        let pieces = self.path().join("broker/reserve").read_dir();
+        let mut pieces = pieces.into_iter().flatten().flatten();
+        pieces.any(|piece| fs::remove_file(piece.path()).is_ok())
+    }
+
     /// The secret of the bootstrap listener, made at the first start and kept.
     ///
     /// # Errors

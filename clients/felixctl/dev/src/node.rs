@@ -56,8 +56,12 @@ impl Node {
         nodes: Option<u16>,
     ) -> Result<(Self, Ready), Failure> {
         let secret = home.bootstrap_secret()?;
-        let tls = certificate::prepare(&home.path().join("tls"))
-            .map_err(|error| Failure::failed(error.to_string()))?;
+        let tls = loop {
+            match certificate::prepare(&home.path().join("tls")) {
+                Err(error) if error.is_disk_full() && home.release_ballast() => {}
+                result => break result.map_err(|error| Failure::failed(error.to_string()))?,
+            }
+        };
         let controlplane = ControlPlane::start(controlplane_config(&home, ports, &secret)?)
             .await
             .map_err(|error| start_failed("the control plane", &error))?;

@@ -136,14 +136,15 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
         failure.with_hint("the backup is incomplete; remove the directory and try again")
     };
     let answer = api.call(route).await.map_err(|failure| {
-        if failure.exit != Exit::OutcomeUnknown {
-            return failure;
+        match failure.exit {
+            // A copy that may exist is no copy; there is nothing to be careful about.
+            Exit::OutcomeUnknown => unusable(Failure {
+                exit: Exit::Unavailable,
+                ..failure
+            }),
+            _ if failure.hint.is_none() => unusable(failure),
+            _ => failure,
         }
-        // A copy that may exist is no copy; there is nothing to be careful about.
-        unusable(Failure {
-            exit: Exit::Unavailable,
-            ..failure
-        })
     })?;
     serde_json::from_value(answer)
         .map_err(|error| unusable(Failure::failed(format!("the answer is invalid: {error}"))))

@@ -164,7 +164,7 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
         if text(log, "/state") == "corrupt" || fault.starts_with("group lane:") {
             let shard = log.get("shard").and_then(Value::as_u64).unwrap_or_default();
             let detail = format!(
-                "shard {shard} of {} is unavailable: {fault}",
+                "shard {shard} of {} is damaged: {fault}",
                 text(log, "/stream")
             );
             let advice = format!(
