@@ -104,7 +104,7 @@ def test_a_disk_restored_from_a_backup_cannot_outvote_an_acknowledged_record(str
                 backup.rename(directory)
         # These two are a majority, and neither has the last record.
         refusal = fails(stream, "read", stream.name, "--from", "earliest", *stream.via(behind))
-        assert "felixctl broker ls" in refusal, refusal
+        assert "felixctl doctor" in refusal, refusal
 
 
 def test_a_broker_that_lost_its_identity_joins_as_a_new_member(stream):
