@@ -12,15 +12,9 @@ use super::spec::Spec;
 impl<S: Spec> Registry<S> {
     /// Reopens the single copies whose files were removed or cut, which finds out what they have lost. Blocking.
     pub(crate) fn watch_single_copies(self: &Arc<Self>) {
-        let Some(store) = &self.store else { return };
         for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_some()) {
             if actor.log().is_none_or(|log| log.is_replicated()) {
                 continue;
-            }
-            let key = handle.spec().key(shard);
-            let restored = self.cluster().and_then(|cluster| cluster.restored(&key));
-            if restored.is_some_and(|assignment| !is_replicated(assignment)) {
-                store.losses.note_restore(&key);
             }
             let mut logs = [actor.log(), actor.group_log()].into_iter().flatten();
             if let Some(file) = logs.find_map(|log| log.reader().changed_segment()) {
@@ -76,9 +70,16 @@ impl Store {
         }
     }
 
-    /// Adds what logs lacked in the latest take-overs to the losses, and lists them all. Blocking.
+    /// Adds what a restore and the latest take-overs have lost to the losses, and lists them all. Blocking.
     pub(crate) fn list_losses(&self) -> Vec<String> {
         if let Some(cluster) = self.cluster.get() {
+            let was_single =
+                |key: &ShardKey| cluster.restored(key).is_some_and(|it| !is_replicated(it));
+            if cluster.replicas.went_back()
+                && let Some((_, key)) = self.single_copies().iter().find(|(_, key)| was_single(key))
+            {
+                self.losses.note_restore(key);
+            }
             for (log, shortfall) in cluster.replicas.take_shortfalls() {
                 if let Shortfall::Lost(offsets) = shortfall {
                     self.losses.note_offsets(&log, offsets);

@@ -124,7 +124,7 @@ async fn follow_urgent_changes(service: &Service) {
 
 impl Shared {
     /// Opens every single copy that has a directory, or had one.
-    pub(crate) async fn verify_shards(self: &Arc<Self>) {
+    pub(crate) async fn verify_shards(&self) {
         let catalogue = self.names.catalogue();
         let orphans = self
             .shards
@@ -148,8 +148,6 @@ impl Shared {
                 }
             }
         }
-        let shared = Arc::clone(self);
-        tokio::task::spawn_blocking(move || shared.watch_single_copies());
     }
 }
 

@@ -322,7 +322,11 @@ impl Running {
         });
         let unflushed_logs = closing.await.unwrap_or(usize::MAX);
         let shared = Arc::clone(shared);
-        let saving = tokio::task::spawn_blocking(move || shared.save_single_copies());
+        let saving = tokio::task::spawn_blocking(move || {
+            shared.save_single_copies();
+            // Listing the losses also saves those that were found since the last report.
+            shared.losses()
+        });
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, saving).await;
         self.stop_heartbeats.cancel();
         if let Some(cluster) = cluster {
