@@ -136,14 +136,16 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
         failure.with_hint("the backup is incomplete; remove the directory and try again")
     };
     let answer = api.call(route).await.map_err(|failure| {
-        match failure.exit {
+        if failure.exit == Exit::OutcomeUnknown {
             // A copy that may exist is no copy; there is nothing to be careful about.
-            Exit::OutcomeUnknown => unusable(Failure {
+            unusable(Failure {
                 exit: Exit::Unavailable,
                 ..failure
-            }),
-            _ if failure.hint.is_none() => unusable(failure),
-            _ => failure,
+            })
+        } else if failure.hint.is_none() {
+            unusable(failure)
+        } else {
+            failure
         }
     })?;
     serde_json::from_value(answer)
