@@ -152,7 +152,7 @@ impl Replicas {
         self.context.promises.note_marks(&log, marks);
     }
 
-    /// What logs lacked in this broker's take-overs since the last call.
+    /// Returns the losses that this broker's take-overs have found since the last call.
     #[must_use]
     pub fn take_shortfalls(&self) -> Vec<(LogId, Shortfall)> {
         std::mem::take(&mut lock(&self.context.shortfalls))

@@ -53,7 +53,7 @@ pub enum FollowerState {
 }
 
 impl Replica {
-    /// Tells once what the log lacked in the latest take-over.
+    /// Returns and clears the loss that the latest take-over found.
     pub fn take_shortfall(&mut self) -> Option<Shortfall> {
         self.shortfall.take()
     }

@@ -16,7 +16,7 @@ const HEADER: &[u8] = b"continues";
 /// more than a replica falls behind.
 pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 
-/// What a log lacked when this replica began to lead it, although no operator had accepted a loss.
+/// A loss of records that a take-over found and that no operator had accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shortfall {
     /// These offsets were committed, and no copy had them any more.

@@ -146,7 +146,7 @@ impl Replica {
         (done < skips).then(|| skips - done)
     }
 
-    /// What the furthest log lacks. Call it before the start record is appended.
+    /// Checks whether the fetched log is missing committed records. Call it before the start record is appended.
     fn find_shortfall(&self) -> Option<Shortfall> {
         let (local, replicas) = (&self.local, self.assignment.replicas.len());
         let latest = local.promise.history.0.last().map(|(known, _)| *known);

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 const FILE: &str = "single-copies";
 
-/// What is known of the logs that this broker holds alone.
+/// The last known end and generation of each log that has no replicas.
 #[derive(Debug)]
 pub(crate) struct SingleCopies {
     disk: Arc<dyn Disk>,
