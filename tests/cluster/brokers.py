@@ -31,6 +31,12 @@ def until(missing: Callable[[], object], what: str) -> None:
         time.sleep(0.2)
 
 
+def pause(process: subprocess.Popen) -> None:
+    """Stops a process and waits for that. On a busy machine its threads keep running for a while after the signal."""
+    process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
+
 class Cluster:
     """Several brokers. As root, this process and its children move into a private network, where cuts are possible."""
 
@@ -107,7 +113,7 @@ class Cluster:
         """The fault lasts as long as the block."""
         broker = self.brokers[name]
         if kind == "pause":
-            broker.send_signal(signal.SIGSTOP)
+            pause(broker)
             yield
             broker.send_signal(signal.SIGCONT)
         elif kind == "isolate":

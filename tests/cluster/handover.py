@@ -21,7 +21,7 @@ from pathlib import Path
 
 import confluent_kafka as kafka
 import felix
-from brokers import CACHE_CALL_AT_EXIT, PATIENCE_SECONDS, Cluster, until
+from brokers import CACHE_CALL_AT_EXIT, PATIENCE_SECONDS, Cluster, pause, until
 
 
 class Clients:
@@ -342,7 +342,7 @@ def test_a_restored_control_plane_learns_where_a_shard_went_and_costs_no_files(c
     cluster.run("pub", "moved", "before")
     source = leader(cluster, "moved")
     ledger, backup = Path(cluster.ready["data_dir"]) / "controlplane", cluster.home / "backup"
-    cluster.dev.send_signal(signal.SIGSTOP)
+    pause(cluster.dev)
     shutil.copytree(ledger, backup)
     cluster.dev.send_signal(signal.SIGCONT)
     move(cluster, others(cluster, source)[0], "moved")

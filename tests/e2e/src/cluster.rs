@@ -126,6 +126,22 @@ impl Broker {
         )?)
     }
 
+    /// Stops the process and waits for that. On a busy machine its threads keep running for a while after the signal.
+    pub async fn pause(&self) -> Outcome {
+        self.signal(Signal::STOP)?;
+        let threads = format!("/proc/{}/task", self.pid.unwrap_or_default());
+        until(async || {
+            for thread in std::fs::read_dir(&threads)? {
+                let status = std::fs::read_to_string(thread?.path().join("status"))?;
+                if !status.contains("(stopped)") {
+                    return Err("the broker is still running".into());
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Kills the process and waits until it is gone.
     pub async fn kill(&mut self) -> Outcome {
         self.signal(Signal::KILL)?;

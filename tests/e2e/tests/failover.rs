@@ -219,7 +219,7 @@ async fn a_paused_leader_that_wakes_up_serves_nothing_stale() -> Outcome {
         .commit("s", "order", "first")
         .put("status", "old")
         .await?;
-    cluster.brokers[leader].signal(Signal::STOP)?;
+    cluster.brokers[leader].pause().await?;
     client
         .idempotent_producer("s")
         .await?

@@ -158,7 +158,11 @@ const verbs = {
     await members.get(member).consumer.commitOffsets([{ topic, partition, offset: String(offset) }]);
   },
   leave: async ({ member }) => {
-    await members.get(member).consumer.disconnect();
+    const { consumer } = members.get(member);
+    // kafkajs 2.2.4 loops forever if it is stopped while it replaces its fetchers, which it does when the list of brokers changes.
+    // No replacement is under way when a fetch starts.
+    await new Promise((resolve) => consumer.on(consumer.events.FETCH_START, resolve));
+    await consumer.disconnect();
     members.delete(member);
   },
   create_topic: ({ at, topic, partitions, configs = {} }) =>
