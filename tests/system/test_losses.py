@@ -114,6 +114,10 @@ def test_a_directory_that_is_only_moved_or_has_a_damaged_hint_reports_no_loss(cl
 
 def test_a_restore_of_the_broker_with_a_single_copy_is_reported(cluster):
     holder, backup = single_copy(cluster)
+    # The backup has no trace of this one.
+    cluster.run("stream", "create", "audit", "--replication", "1")
+    cluster.make_leader(holder, "audit")
+    cluster.publish("audit", OLD)
     # Its peers learn of the new run, which the backup never had.
     cluster.stop(holder)
     cluster.start(holder)
@@ -122,6 +126,7 @@ def test_a_restore_of_the_broker_with_a_single_copy_is_reported(cluster):
     restore_in_place(backup, cluster.data(holder))
     cluster.start(holder)
     until(lambda: "restored from an older copy" not in problems(cluster), "doctor to name the restore")
+    assert "/ledger" in problems(cluster) and "/audit" in problems(cluster)
 
 
 @pytest.mark.parametrize(

@@ -229,7 +229,8 @@ impl Store {
                 durable::rename(disk.as_ref(), log, &kept.join("damaged"))?;
                 Err(Failure(Fault::Missing, damage))
             }
-            result => Ok(result?),
+            Ok(false) => return Ok(()),
+            result => Ok(result.map(drop)?),
         };
         tracing::error!(
             log = &*self.id, from = %end, directory = %kept.display(),

@@ -4,7 +4,9 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use felix_model::Offset;
+use felix_model::batch::BatchHeader;
 
 use super::CutFailed;
 use crate::backup::CopyRefused;
@@ -16,6 +18,7 @@ use crate::reader::{LogReader, ReadRefused};
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Copies the batches of the closed log in `dir`, from `from` to its end, into a segment file in the directory `to`.
+/// Returns `false`, and creates nothing, if they hold no data.
 ///
 /// # Errors
 /// See [`CutFailed`]. The log is not changed.
@@ -24,14 +27,17 @@ pub fn set_aside(
     dir: &Path,
     from: Offset,
     to: &Path,
-) -> Result<(), CutFailed> {
+) -> Result<bool, CutFailed> {
     let (log, _) = Log::open(Arc::clone(disk), dir, LogOptions::default())?;
     let (disk, log) = (disk.as_ref(), log.reader());
     let from = from.max(log.start());
     let path = to.join(format!("{:020}.log", from.0));
     // A crash during the cut leaves a shorter log, which must not replace the complete file.
-    if from >= log.end() || disk.open_read_only(&path).is_ok() {
-        return Ok(());
+    if disk.open_read_only(&path).is_ok() {
+        return Ok(true);
+    }
+    if !has_data(&log, from) {
+        return Ok(false);
     }
     let unfinished = path.with_added_extension("tmp");
     durable::create_dirs(disk, to)?;
@@ -41,7 +47,17 @@ pub fn set_aside(
         durable::unlink(disk, &unfinished)?;
         return Err(error);
     }
-    Ok(durable::rename(disk, &unfinished, &path)?)
+    durable::rename(disk, &unfinished, &path)?;
+    Ok(true)
+}
+
+/// Whether the log has more than control records from an offset on. What cannot be read counts as data.
+fn has_data(log: &LogReader, from: Offset) -> bool {
+    let is_control = |batch: &Bytes| BatchHeader::parse(batch).is_ok_and(|it| it.is_control());
+    from < log.end()
+        && !log
+            .read(from, PAGE_BYTES, log.end())
+            .is_ok_and(|page| page.next >= log.end() && page.batches.iter().all(is_control))
 }
 
 fn copy(log: &LogReader, mut next: Offset, disk: &dyn Disk, to: &Path) -> Result<(), CutFailed> {

@@ -158,7 +158,12 @@ impl<S: Spec> Registry<S> {
             return;
         };
         directory.pop();
-        if assignment.loss_generation > Some(known.generation) {
+        // A newcomer that never received the shard has nothing to keep.
+        let is_missing = self.store.as_ref().is_some_and(|store| {
+            let listed = store.disk.list(&directory);
+            listed.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+        });
+        if assignment.loss_generation > Some(known.generation) && !is_missing {
             tracing::warn!(directory = %directory.display(), "this copy may hold records whose loss was accepted; it is kept until you delete it");
         } else {
             for kind in LOG_KINDS {

@@ -252,10 +252,30 @@ impl Cluster {
         }
     }
 
-    /// If this broker's copy of a shard went back in time with its disk, the shard's assignment when the broker started.
-    pub(super) fn restored(&self, key: &ShardKey) -> Option<&Assignment> {
+    /// Whether this broker held a copy of a shard when it started, on a disk that went back in time.
+    pub(super) fn is_restored(&self, key: &ShardKey) -> bool {
         let assignment = key.assignment(&self.first_catalogue);
-        assignment.filter(|it| it.replicas.contains(&self.me) && self.replicas.went_back())
+        assignment.is_some_and(|it| it.replicas.contains(&self.me)) && self.replicas.went_back()
+    }
+
+    /// The restored shards that have no other copy, including those that the disk has no files of.
+    pub(super) fn restored_single_copies(&self) -> Vec<ShardKey> {
+        if !self.replicas.went_back() {
+            return Vec::new();
+        }
+        let catalogue = &self.first_catalogue;
+        let shards = catalogue.cluster().shards();
+        let held = shards.filter(|(resource, _, it)| {
+            it.leader == self.me && !is_replicated(it) && catalogue.is_durable(resource)
+        });
+        held.filter_map(|(resource, shard, _)| {
+            Some(ShardKey {
+                incarnation: catalogue.cluster().placement(resource)?.incarnation,
+                resource: resource.clone(),
+                shard,
+            })
+        })
+        .collect()
     }
 
     /// The sets that this broker remembers, if the assignment is older.

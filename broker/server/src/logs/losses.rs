@@ -1,9 +1,9 @@
 //! Lists the losses of acknowledged data that no copy can repair. They count as problems until an operator deletes the file.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_journal::{Disk, DiskError, durable};
 use felix_model::Offset;
@@ -20,7 +20,8 @@ pub(crate) struct Losses {
     path: PathBuf,
     /// Lines that the disk has not taken yet.
     unsaved: Mutex<Vec<String>>,
-    has_noted_restore: AtomicBool,
+    /// The shards whose restore has been noted since the start.
+    restored: Mutex<BTreeSet<String>>,
 }
 
 impl Losses {
@@ -29,7 +30,7 @@ impl Losses {
             disk,
             path: root.join(FILE),
             unsaved: Mutex::default(),
-            has_noted_restore: AtomicBool::new(false),
+            restored: Mutex::default(),
         }
     }
 
@@ -49,11 +50,14 @@ impl Losses {
         self.note(&format!("{key} lost data: {file} was removed or cut"));
     }
 
-    /// Notes that a shard is served from a data directory that went back in time. One line stands for all such shards.
-    pub(super) fn note_restore(&self, key: &ShardKey) {
-        if !self.has_noted_restore.swap(true, Ordering::Relaxed) {
+    /// Notes shards that are served from a data directory that went back in time. One line names those that are new.
+    pub(super) fn note_restore(&self, shards: &[ShardKey]) {
+        let mut names: Vec<_> = shards.iter().map(ToString::to_string).collect();
+        names.retain(|name| self.restored.lock().insert(name.clone()));
+        if !names.is_empty() {
+            let names = names.join(", ");
             self.note(&format!(
-                "the data directory was restored from an older copy; {key} and other shards without a current copy elsewhere may have lost their newest records"
+                "the data directory was restored from an older copy; these may have lost their newest records: {names}"
             ));
         }
     }

@@ -73,24 +73,18 @@ impl Store {
     /// Adds what a restore and the latest take-overs have lost to the losses, and lists them all. Blocking.
     pub(crate) fn list_losses(&self) -> Vec<String> {
         if let Some(cluster) = self.cluster.get() {
-            let was_single =
-                |key: &ShardKey| cluster.restored(key).is_some_and(|it| !is_replicated(it));
-            if cluster.replicas.went_back()
-                && let Some((_, key)) = self.single_copies().iter().find(|(_, key)| was_single(key))
-            {
-                self.losses.note_restore(key);
-            }
+            let mut restored = cluster.restored_single_copies();
             for (log, shortfall) in cluster.replicas.take_shortfalls() {
                 if let Shortfall::Lost(offsets) = shortfall {
                     self.losses.note_offsets(&log, offsets);
                 } else if let Some((key, _)) = ShardKey::of_log(&log)
                     // Otherwise the copies were only moved to other disks, or lost power.
-                    && cluster.restored(&key).is_some()
+                    && cluster.is_restored(&key)
                 {
-                    tracing::error!(%log, "the log is served from restored copies, and may lack acknowledged records");
-                    self.losses.note_restore(&key);
+                    restored.push(key);
                 }
             }
+            self.losses.note_restore(&restored);
         }
         self.losses.list()
     }

@@ -74,8 +74,10 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
     let suspended = shared.shards.retention_suspended().into_iter();
     let mut losses = shared.losses();
     losses.truncate(LOSSES_MAX);
-    for loss in &mut losses {
-        loss.truncate(loss.floor_char_boundary(DETAIL_BYTES_MAX));
+    for loss in losses.iter_mut().filter(|it| it.len() > DETAIL_BYTES_MAX) {
+        let more = "... (more in losses.txt)";
+        loss.truncate(loss.floor_char_boundary(DETAIL_BYTES_MAX - more.len()));
+        loss.push_str(more);
     }
     BrokerReport {
         disk_id: cluster.replicas.fingerprint().to_owned(),

@@ -147,9 +147,13 @@ async fn check_cluster(
             continue;
         }
         if broker.pointer("/placement/routable") != Some(&Value::Bool(true)) {
-            let advice = format!(
-                "start it; if it is lost for good, run `felixctl cluster invite --replace {name}`"
-            );
+            let command = if has_hosts {
+                "cluster invite --replace"
+            } else {
+                "broker remove"
+            };
+            let advice =
+                format!("start it; if it is lost for good, run `felixctl {command} {name}`");
             findings.add(
                 Status::Problem,
                 &check,

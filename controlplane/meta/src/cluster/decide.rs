@@ -313,7 +313,9 @@ impl Catalogue {
         }
     }
 
-    pub(crate) fn is_durable(&self, resource: &ResourceId) -> bool {
+    /// Whether a stream or cache exists and is kept on disk.
+    #[must_use]
+    pub fn is_durable(&self, resource: &ResourceId) -> bool {
         self.demand(resource).is_some_and(|demand| demand.durable)
     }
 

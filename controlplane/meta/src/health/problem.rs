@@ -174,7 +174,9 @@ impl Subject<'_> {
             CopyState::Silent | CopyState::Unknown => Problem::new(
                 "copy_silent",
                 format!("the copy on {name} does not answer {leader}"),
-                format!("check the disk and the log of {name}"),
+                format!(
+                    "check the disk and the log of {name}; restart it if its files were changed while it ran"
+                ),
             ),
             CopyState::Behind | CopyState::Current => Problem::new(
                 "copy_behind",

@@ -52,10 +52,11 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         let (state, stuck) = (field("/state"), field("/stuck/reason"));
         let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
         if !stuck.is_empty() {
-            let advice = format!(
-                "{}; `felixctl shard cancel` takes a move back",
-                field("/stuck/advice")
-            );
+            let mut advice = field("/stuck/advice").to_owned();
+            // A change of the copies that is no move cannot be cancelled.
+            if !text(shard, "/move_reason").is_empty() {
+                advice.push_str("; `felixctl shard cancel` takes the move back");
+            }
             note(Status::Problem, MOVES, "stuck", stuck, &advice);
         }
         match field("/problem/code") {
