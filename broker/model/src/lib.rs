@@ -22,6 +22,7 @@ mod recurrence;
 mod retry;
 mod revoked;
 pub mod routing;
+mod suggest;
 
 pub use batch::{
     ATTR_INTERNAL, BatchBuilder, BatchHeader, BatchOptions, BatchRefused, Compression,
@@ -41,3 +42,4 @@ pub use recurrence::{MissedRuns, Recurrence, UnknownMissedRuns};
 pub use retry::{BadRetryPolicy, RetryPolicy};
 pub use revoked::{RevokedKind, UnknownRevokedKind};
 pub use routing::{Routing, UnknownRouting, key_hash, murmur2};
+pub use suggest::close_matches;

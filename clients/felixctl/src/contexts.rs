@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use felix_model::close_matches;
 pub use felix_process::write_private;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::Connection;
 use crate::exit::{Exit, Failure};
-use crate::suggest::close_matches;
 
 /// All contexts, and which one is selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

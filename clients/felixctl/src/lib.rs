@@ -27,7 +27,6 @@ pub mod progress;
 pub mod secret;
 pub mod settings;
 pub mod sign_in;
-pub mod suggest;
 pub mod surroundings;
 pub mod trust;
 

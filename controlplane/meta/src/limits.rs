@@ -63,9 +63,6 @@ pub const KEYS_PER_TENANT_MAX: usize = 8;
 /// Names looked at for "did you mean". A miss must not cost a walk over a huge namespace.
 pub const CLOSE_MATCH_CANDIDATES_MAX: usize = 4096;
 
-/// Names offered as close matches.
-pub const CLOSE_MATCHES_MAX: usize = 3;
-
 /// Identity providers of one tenant. Each may be asked for its keys.
 pub const ISSUERS_PER_TENANT_MAX: usize = 64;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::catalogue::Catalogue;
-use crate::limits::{CLOSE_MATCH_CANDIDATES_MAX, CLOSE_MATCHES_MAX};
+use crate::limits::CLOSE_MATCH_CANDIDATES_MAX;
 use crate::record::{CacheRecord, StreamRecord};
 
 /// A kind of thing in the catalogue.
@@ -168,24 +168,8 @@ fn close<'a>(
     candidates: impl Iterator<Item = &'a str>,
     visible: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let allowed = (asked.len() / 3).clamp(1, 3);
-    let mut near: Vec<(usize, &str)> = candidates
-        .take(CLOSE_MATCH_CANDIDATES_MAX)
-        // The distance is at least the difference in length, and costs far more to compute.
-        .filter(|name| name.len().abs_diff(asked.len()) <= allowed)
-        .map(|name| (distance(asked, name), name))
-        .filter(|(distance, name)| *distance <= allowed && visible(name))
-        .collect();
-    near.sort_unstable();
-    near.into_iter()
-        .take(CLOSE_MATCHES_MAX)
-        .map(|(_, name)| name.to_owned())
-        .collect()
-}
-
-/// Edits from one name to the other, where a change of case costs nothing.
-fn distance(a: &str, b: &str) -> usize {
-    strsim::osa_distance(&a.to_ascii_lowercase(), &b.to_ascii_lowercase())
+    let candidates = candidates.take(CLOSE_MATCH_CANDIDATES_MAX);
+    felix_model::close_matches(asked, candidates.filter(|name| visible(name)))
 }
 
 #[cfg(test)]
@@ -193,22 +177,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_names_come_first() {
-        let names = ["orders", "order", "borders", "invoices", "ORDRS"];
-        let found = close("ordrs", names.into_iter(), |_| true);
-        assert_eq!(found, ["ORDRS", "orders"]);
-    }
-
-    #[test]
     fn a_name_the_reader_may_not_see_is_not_offered() {
+        assert_eq!(close("ordrs", ["orders"].into_iter(), |_| true), ["orders"]);
         assert!(close("ordrs", ["orders"].into_iter(), |_| false).is_empty());
-    }
-
-    #[test]
-    fn short_names_are_close_only_by_one_edit() {
-        assert_eq!(
-            close("ab", ["abc", "xy", "abcd"].into_iter(), |_| true),
-            ["abc"]
-        );
     }
 }

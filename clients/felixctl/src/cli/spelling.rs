@@ -6,8 +6,7 @@ use std::ffi::{OsStr, OsString};
 use clap::builder::{BoolishValueParser, PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, Error};
-
-use crate::suggest::close_matches;
+use felix_model::close_matches;
 
 /// Makes all choices ignore case, `-` and `_`, and all booleans accept yes, no, on and off.
 pub(super) fn lenient(command: Command) -> Command {

@@ -4,6 +4,7 @@ use felix_auth::{
     Action, Audience, Lacks, Object, Permission, Permissions, Resource, TOKEN_BYTES_MAX, Verdict,
     explain,
 };
+use felix_model::close_matches;
 use felix_process::text;
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use crate::credentials::now_seconds;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 use crate::secret::Secret;
-use crate::suggest::close_matches;
 
 pub(super) async fn run(app: &App, command: &AuthCommand) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[

@@ -1,13 +1,13 @@
 //! Finds streams, caches and other named things at the control plane, and suggests names for those that are missing.
 
 use felix_controlplane_client::routes::{self, NamespaceRoutes};
+use felix_model::close_matches;
 use serde_json::Value;
 
 use super::App;
 use crate::api::Api;
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
-use crate::suggest::close_matches;
 
 /// The streams, caches or templates of the selected namespace.
 #[derive(Debug)]

@@ -84,14 +84,9 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> 
 /// Suggests the choice that is most like a misspelt word, or lists the choices.
 pub(crate) fn nearest<'a>(word: &str, choices: impl IntoIterator<Item = &'a str>) -> String {
     let choices: Vec<&str> = choices.into_iter().collect();
-    let likeness =
-        |choice: &str| strsim::jaro_winkler(&word.to_lowercase(), &choice.to_lowercase());
-    match choices
-        .iter()
-        .max_by(|a, b| likeness(a).total_cmp(&likeness(b)))
-    {
-        Some(choice) if likeness(choice) >= 0.8 => format!("did you mean `{choice}`?"),
-        Some(_) => format!("the choices are {}", choices.join(", ")),
-        None => "the file defines none".to_owned(),
+    match felix_model::close_matches(word, choices.iter().copied()).first() {
+        Some(choice) => format!("did you mean `{choice}`?"),
+        None if choices.is_empty() => "the file defines none".to_owned(),
+        None => format!("the choices are {}", choices.join(", ")),
     }
 }

@@ -13,6 +13,7 @@ use felix_client::{
     CallFailed, Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled,
     WorkerOptions,
 };
+use felix_model::close_matches;
 use serde_json::{Value, json};
 
 use super::App;
@@ -24,7 +25,6 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, Shape};
 use crate::parse::{Start, show_duration};
 use crate::settings::Settings;
-use crate::suggest::close_matches;
 
 /// The bounds of one poll in the published protocol.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(30);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use felix_controlplane_client::routes::TenantRoutes;
+use felix_model::close_matches;
 use serde_json::Value;
 
 use super::text;
@@ -10,7 +11,6 @@ use crate::api::Api;
 use crate::output::Output;
 use crate::parse::show_size;
 use crate::settings::TOKEN_BYTES_MAX;
-use crate::suggest::close_matches;
 
 /// About what a token takes besides its permissions: header, signature and the other claims.
 const TOKEN_BASE_BYTES: usize = 600;

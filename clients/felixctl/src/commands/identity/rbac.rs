@@ -2,6 +2,7 @@
 
 use felix_auth::{Action, Object, Permission};
 use felix_meta::{Grouping, Policy};
+use felix_model::close_matches;
 use serde_json::Value;
 
 use super::grant_check::check_role;
@@ -11,7 +12,6 @@ use crate::commands::App;
 use crate::confirm;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
-use crate::suggest::close_matches;
 
 const POLICY: &[Field] = &[
     Field::plain("subject"),

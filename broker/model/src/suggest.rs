@@ -1,31 +1,32 @@
-//! Close matches of a misspelt name.
+//! Finds what a misspelt name may have meant.
 
-/// How many close matches are shown at most.
 const MATCHES_MAX: usize = 3;
+/// With this bound, names of a very different length need not be compared.
+const EDITS_MAX: usize = 3;
 
-/// The names that a person who typed `typed` may have meant, best first, at most three.
-/// Swapped, missing and doubled letters count once each; a name further away than a third of its
-/// length is no match, and a name that merely begins with what was typed is one.
+/// The three names that are closest to what was typed, best first.
+///
+/// A third of the letters may be swapped, missing, added or wrong, and case is ignored. A name that begins with what
+/// was typed also matches.
 #[must_use]
 pub fn close_matches<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let typed = typed.to_lowercase();
-    let mut scored: Vec<(usize, &str)> = names
-        .into_iter()
-        .filter_map(|name| {
-            let lower = name.to_lowercase();
-            let distance = strsim::damerau_levenshtein(&typed, &lower);
-            let allowed = typed.chars().count().max(lower.chars().count()).div_ceil(3);
-            let begins = typed.len() >= 3 && lower.starts_with(&typed);
-            (distance <= allowed || begins).then_some((distance, name))
-        })
-        .collect();
-    scored.sort();
-    scored.dedup();
-    scored
-        .into_iter()
-        .take(MATCHES_MAX)
-        .map(|(_, name)| name.to_owned())
-        .collect()
+    let edits = |name: &str| {
+        let name = name.to_lowercase();
+        if typed.len() >= 3 && name.starts_with(&typed) {
+            return Some(name.len() - typed.len());
+        }
+        let allowed = typed.len().max(name.len()).div_ceil(3).min(EDITS_MAX);
+        (name.len().abs_diff(typed.len()) <= allowed)
+            .then(|| strsim::osa_distance(&typed, &name))
+            .filter(|edits| *edits <= allowed)
+    };
+    let near = names.into_iter();
+    let mut near: Vec<_> = near.filter_map(|name| Some((edits(name)?, name))).collect();
+    near.sort_unstable();
+    near.dedup();
+    let best = near.into_iter().take(MATCHES_MAX);
+    best.map(|(_, name)| name.to_owned()).collect()
 }
 
 #[cfg(test)]
