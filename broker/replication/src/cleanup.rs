@@ -1,17 +1,18 @@
 //! Runs a follower's retention and compaction in the background.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
 use felix_journal::replica::Survivors;
 use felix_journal::{LogHandle, RetentionPolicy, is_worth_freeing};
 use felix_model::Offset;
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard, Semaphore};
 
-use crate::context::{Context, blocking, lock, wall_clock};
+use crate::context::{Context, blocking, wall_clock};
 use crate::limits::{CLEANUP_RETRY, DATING};
 use crate::store::Store;
 
@@ -44,14 +45,14 @@ impl Cleanup {
     }
 
     pub(crate) fn compact(&self, store: &Store, list: Bytes) {
-        if lock(&self.jobs.survivors).replace(list).is_none() {
+        if self.jobs.survivors.lock().replace(list).is_none() {
             self.spawn(store, |context| &context.compaction, Jobs::compact);
         }
     }
 
     /// Removes the records below the leader's start.
     pub(crate) fn trim(&self, store: &Store, start: Offset) {
-        *lock(&self.jobs.start) = start;
+        *self.jobs.start.lock() = start;
         self.spawn(store, disk_jobs, move |jobs, _, log| jobs.trim(log, start));
     }
 
@@ -93,7 +94,7 @@ impl Jobs {
 
     fn trim(&self, log: &LogHandle, start: Offset) -> Outcome {
         let reader = log.reader();
-        let is_needed = reader.start() < start && *lock(&self.start) == start;
+        let is_needed = reader.start() < start && *self.start.lock() == start;
         let Some(_running) = self.enter().filter(|_| is_needed) else {
             return Ok(());
         };
@@ -112,11 +113,11 @@ impl Jobs {
     }
 
     fn compact(&self, store: &Store, log: &LogHandle) -> Outcome {
-        let Some(list) = lock(&self.survivors).take() else {
+        let Some(list) = self.survivors.lock().take() else {
             return Ok(());
         };
         self.compact_to(store, log, list.clone()).inspect_err(|_| {
-            lock(&self.survivors).get_or_insert(list);
+            self.survivors.lock().get_or_insert(list);
         })
     }
 

@@ -8,7 +8,7 @@ use felix_model::Offset;
 use tokio::time::{Instant, sleep};
 
 use crate::checksums::{self, Batches, Checksums, Request};
-use crate::context::{Command, Context, Mailbox, lock};
+use crate::context::{Command, Context, Mailbox};
 use crate::limits::{COMPARE_AGAIN_ROUNDS, COMPARE_PAGES_PER_LOG, COMPARE_PAGES_PER_ROUND};
 use crate::options::LogId;
 use crate::peers::Tunnel;
@@ -102,7 +102,7 @@ pub(crate) async fn run(context: &Context, every: Duration, report: &(dyn Fn(Com
 impl Round<'_> {
     /// Picks the logs to visit. An idle log is neither woken nor read.
     fn plan(&self, logs: &mut HashMap<LogId, Progress>) -> Vec<Due> {
-        let open = lock(&self.context.open_logs);
+        let open = self.context.open_logs.lock();
         for (log, progress) in logs.extract_if(|log, _| !open.contains_key(log)) {
             if progress.diverged_at.is_some() {
                 (self.report)(Compared::Resolved(log));

@@ -1,13 +1,14 @@
 //! What the tasks of all logs share, and the commands that they take.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use felix_engine::replica::{Assignment, Event, Extent, Health, Input, Shortfall, Status};
 use felix_journal::{Completions, LogReader};
 use felix_model::{Generation, Offset, TimeMs};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -144,7 +145,7 @@ async fn sweep(context: Weak<Context>) {
         let Some(context) = context.upgrade() else {
             return;
         };
-        for log in lock(&context.open_logs).values_mut() {
+        for log in context.open_logs.lock().values_mut() {
             log.idle_sweeps += 1;
             if log.idle_sweeps > IDLE_SWEEPS && log.idle_sweeps % IDLE_SWEEPS != 0 {
                 continue;
@@ -180,8 +181,4 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         Err(_) => std::future::pending().await,
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

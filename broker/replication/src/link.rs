@@ -1,14 +1,14 @@
 //! Holds the state of the connections with one peer.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use felix_engine::replica::MemberId;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::codec::DiskState;
-use crate::context::lock;
 use crate::limits::READS_PER_PEER;
 use crate::options::Peer;
 
@@ -53,7 +53,7 @@ impl Link {
     }
 
     pub(crate) fn set_queue(&self, queue: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        let old = std::mem::replace(&mut *lock(&self.queue), queue);
+        let old = std::mem::replace(&mut *self.queue.lock(), queue);
         self.drained.notify_waiters();
         old
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use std::{fmt, io};
 
 use bytes::BytesMut;
 use felix_engine::replica::{MemberId, Message};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -19,7 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::checksums;
 use crate::codec::{self, DiskState, PING_FRAME};
-use crate::context::{Mailbox, lock};
+use crate::context::Mailbox;
 use crate::limits::{
     HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS, QUEUE_BYTES_BUSY,
     QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
@@ -109,7 +110,7 @@ impl Peers {
     }
 
     pub(crate) fn set(self: &Arc<Self>, peers: BTreeMap<MemberId, Peer>) {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         for (_, link) in links.extract_if(.., |id, link| peers.get(id) != Some(&link.peer)) {
             link.stop.cancel();
             link.set_queue(None);
@@ -126,7 +127,7 @@ impl Peers {
     /// Queues a message, or drops it if the peer is not connected or far behind.
     pub(crate) fn send(&self, to: MemberId, log: &LogId, message: &Message) {
         if let Some(link) = self.link(to)
-            && let Some(queue) = lock(&link.queue).as_mut()
+            && let Some(queue) = link.queue.lock().as_mut()
             && queue.len() < QUEUE_BYTES_MAX
         {
             codec::encode(log, message, queue);
@@ -139,7 +140,9 @@ impl Peers {
         let link = self.link(to)?;
         let turn = Arc::clone(&link.reads).acquire_owned().await.ok();
         let drained = link.drained.notified();
-        if lock(&link.queue)
+        if link
+            .queue
+            .lock()
             .as_ref()
             .is_some_and(|queue| queue.len() >= QUEUE_BYTES_BUSY)
         {
@@ -150,7 +153,7 @@ impl Peers {
 
     pub(crate) fn is_connected(&self, id: MemberId) -> bool {
         self.link(id).is_some_and(|link| {
-            lock(&link.queue).is_some() && lock(&link.heard).elapsed() < SUSPECT
+            link.queue.lock().is_some() && link.heard.lock().elapsed() < SUSPECT
         })
     }
 
@@ -168,13 +171,14 @@ impl Peers {
 
     /// Tells all peers at once of a change to the revision or the disk.
     pub(crate) fn send_announcements(&self) {
-        lock(&self.links)
+        self.links
+            .lock()
             .values()
             .for_each(|link| link.filled.notify_one());
     }
 
     pub(crate) fn is_full(&self, id: MemberId) -> bool {
-        self.link(id).is_some_and(|link| lock(&link.disk).is_full)
+        self.link(id).is_some_and(|link| link.disk.lock().is_full)
     }
 
     pub(crate) fn is_any_full(&self) -> bool {
@@ -183,7 +187,7 @@ impl Peers {
 
     /// Compares this broker's progress with a value that another one remembers.
     pub(crate) fn check_progress(&self, remembered: u64) {
-        let _turn = lock(&self.checking);
+        let _turn = self.checking.lock();
         if self.promises.check_progress(remembered) {
             self.inbox.restored();
         }
@@ -195,17 +199,17 @@ impl Peers {
         (progress > 0).then(|| DiskState {
             progress,
             remembered,
-            checked: lock(&link.disk).remembered,
+            checked: link.disk.lock().remembered,
             is_full: self.is_full.load(Ordering::SeqCst),
         })
     }
 
     fn on_disk_state(&self, link: &Link, state: DiskState) {
         self.check_progress(state.remembered);
-        let before = std::mem::replace(&mut *lock(&link.disk), state);
+        let before = std::mem::replace(&mut *link.disk.lock(), state);
         if before.is_full != state.is_full {
-            let links = lock(&self.links);
-            let is_any_full = links.values().any(|link| lock(&link.disk).is_full);
+            let links = self.links.lock();
+            let is_any_full = links.values().any(|link| link.disk.lock().is_full);
             self.is_any_full.store(is_any_full, Ordering::SeqCst);
         }
         // Until the peer has checked the remembered value, that value is the evidence of a restore.
@@ -216,7 +220,7 @@ impl Peers {
     }
 
     pub(crate) fn announced(&self, id: MemberId) -> Option<(u64, Instant)> {
-        self.link(id).and_then(|link| *lock(&link.announced))
+        self.link(id).and_then(|link| *link.announced.lock())
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -256,7 +260,7 @@ impl Peers {
     }
 
     fn link(&self, id: MemberId) -> Option<Arc<Link>> {
-        lock(&self.links).get(&id).cloned()
+        self.links.lock().get(&id).cloned()
     }
 
     fn spawn(&self, stop: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
@@ -354,7 +358,9 @@ impl Peers {
     async fn receive(&self, socket: TcpStream, turn: OwnedSemaphorePermit) -> io::Result<()> {
         let address = socket.peer_addr()?;
         socket.set_nodelay(true)?;
-        let pins = lock(&self.links)
+        let pins = self
+            .links
+            .lock()
             .values()
             .map(|link| link.peer.fingerprint.clone())
             .collect();
@@ -365,7 +371,9 @@ impl Peers {
             let queued = timeout(SILENCE, self.tunnels.send((stream.into(), address))).await?;
             return queued.map_err(|_| io::ErrorKind::ConnectionAborted.into());
         }
-        let link = lock(&self.links)
+        let link = self
+            .links
+            .lock()
             .values()
             .find(|link| link.peer.fingerprint == pin)
             .cloned();
@@ -379,7 +387,7 @@ impl Peers {
             let answering = Box::pin(salvage::answer(stream.into(), self.inbox.as_ref()));
             return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
         }
-        *lock(&link.inbound) = Some(stop.clone().drop_guard());
+        *link.inbound.lock() = Some(stop.clone().drop_guard());
         link.seen.notify_one();
         let (input, output) = tokio::io::split(stream);
         tokio::select! {
@@ -409,7 +417,7 @@ impl Peers {
         const READ_BYTES: usize = 16 * 1024;
         let mut buffer = BytesMut::with_capacity(4 * READ_BYTES);
         loop {
-            *lock(&link.heard) = Instant::now();
+            *link.heard.lock() = Instant::now();
             buffer.reserve(READ_BYTES);
             let read = timeout(SILENCE, input.read_buf(&mut buffer)).await??;
             if read == 0 {
@@ -418,7 +426,7 @@ impl Peers {
             self.received.fetch_add(read as u64, Ordering::Relaxed);
             loop {
                 if let Some(revision) = codec::decode_revision(&mut buffer) {
-                    *lock(&link.announced) = Some((revision, Instant::now()));
+                    *link.announced.lock() = Some((revision, Instant::now()));
                 }
                 if let Some(state) = codec::decode_disk_state(&mut buffer) {
                     self.on_disk_state(link, state);

@@ -8,18 +8,18 @@ mod writer;
 use std::collections::HashMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use felix_engine::replica::{MemberId, Promise};
 use felix_journal::{Disk, DiskError, durable};
 use felix_model::Offset;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use self::table::Change;
 use self::table::{Entry, Table};
 use self::writer::{Request, State, Writer};
 use crate::codec::get;
-use crate::context::lock;
 use crate::options::{LogId, Sets};
 
 const FILE: &str = "promises";
@@ -109,33 +109,33 @@ impl Promises {
     }
 
     pub(crate) fn contains(&self, log: &str) -> bool {
-        lock(&self.state).table.promises.contains_key(log)
+        self.state.lock().table.promises.contains_key(log)
     }
 
     pub(crate) fn get(&self, log: &str) -> Promise {
-        let table = &lock(&self.state).table;
+        let table = &self.state.lock().table;
         table.promises.get(log).unwrap_or(&table.blank).clone()
     }
 
     pub(crate) fn sets(&self, log: &str) -> Option<Sets> {
-        lock(&self.state).table.sets.get(log).cloned()
+        self.state.lock().table.sets.get(log).cloned()
     }
 
     /// The log's committed mark as it was last saved.
     pub(crate) fn committed(&self, log: &str) -> Offset {
-        let table = &lock(&self.state).table;
+        let table = &self.state.lock().table;
         table.committed.get(log).copied().unwrap_or_default()
     }
 
     /// How far the log was held when that was last saved.
     pub(crate) fn held(&self, log: &str) -> Offset {
-        let table = &lock(&self.state).table;
+        let table = &self.state.lock().table;
         table.held.get(log).copied().unwrap_or_default()
     }
 
     /// Call it before a log is cut, which would otherwise look like a restore.
     pub(crate) async fn lower_held(&self, log: &LogId, end: Offset) {
-        if let Some((held, _)) = lock(&self.notes).marks.get_mut(log) {
+        if let Some((held, _)) = self.notes.lock().marks.get_mut(log) {
             *held = end.min(*held);
         }
         if self.held(log) > end {
@@ -150,7 +150,7 @@ impl Promises {
     }
 
     pub(crate) fn start_progress(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.table.progress.value == 0 {
             state.starts_progress = true;
             self.noted.notify_one();
@@ -158,19 +158,19 @@ impl Promises {
     }
 
     pub(crate) fn progress(&self) -> u64 {
-        lock(&self.state).table.progress.value
+        self.state.lock().table.progress.value
     }
 
     /// This broker's progress, and that of a peer as it is remembered.
     pub(crate) fn progress_with(&self, peer: MemberId) -> (u64, u64) {
-        let table = &lock(&self.state).table;
+        let table = &self.state.lock().table;
         let remembered = table.peers.get(&peer).copied();
         (table.progress.value, remembered.unwrap_or(0))
     }
 
     /// Returns true, and marks every promise, if `remembered` shows that this disk is an older copy.
     pub(crate) fn check_progress(&self, remembered: u64) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.table.progress.has_lost(remembered) {
             return false;
         }
@@ -186,23 +186,23 @@ impl Promises {
     }
 
     pub(crate) fn went_back(&self) -> bool {
-        lock(&self.state).went_back
+        self.state.lock().went_back
     }
 
     /// Notes that a log has changed, and how far it is held and committed.
     pub(crate) fn note_marks(&self, log: &LogId, marks: (Offset, Offset)) {
-        let earlier = lock(&self.notes).marks.insert(Arc::clone(log), marks);
+        let earlier = self.notes.lock().marks.insert(Arc::clone(log), marks);
         if earlier.is_none() {
             self.noted.notify_one();
         }
     }
 
     pub(crate) fn note_peer(&self, peer: MemberId, progress: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let known = state.table.peers.entry(peer).or_default();
         if *known < progress {
             *known = progress;
-            lock(&self.notes).peers.insert(peer, progress);
+            self.notes.lock().peers.insert(peer, progress);
             self.noted.notify_one();
         }
     }
@@ -213,7 +213,7 @@ impl Promises {
     }
 
     pub(crate) async fn save_notes(&self) {
-        let Notes { marks, peers } = std::mem::take(&mut *lock(&self.notes));
+        let Notes { marks, peers } = std::mem::take(&mut *self.notes.lock());
         let marks = marks.into_iter().flat_map(|(log, (held, committed))| {
             // A closed log holds nothing.
             let held = (held > Offset::ZERO).then(|| (Arc::clone(&log), Change::Held(held)));

@@ -4,16 +4,17 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak, mpsc};
+use std::sync::{Arc, Weak, mpsc};
 
 use bytes::Bytes;
 use felix_engine::replica::{Assignment, Fault, Forgotten, History, Input, MemberId};
 use felix_journal::replica::{self, Generations, NotMended, Salvaged, Source};
 use felix_journal::{DiskError, LogReader, durable};
 use felix_model::{BatchHeader, Offset};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::context::{Command, Context, Mailbox, blocking, lock};
+use crate::context::{Command, Context, Mailbox, blocking};
 use crate::limits::{APPEND_BYTES, MEND_AGAIN, SALVAGE_WAIT, SWEEP};
 use crate::options::LogId;
 use crate::store::SET_ASIDE;
@@ -84,7 +85,7 @@ impl Repairs {
     fn remove_damaged_copy(&self, context: &Context) -> Result<(), DiskError> {
         let disk = context.options.disk.as_ref();
         let copy = replica::damaged_copy(&self.dir);
-        if lock(&self.assignment).loss.is_none() {
+        if self.assignment.lock().loss.is_none() {
             return durable::remove_tree(disk, &copy);
         }
         let generation = context.promises.get(&self.id).generation;
@@ -152,7 +153,7 @@ impl Mender {
             && let Some(context) = repairs.context.upgrade()
         {
             let has_caught_up = context.promises.get(&repairs.id).forgotten == Forgotten::Nothing;
-            let leader = lock(&repairs.assignment).leader;
+            let leader = repairs.assignment.lock().leader;
             let needs_room =
                 context.options.journal.is_full() && context.peers.is_connected(leader);
             if has_caught_up || needs_room {
@@ -178,7 +179,7 @@ impl Mender {
             };
             let (id, damage) = (&*this.repairs.id, log.damage());
             let damage = damage.map(|damage| damage.to_string());
-            let earlier = lock(&this.repairs.waiting).take();
+            let earlier = this.repairs.waiting.lock().take();
             match (mended, &this.open) {
                 (Ok(()), _) => {
                     this.is_running.store(false, Ordering::SeqCst);
@@ -195,7 +196,7 @@ impl Mender {
                     if earlier.is_none() {
                         tracing::error!(log = id, damage, %why, "a damaged replica waits for an intact copy; start the shard's other brokers");
                     }
-                    *lock(&this.repairs.waiting) = damage;
+                    *this.repairs.waiting.lock() = damage;
                 }
             }
             drop(this);
@@ -213,7 +214,7 @@ impl Source for Mender {
     /// A copy that is given up loses its vote. That happens only when no peer can ever supply the batch, or when the
     /// leader no longer has it and can send a whole copy instead.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended> {
-        let (me, assignment) = (self.repairs.me, lock(&self.repairs.assignment).clone());
+        let (me, assignment) = (self.repairs.me, self.repairs.assignment.lock().clone());
         // The only full copy serves what it can.
         let mut may_come = self.open.is_some() && assignment.replicas == [me];
         let (mut is_gone_from_leader, mut is_last_copy) = (false, self.repairs.is_committed(from));

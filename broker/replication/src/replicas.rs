@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use felix_engine::replica::{
@@ -11,11 +11,12 @@ use felix_engine::replica::{
 };
 use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
 use felix_model::Offset;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::compare::{self, Compared};
-use crate::context::{Assign, Command, Context, Mailbox, Running, blocking, lock};
+use crate::context::{Assign, Command, Context, Mailbox, Running, blocking};
 use crate::leader::{Leader, NotLeading};
 use crate::options::{LogId, Options, Peer, Sets, Storage};
 use crate::peers::{Inbox, Peers, Traffic, Tunnel};
@@ -155,7 +156,7 @@ impl Replicas {
     /// Returns the losses that this broker's take-overs have found since the last call.
     #[must_use]
     pub fn take_shortfalls(&self) -> Vec<(LogId, Shortfall)> {
-        std::mem::take(&mut lock(&self.context.shortfalls))
+        std::mem::take(&mut self.context.shortfalls.lock())
     }
 
     /// Tells all peers whether this broker's disk takes new records.
@@ -239,7 +240,7 @@ impl Replicas {
     /// Gives a running replica the assignment that follows [`Event::Seated`]. Unlike [`Replicas::assign`], it starts none.
     pub fn seat(&self, log: &LogId, assignment: Assignment) {
         if let Some(running) = self.logs.read().get(log) {
-            lock(&running.repairs.assignment).clone_from(&assignment);
+            running.repairs.assignment.lock().clone_from(&assignment);
             let input = Input::Assign(assignment);
             running.mailbox.post(Command::Input(input));
         }
@@ -248,7 +249,11 @@ impl Replicas {
     fn update(&self, log: &LogId, me: MemberId, assign: Assign) {
         let mut logs = self.logs.write();
         if let Some(running) = logs.get(log) {
-            lock(&running.repairs.assignment).clone_from(&assign.assignment);
+            running
+                .repairs
+                .assignment
+                .lock()
+                .clone_from(&assign.assignment);
             running.mailbox.post(Command::Assign(Box::new(assign)));
         } else if !self.context.peers.is_stopped() {
             let running = task::spawn(&self.context, log, me, assign.storage, assign.assignment);
@@ -274,7 +279,7 @@ impl Replicas {
     #[must_use]
     pub fn health(&self, log: &LogId) -> Option<Health> {
         let logs = self.logs.read();
-        logs.get(log).map(|running| lock(&running.health).clone())
+        logs.get(log).map(|running| running.health.lock().clone())
     }
 
     /// Hands out the right to write, between [`Event::Leading`] and [`Event::Deposed`]. An earlier [`Leader`] of the log
@@ -310,7 +315,7 @@ impl Replicas {
     #[must_use]
     pub fn take_changed(&self) -> Vec<LogId> {
         let mut changed = Vec::new();
-        for (id, log) in lock(&self.context.open_logs).iter_mut() {
+        for (id, log) in self.context.open_logs.lock().iter_mut() {
             if std::mem::replace(&mut log.reported, log.seen.1) != log.seen.1 {
                 changed.push(Arc::clone(id));
             }
@@ -328,7 +333,7 @@ impl Replicas {
     #[must_use]
     pub fn damage(&self, log: &LogId) -> Option<String> {
         let logs = self.logs.read();
-        lock(&logs.get(log)?.repairs.waiting).clone()
+        logs.get(log)?.repairs.waiting.lock().clone()
     }
 
     /// Gives up this broker's copy. The replica stops leading until it has copied the log from its peers. Damage that a read
@@ -433,11 +438,11 @@ impl Logs {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, HashMap<LogId, Running>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, HashMap<LogId, Running>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

@@ -6,14 +6,14 @@ use felix_journal::LogReader;
 use felix_model::Generation;
 use tokio::time::sleep;
 
-use crate::context::{Command, blocking, lock};
+use crate::context::{Command, blocking};
 use crate::limits::CLEANUP_RETRY;
 use crate::store::Store;
 
 /// Whether a connected member leaves the set and none joins it. A newcomer's copy was checked when it was sent, and a
 /// member that is down can mend nothing.
 pub(crate) fn needs_check(store: &Store) -> bool {
-    let assignment = lock(&store.repairs.assignment).clone();
+    let assignment = store.repairs.assignment.lock().clone();
     let (replicas, next) = (&assignment.replicas, &assignment.joining);
     let mut leaving = replicas.iter().filter(|id| !next.contains(id));
     !next.is_empty()
@@ -53,7 +53,7 @@ pub(crate) fn check(store: &Store, generation: Generation) {
 }
 
 fn is_current(store: &Store, generation: Generation) -> bool {
-    let assignment = lock(&store.repairs.assignment);
+    let assignment = store.repairs.assignment.lock();
     assignment.generation == generation
         && !assignment.joining.is_empty()
         && !store.mailbox.0.is_closed()

@@ -11,7 +11,7 @@ use felix_journal::{
 };
 use felix_model::Offset;
 
-use crate::context::{Command, Context, Mailbox, Watched, blocking, extent, lock};
+use crate::context::{Command, Context, Mailbox, Watched, blocking, extent};
 use crate::limits::{RETRY, SILENCE};
 use crate::options::{LogId, Options, Storage};
 use crate::promises::stamp;
@@ -99,7 +99,7 @@ impl Store {
         let Storage { dir, options, .. } = &self.storage;
         let (disk, peers) = (&self.context.options.disk, Mender::new(&self.repairs, None));
         let mended = replica::mend(disk.as_ref(), dir, *options, suspect, &peers);
-        let mut waiting = lock(&self.repairs.waiting);
+        let mut waiting = self.repairs.waiting.lock();
         *waiting = None;
         mended.map_err(|why| match why {
             NotMended::Gone => failure,
@@ -181,7 +181,7 @@ impl Store {
     /// make them remove theirs.
     fn check_start(&self) -> Result<(), Failure> {
         let disk = self.context.options.disk.as_ref();
-        let has_peers = lock(&self.repairs.assignment).replicas.len() > 1;
+        let has_peers = self.repairs.assignment.lock().replicas.len() > 1;
         let Some(start) = replica::missing_start(disk, &self.storage.dir)?.filter(|_| has_peers)
         else {
             return Ok(());
@@ -273,7 +273,7 @@ impl Store {
         }
         reader.set_source(Some(mender));
         watch::mark_first(&self.context, &reader);
-        *lock(&self.repairs.waiting) = None;
+        *self.repairs.waiting.lock() = None;
         if self.context.promises.get(&self.id).forgotten != Forgotten::Nothing {
             // Other records may take the offsets of those that were lost.
             snapshots.discard(dir, end)?;
@@ -286,7 +286,10 @@ impl Store {
             reported: Offset::ZERO,
             idle_sweeps: 0,
         };
-        lock(&self.context.open_logs).insert(Arc::clone(&self.id), watched);
+        self.context
+            .open_logs
+            .lock()
+            .insert(Arc::clone(&self.id), watched);
         Ok(Opened {
             extent,
             end,
@@ -301,7 +304,7 @@ impl Store {
         };
         self.opening += 1;
         log.reader().set_source(None);
-        lock(&self.context.open_logs).remove(&self.id);
+        self.context.open_logs.lock().remove(&self.id);
         log.close()
             .map_err(|error| Failure(Fault::Unflushed, error.to_string()))
     }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use felix_engine::replica::{
@@ -13,11 +13,12 @@ use felix_engine::replica::{
 };
 use felix_journal::{Completions, WriteFailure};
 use felix_model::{Offset, TimeMs};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cleanup::Cleanup;
-use crate::context::{Assign, Command, Context, Mailbox, Running, extent, lock, wall_clock};
+use crate::context::{Assign, Command, Context, Mailbox, Running, extent, wall_clock};
 use crate::leader::Leader;
 use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
@@ -280,11 +281,11 @@ impl Task {
         }
         if let Some(shortfall) = self.replica.take_shortfall() {
             let Store { context, id, .. } = &self.store;
-            lock(&context.shortfalls).push((Arc::clone(id), shortfall));
+            context.shortfalls.lock().push((Arc::clone(id), shortfall));
         }
         self.reads.release_copies(&self.replica);
         self.hand_out_leader();
-        self.replica.update_health(&mut lock(&self.health));
+        self.replica.update_health(&mut self.health.lock());
         let marks = self.replica.held_and_committed();
         if std::mem::replace(&mut self.noted, marks) != marks {
             let Store { context, id, .. } = &self.store;

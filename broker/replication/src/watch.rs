@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use felix_engine::replica::{Fault, Input};
 use felix_journal::LogReader;
 
-use crate::context::{Command, Context, Watched, blocking, lock};
+use crate::context::{Command, Context, Watched, blocking};
 use crate::limits::WATCH_FILES;
 
 /// Has each replica that lacks a segment open its log again, which finds out what it has lost.
@@ -22,7 +22,7 @@ pub(crate) async fn run(context: Weak<Context>) {
 fn check_all(context: &Context) {
     let parts =
         |(id, log): (_, &Watched)| (Arc::clone(id), log.reader.clone(), log.mailbox.clone());
-    let logs: Vec<_> = lock(&context.open_logs).iter().map(parts).collect();
+    let logs: Vec<_> = context.open_logs.lock().iter().map(parts).collect();
     for (id, reader, task) in logs {
         if let Some(file) = reader.missing_segment() {
             tracing::error!(log = &*id, file = %file.display(), "a segment was removed from the disk or cut; the replica is compared with its peers");

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use ring::hmac;
 
 use crate::config::file::Start;
@@ -82,9 +83,9 @@ impl<'a> Connector<'a> {
 
     /// Comes before the first request to a cluster, which would merely time out after a refused login.
     fn try_login(&self, cluster: &Cluster) -> Outcome {
-        if !crate::lock(&self.logins).contains(&cluster.name) {
+        if !self.logins.lock().contains(&cluster.name) {
             kafka::try_login(cluster, &self.plan.directory)?;
-            crate::lock(&self.logins).insert(cluster.name.clone());
+            self.logins.lock().insert(cluster.name.clone());
         }
         Ok(())
     }

@@ -4,15 +4,15 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Once};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::config::file::Format;
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::{LINE_BYTES_MAX, READ_BYTES};
-use crate::lock;
 use crate::record::{Partition, Position, Record};
 use crate::sample::Sample;
 use crate::sink::{Origin, Sink};
@@ -85,7 +85,7 @@ impl Source for FileSource {
     fn join(&self) -> Outcome<mpsc::UnboundedReceiver<Change>> {
         let (sender, changes) = mpsc::unbounded_channel();
         let _ = sender.send(Change::Assigned(vec![self.partition()]));
-        *lock(&self.changes) = Some(sender);
+        *self.changes.lock() = Some(sender);
         Ok(changes)
     }
 
@@ -229,7 +229,7 @@ impl Sink for FileSink {
         let file = self.file.clone();
         Box::pin(async move {
             let written =
-                tokio::task::spawn_blocking(move || append(lock(&file).as_mut(), &text)).await;
+                tokio::task::spawn_blocking(move || append(file.lock().as_mut(), &text)).await;
             let written = written.map_err(io::Error::other).flatten();
             vec![written.map_err(|error| Failure::new(Class::Unknown, "io", error)); records.len()]
         })

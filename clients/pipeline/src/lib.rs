@@ -37,13 +37,7 @@ pub mod tracker;
 mod transform;
 pub mod webhook;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use self::expression::json::{remove as remove_field, set as set_field};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn now_ms() -> i64 {
     jiff::Timestamp::now().as_millisecond()

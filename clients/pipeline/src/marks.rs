@@ -3,9 +3,10 @@
 //! An offset's metadata is its lineage, followed by `;log=SCOPE/ID@OFFSET` once the log is known.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use crate::lock;
+use parking_lot::Mutex;
+
 use crate::record::{Partition, Position};
 
 const SEPARATOR: &str = ";log=";
@@ -66,7 +67,7 @@ impl Marks {
         metadata: &str,
         generation: Option<u64>,
     ) -> Option<Position> {
-        let mut stored = lock(&self.stored);
+        let mut stored = self.stored.lock();
         stored.remove(partition);
         let offset = offset?;
         let (lineage, log) = metadata.split_once(SEPARATOR).unwrap_or((metadata, ""));
@@ -89,13 +90,15 @@ impl Marks {
 
     /// Brokers drop the offsets of a deleted topic. Then only the log that this instance read shows the change.
     pub(crate) fn open(&self, partition: &Partition) -> SharedMark {
-        let shared = lock(&self.read)
+        let shared = self
+            .read
+            .lock()
             .entry(partition.clone())
             .or_default()
             .clone();
-        let stored = lock(&self.stored).remove(partition);
-        let log = lock(&shared).log.take();
-        *lock(&shared) = stored.unwrap_or_else(|| Mark {
+        let stored = self.stored.lock().remove(partition);
+        let log = shared.lock().log.take();
+        *shared.lock() = stored.unwrap_or_else(|| Mark {
             log,
             ..Mark::default()
         });
@@ -108,9 +111,11 @@ impl Marks {
         partition: &Partition,
         position: &Position,
     ) -> (String, Option<u64>) {
-        let mark = lock(&self.read)
+        let mark = self
+            .read
+            .lock()
             .get(partition)
-            .map(|mark| lock(mark).clone());
+            .map(|mark| mark.lock().clone());
         let Mark {
             log, generation, ..
         } = mark.unwrap_or_default();

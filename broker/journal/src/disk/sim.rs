@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use super::{Boot, Disk, DiskFile, Entry, Space};
 
@@ -24,6 +24,7 @@ mod tree;
 
 use file::SimFile;
 use node::{Link, Node, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use random::Random;
 
 /// What kind of call is made to the disk.
@@ -251,8 +252,7 @@ impl SimDisk {
     }
 
     fn guard(&self) -> MutexGuard<'_, Inner> {
-        // A test that panics while holding the lock has already failed; the state itself is always whole.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Runs the hook, counts the call, and answers the fault it shall have.

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::log::OpenRefused;
 
@@ -38,10 +40,7 @@ impl OpenDirs {
                         dir: dir.to_owned(),
                     });
                 }
-                Some(State::Closing) => {
-                    let released = self.released.wait(dirs);
-                    dirs = released.unwrap_or_else(PoisonError::into_inner);
-                }
+                Some(State::Closing) => self.released.wait(&mut dirs),
                 None => break,
             }
         }
@@ -53,7 +52,7 @@ impl OpenDirs {
     }
 
     fn dirs(&self) -> MutexGuard<'_, HashMap<PathBuf, State>> {
-        self.dirs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dirs.lock()
     }
 }
 

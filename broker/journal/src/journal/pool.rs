@@ -1,10 +1,12 @@
 //! The threads of a journal and what they share.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::JournalOptions;
 use super::metered::MeteredDisk;
@@ -109,9 +111,7 @@ impl Pool {
 
     /// Waits for the turn to compact a log.
     pub(super) fn compaction_turn(&self) -> MutexGuard<'_, ()> {
-        self.compacting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.compacting.lock()
     }
 
     /// Closes a log whose handles are gone: here, when there are no threads any more.

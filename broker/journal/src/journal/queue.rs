@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// First come, first served, for several threads.
 ///
@@ -68,10 +69,7 @@ impl<T> Queue<T> {
                     return None;
                 }
                 state.sleeping += 1;
-                state = self
-                    .ready
-                    .wait(state)
-                    .unwrap_or_else(PoisonError::into_inner);
+                self.ready.wait(&mut state);
                 state.sleeping -= 1;
             }
         }
@@ -103,8 +101,7 @@ impl<T> Queue<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // The deque is whole between any two statements.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -159,10 +156,7 @@ impl<T> Agenda<T> {
                 if state.stopped {
                     return None;
                 }
-                state = self
-                    .changed
-                    .wait(state)
-                    .unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut state);
                 continue;
             };
             let wait = key.0.saturating_duration_since(Instant::now());
@@ -174,11 +168,7 @@ impl<T> Agenda<T> {
                 }
                 return item;
             }
-            state = self
-                .changed
-                .wait_timeout(state, wait)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            self.changed.wait_for(&mut state, wait);
         }
     }
 
@@ -193,6 +183,6 @@ impl<T> Agenda<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Due<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

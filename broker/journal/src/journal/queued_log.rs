@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use felix_model::{BatchHeader, Offset};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::open::Claim;
 use super::pool::{Chore, Pool};
@@ -343,7 +344,7 @@ impl QueuedLog {
         self.inbox().closed = true;
         // Waits for background work that is under way, and keeps out what has not begun. A second call waits for the
         // first, for its caller may open the directory again.
-        let mut closed = self.closed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut closed = self.closed.write();
         if std::mem::replace(&mut *closed, true) {
             return Ok(());
         }
@@ -373,7 +374,7 @@ impl QueuedLog {
 
     /// Keeps the log from being closed while its files are worked on; none when it is closed.
     pub(super) fn stay_open(&self) -> Option<RwLockReadGuard<'_, bool>> {
-        let closed = self.closed.read().unwrap_or_else(PoisonError::into_inner);
+        let closed = self.closed.read();
         (!*closed).then_some(closed)
     }
 
@@ -385,18 +386,17 @@ impl QueuedLog {
     }
 
     fn claim(&self) -> MutexGuard<'_, Option<Claim>> {
-        self.claim.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claim.lock()
     }
 
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        // Whole between any two statements.
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbox.lock()
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
         // A panic in the middle of an append leaves bytes past the end that nobody was told of; the next append
         // overwrites them.
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 }
 

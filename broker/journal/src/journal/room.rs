@@ -13,11 +13,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use felix_model::forms::Keyed;
 use felix_model::{BatchHeader, Record, Records};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::ballast::Ballast;
 use crate::disk::{Disk, DiskError, Doing, Space};
@@ -312,7 +313,7 @@ impl Room {
     }
 
     fn ballast(&self) -> MutexGuard<'_, Ballast> {
-        self.ballast.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ballast.lock()
     }
 }
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::index::Index;
 use crate::disk::{Disk, DiskFile};
@@ -60,10 +62,7 @@ impl OpenFiles {
 
     /// Whether a read of a single batch may check a segment now. If so, no other may until `pause` has passed.
     pub(crate) fn take_check(&self, pause: Duration) -> bool {
-        let mut next = self
-            .next_check
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next_check.lock();
         let now = Instant::now();
         let is_due = *next <= now;
         if is_due {
@@ -106,8 +105,7 @@ impl OpenFiles {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        // The map is whole between any two statements, so a panic elsewhere leaves nothing to repair.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use felix_model::Offset;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::index::{Index, IndexedBatch, Point};
 use super::manifest::Sparse;
@@ -148,13 +149,11 @@ impl Segment {
     }
 
     pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live.lock()
     }
 
     pub(crate) fn checked_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.checked_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.checked_at.lock()
     }
 
     pub(crate) fn path(&self, shared: &Shared) -> PathBuf {

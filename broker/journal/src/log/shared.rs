@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
-};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::Damage;
 use super::files::OpenFiles;
@@ -93,11 +93,11 @@ impl Shared {
     }
 
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
-        self.manifest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.manifest.lock()
     }
 
     pub(crate) fn note_damage(&self, damage: Damage) {
-        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(damage);
+        *self.damage.lock() = Some(damage);
         let source = self.source().clone();
         if let Some((source, shared)) = source.zip(self.itself.upgrade()) {
             source.damage_found(LogReader::new(shared));
@@ -106,26 +106,26 @@ impl Shared {
 
     /// Forgets damage whose segment was mended, unless damage in another was found meanwhile.
     pub(crate) fn clear_damage(&self, mended: &Damage) {
-        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damage = self.damage.lock();
         damage.take_if(|damage| damage.file == mended.file);
     }
 
     pub(crate) fn source(&self) -> RwLockReadGuard<'_, Option<Arc<dyn Source>>> {
-        self.source.read().unwrap_or_else(PoisonError::into_inner)
+        self.source.read()
     }
 
     pub(crate) fn set_source(&self, source: Option<Arc<dyn Source>>) {
-        *self.source.write().unwrap_or_else(PoisonError::into_inner) = source;
+        *self.source.write() = source;
     }
 
     pub(crate) fn mending(&self) -> MutexGuard<'_, Option<(Instant, NotMended)>> {
-        self.mending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mending.lock()
     }
 
     /// Damage that a read ran into, while it is still part of the log.
     pub(crate) fn damage(&self) -> Option<Damage> {
         let held = self.start()..self.end();
-        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damage = self.damage.lock();
         damage.take_if(|damage| !held.contains(&damage.offset.0));
         damage.clone()
     }
@@ -152,19 +152,15 @@ impl Shared {
     }
 
     pub(crate) fn forgotten(&self) -> MutexGuard<'_, Vec<Arc<Segment>>> {
-        self.forgotten
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.forgotten.lock()
     }
 
     pub(crate) fn segments(&self) -> RwLockReadGuard<'_, Vec<Arc<Segment>>> {
-        self.segments.read().unwrap_or_else(PoisonError::into_inner)
+        self.segments.read()
     }
 
     pub(crate) fn segments_mut(&self) -> RwLockWriteGuard<'_, Vec<Arc<Segment>>> {
-        self.segments
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.segments.write()
     }
 
     pub(crate) fn start(&self) -> u64 {
@@ -203,7 +199,7 @@ impl Shared {
         &self,
         sync: impl FnOnce() -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
-        let _alone = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.syncing.lock();
         if self.is_poisoned() {
             let earlier = std::io::Error::other("an earlier sync failed");
             return Err(DiskError::new("sync", &self.dir, &earlier));

@@ -2,16 +2,17 @@
 
 use std::io::IoSlice;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use felix_engine::replica::Forgotten;
 use felix_journal::{Disk, DiskError, DiskFile, durable};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::table::{Change, Entry, Table};
 use super::{format, stamp};
 use crate::codec::Field;
-use crate::context::{blocking, lock, wall_clock};
+use crate::context::{blocking, wall_clock};
 use crate::limits::PROMISES_SLACK_BYTES;
 use crate::options::LogId;
 
@@ -83,7 +84,7 @@ impl Writer {
 
     fn append(&mut self, mut entries: Vec<Entry>) -> Result<(), DiskError> {
         let (starts_progress, is_restored) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.starts_progress, state.lost.is_some())
         };
         // These promises were made before their replicas heard of the restore.
@@ -97,7 +98,7 @@ impl Writer {
             Some(file) if is_current => file,
             Some(_) | None => self.rewrite()?,
         };
-        let mut progress = lock(&self.state).table.progress.clone();
+        let mut progress = self.state.lock().table.progress.clone();
         // Noting a peer's progress is no progress, or two idle brokers would keep each other writing.
         if progress.value > 0 && entries.iter().any(|(log, _)| !log.is_empty()) {
             progress.advance();
@@ -113,7 +114,7 @@ impl Writer {
             self.bytes += blocks.len() as u64;
         }
         self.file = Some(file);
-        let table = &mut lock(&self.state).table;
+        let table = &mut self.state.lock().table;
         entries.into_iter().for_each(|entry| table.apply(entry));
         Ok(())
     }
@@ -121,7 +122,7 @@ impl Writer {
     /// Replaces the file by one that holds each fact once. A loss and the marks that it causes are saved together.
     fn rewrite(&mut self) -> Result<Arc<dyn DiskFile>, DiskError> {
         let (mut table, starts_progress, lost) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.table.clone(), state.starts_progress, state.lost)
         };
         if starts_progress {
@@ -149,7 +150,7 @@ impl Writer {
         durable::rename(disk, &temporary, &self.path)?;
         self.bytes = bytes.len() as u64;
         self.rewrite_at = 2 * self.bytes + PROMISES_SLACK_BYTES;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.table.progress = progress;
         state.starts_progress &= !starts_progress;
         if state

@@ -4,7 +4,6 @@ use crate::config::Destination;
 use crate::expression::{BYTES_PER_OPERATION, Evaluator, Subject};
 use crate::failure::Outcome;
 use crate::limits::{LOOKUP_ROUNDS_MAX, SLICE_COST};
-use crate::lock;
 use crate::record::{Partition, Record};
 use crate::schema::Fields;
 use crate::schema::framing::Schemas;
@@ -29,7 +28,7 @@ impl Transformer<'_> {
     /// It stops after the record at which the work reaches [`SLICE_COST`], and gives no results for the rest.
     pub(crate) async fn transform(&self, mut batch: &[Record]) -> Outcome<Vec<Vec<Transformed>>> {
         let lookups = &self.evaluator.lookups;
-        lock(lookups).known.clear();
+        lookups.lock().known.clear();
         let (mut round, fields) = (0, self.fields());
         loop {
             let mut outputs: Vec<Vec<Transformed>> = self
@@ -47,7 +46,7 @@ impl Transformer<'_> {
                 }
             }
             (batch, _) = batch.split_at(count);
-            let wanted = std::mem::take(&mut lock(lookups).wanted);
+            let wanted = std::mem::take(&mut lookups.lock().wanted);
             let lookup = self.lookup;
             let Some(lookup) = lookup.filter(|_| !wanted.is_empty() && round < LOOKUP_ROUNDS_MAX)
             else {
@@ -57,7 +56,8 @@ impl Transformer<'_> {
             for (table, keys) in wanted {
                 let keys: Vec<String> = keys.into_iter().collect();
                 let values = lookup.get(&table, &keys).await?;
-                lock(lookups)
+                lookups
+                    .lock()
                     .known
                     .extend(keys.into_iter().map(|key| (table.clone(), key)).zip(values));
             }

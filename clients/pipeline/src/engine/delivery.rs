@@ -15,11 +15,11 @@ use crate::dead_letter::Failed;
 use crate::event_id::run_of;
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::OUTAGE_DELAY_MAX;
+use crate::now_ms;
 use crate::record::Record;
 use crate::sink::{Origin, Sink};
 use crate::tracker::Ticket;
 use crate::transform::{Fault, Transformed};
-use crate::{lock, now_ms};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -375,7 +375,7 @@ impl Route<'_> {
         };
         loop {
             let next_minute = {
-                let mut minute = lock(&self.engine.letters_sent);
+                let mut minute = self.engine.letters_sent.lock();
                 if minute.0.elapsed() >= MINUTE {
                     *minute = (Instant::now(), 0);
                 }
@@ -398,7 +398,7 @@ impl Route<'_> {
 
     /// Letters that were not stored do not count against `max_per_minute`.
     fn return_allowance(&self, letters: usize) {
-        let mut minute = lock(&self.engine.letters_sent);
+        let mut minute = self.engine.letters_sent.lock();
         minute.1 = minute.1.saturating_sub(letters as u64);
     }
 
@@ -444,7 +444,7 @@ impl Route<'_> {
     }
 
     fn settle(&self, numbers: &[u64]) {
-        if !lock(&self.engine.tracker).finish(self.ticket, numbers) {
+        if !self.engine.tracker.lock().finish(self.ticket, numbers) {
             counter!("felix_pipeline_stale_completions_total").increment(numbers.len() as u64);
         }
     }

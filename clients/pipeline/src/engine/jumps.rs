@@ -7,9 +7,9 @@ use super::Engine;
 use super::status::{Alarm, SOURCE};
 use crate::config::file::OnDataLoss;
 use crate::failure::Failure;
+use crate::now_ms;
 use crate::record::Partition;
 use crate::source::{Cause, Jump};
-use crate::{lock, now_ms};
 
 /// How many warnings the status keeps.
 const WARNINGS_MAX: usize = 100;
@@ -67,7 +67,7 @@ impl Engine {
             counter!("felix_pipeline_source_resets_total").increment(1);
         }
         tracing::warn!(%partition, code, "{reason}");
-        let warnings = &mut lock(&self.board).warnings;
+        let warnings = &mut self.board.lock().warnings;
         if warnings.len() == WARNINGS_MAX {
             warnings.pop_front();
         }

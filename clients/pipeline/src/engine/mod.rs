@@ -10,10 +10,11 @@ mod parts;
 pub(crate) mod status;
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::counter;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
@@ -26,7 +27,6 @@ use crate::config::Plan;
 use crate::config::file::Delivery;
 use crate::expression::Secrets;
 use crate::failure::{Failure, Outcome};
-use crate::lock;
 use crate::record::Partition;
 use crate::sink::{Lookup, Sink};
 use crate::source::{Change, Source};
@@ -135,7 +135,7 @@ impl Engine {
 
     /// A failed commit is never a reason to stop or to rejoin: the next one covers it.
     async fn commit(&self) {
-        let due = lock(&self.tracker).due();
+        let due = self.tracker.lock().due();
         if due.is_empty() {
             return;
         }
@@ -146,8 +146,8 @@ impl Engine {
         match self.endpoints.source.commit(&positions).await {
             Ok(()) => {
                 counter!("felix_pipeline_commit_total", "result" => "ok").increment(1);
-                *lock(&self.commit_failure) = None;
-                let mut tracker = lock(&self.tracker);
+                *self.commit_failure.lock() = None;
+                let mut tracker = self.tracker.lock();
                 for commit in due {
                     tracker.confirm(commit);
                 }
@@ -155,7 +155,7 @@ impl Engine {
             }
             Err(failure) => {
                 counter!("felix_pipeline_commit_total", "result" => "failed").increment(1);
-                if lock(&self.commit_failure).replace(failure.clone()).as_ref() != Some(&failure) {
+                if self.commit_failure.lock().replace(failure.clone()).as_ref() != Some(&failure) {
                     tracing::warn!(%failure, "offsets were not committed");
                 }
                 sleep(COMMIT_RETRY).await;
@@ -177,7 +177,7 @@ impl PartitionTasks {
                 note("assigned", &partitions);
                 self.abandon(&partitions).await;
                 for partition in partitions {
-                    let ticket = lock(&self.engine.tracker).assign(partition.clone());
+                    let ticket = self.engine.tracker.lock().assign(partition.clone());
                     let stop = CancellationToken::new();
                     let task = self
                         .tasks
@@ -237,7 +237,7 @@ impl PartitionTasks {
         let mut abandoned = 0;
         for partition in partitions {
             self.running.remove(partition);
-            abandoned += lock(&self.engine.tracker).remove(partition);
+            abandoned += self.engine.tracker.lock().remove(partition);
         }
         if abandoned > 0 {
             counter!("felix_pipeline_abandoned_total").increment(abandoned);

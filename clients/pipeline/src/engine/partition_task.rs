@@ -17,7 +17,6 @@ use crate::config::file::Delivery;
 use crate::expression::Evaluator;
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::OUTAGE_DELAY_MAX;
-use crate::lock;
 use crate::record::{Position, Record};
 use crate::schema::framing::Schemas;
 use crate::sink::Origin;
@@ -84,7 +83,7 @@ impl PartitionTask {
     fn follow(&mut self, jump: Jump) {
         self.engine.report(&self.origin.partition, jump);
         self.position = jump.to;
-        let mut tracker = lock(&self.engine.tracker);
+        let mut tracker = self.engine.tracker.lock();
         tracker.seek(&self.ticket, jump.to);
         if matches!(jump.cause, Cause::Truncated | Cause::Recreated) {
             // Under the old lineage, the new records would be taken for duplicates.
@@ -116,7 +115,7 @@ impl PartitionTask {
                 offset: committed.offset,
                 lineage: self.origin.lineage.clone(),
             };
-            lock(&self.engine.tracker).resume(&self.ticket, position);
+            self.engine.tracker.lock().resume(&self.ticket, position);
         }
         source.open(
             &self.origin.partition,
@@ -144,11 +143,11 @@ impl PartitionTask {
             }
             *unread = records.into();
         }
-        if lock(&self.engine.tracker).room(&self.ticket) == 0 {
+        if self.engine.tracker.lock().room(&self.ticket) == 0 {
             self.commit().await;
         }
         let room =
-            usize::try_from(lock(&self.engine.tracker).room(&self.ticket)).unwrap_or(usize::MAX);
+            usize::try_from(self.engine.tracker.lock().room(&self.ticket)).unwrap_or(usize::MAX);
         let rising = unread
             .iter()
             .zip(unread.iter().skip(1))
@@ -172,12 +171,15 @@ impl PartitionTask {
         self.position = batch.last().map_or(self.position, |last| last.offset + 1);
         let offsets = batch.iter().map(|record| record.offset);
         let owed = u32::try_from(plan.destinations.len()).unwrap_or(u32::MAX);
-        let first = lock(&engine.tracker).admit(&self.ticket, offsets, owed);
+        let first = engine.tracker.lock().admit(&self.ticket, offsets, owed);
         counter!("felix_pipeline_records_in_total").increment(batch.len() as u64);
         if plan.delivery == Delivery::EffectivelyOnce && self.origin.lineage.is_empty() {
             // The next owner must know the lineage before any record carries it.
             self.origin.lineage = format!("{LINEAGE_PREFIX}{}", crate::random_id());
-            lock(&engine.tracker).set_lineage(&self.ticket, &self.origin.lineage);
+            engine
+                .tracker
+                .lock()
+                .set_lineage(&self.ticket, &self.origin.lineage);
             self.commit().await;
         } else if plan.delivery == Delivery::AtMostOnce {
             self.commit().await;
@@ -302,7 +304,7 @@ impl PartitionTask {
         let mut commits = self.engine.committed.subscribe();
         let alarm = Alarm::new(&self.engine, &self.ticket.partition, SOURCE);
         let committed = async {
-            while !lock(&self.engine.tracker).is_committed(&self.ticket) {
+            while !self.engine.tracker.lock().is_committed(&self.ticket) {
                 self.engine.commit_wanted.notify_one();
                 let _ = commits.changed().await;
             }

@@ -10,9 +10,9 @@ use super::Engine;
 use super::jumps::Warning;
 use crate::failure::{Failure, Outcome};
 use crate::limits::ALARM_AFTER;
+use crate::now_ms;
 use crate::record::Partition;
 use crate::source::no_answer;
-use crate::{lock, now_ms};
 
 /// Stand in for a destination's name when something else blocks a task.
 pub(super) const SOURCE: &str = "source";
@@ -77,8 +77,8 @@ pub(super) struct Alarm<'a> {
 
 impl Engine {
     pub(crate) fn status(&self, instance: &str) -> Status {
-        let progress = lock(&self.tracker).progress();
-        let board = lock(&self.board);
+        let progress = self.tracker.lock().progress();
+        let board = self.board.lock();
         let partitions = progress.into_iter().map(|part| {
             let end = board
                 .ends
@@ -125,7 +125,7 @@ impl Engine {
     /// Asks the source where the assigned partitions end, and notes whether it answers. A task would know neither: a
     /// blocked one reads nothing, and an outage looks like an idle partition.
     pub(crate) async fn measure_lag(&self) {
-        let progress = lock(&self.tracker).progress();
+        let progress = self.tracker.lock().progress();
         let mut partitions: Vec<Partition> =
             progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
@@ -164,7 +164,7 @@ impl Engine {
         {
             return self.note_source_down(failure);
         }
-        let mut board = lock(&self.board);
+        let mut board = self.board.lock();
         let was_silent = std::mem::take(&mut board.silent);
         board.ends.clear();
         for (partition, end) in partitions.iter().zip(ends) {
@@ -188,7 +188,7 @@ impl Engine {
     }
 
     fn note_source_down(&self, failure: &Failure) {
-        let down = &mut lock(&self.board).source_down;
+        let down = &mut self.board.lock().source_down;
         if down.is_none() {
             tracing::warn!(%failure, "the source is down");
         }
@@ -201,7 +201,9 @@ impl Engine {
 
     /// Drops the record with this id if it blocks a task, and says whether it does.
     pub(crate) fn skip(&self, id: &str) -> bool {
-        let blocks = lock(&self.board)
+        let blocks = self
+            .board
+            .lock()
             .blocked
             .values()
             .any(|(partition, blocked)| {
@@ -241,7 +243,7 @@ impl Blocked {
 
 impl<'a> Alarm<'a> {
     pub(super) fn new(engine: &'a Engine, partition: &'a Partition, destination: &'a str) -> Self {
-        let mut board = lock(&engine.board);
+        let mut board = engine.board.lock();
         board.alarms += 1;
         Self {
             engine,
@@ -252,7 +254,7 @@ impl<'a> Alarm<'a> {
     }
 
     pub(super) fn raise(&self, offset: Option<u64>, failure: &Failure) {
-        let mut board = lock(&self.engine.board);
+        let mut board = self.engine.board.lock();
         let before = board.blocked.get(&self.number).map(|(_, blocked)| blocked);
         if before.is_none_or(|before| before.code != failure.code) {
             tracing::warn!(partition = %self.partition, offset, destination = self.destination, %failure, "blocked");
@@ -279,7 +281,7 @@ impl<'a> Alarm<'a> {
     }
 
     pub(super) fn clear(&self) {
-        lock(&self.engine.board).blocked.remove(&self.number);
+        self.engine.board.lock().blocked.remove(&self.number);
     }
 }
 

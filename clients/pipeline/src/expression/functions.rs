@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,14 +13,15 @@ use cel::extractors::Arguments;
 use cel::{Context, DeclarationError, Env, ExecutionError, Value};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use parking_lot::Mutex;
 use ring::{digest, hmac};
 
 use super::meter::{LOOKUP_LIMIT, Meter};
 use super::patterns::Patterns;
 use super::{decode, json, raise, required, text_or_bytes};
 use crate::failure::{Failure, Outcome};
+use crate::hex;
 use crate::sink::Table;
-use crate::{hex, lock};
 
 /// Each function and its parameters. One in brackets is optional.
 const FUNCTIONS: [(&str, &str); 18] = [
@@ -216,7 +217,7 @@ impl State {
         if !crate::felix::is_key(&key) {
             return Ok(Value::Null);
         }
-        let (mut lookups, entry) = (lock(&self.lookups), (table, key));
+        let (mut lookups, entry) = (self.lookups.lock(), (table, key));
         let Some(found) = lookups.known.get(&entry) else {
             lookups.wanted.entry(entry.0).or_default().insert(entry.1);
             return Err(Failure::rejected(

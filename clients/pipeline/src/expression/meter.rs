@@ -2,10 +2,9 @@
 //!
 //! Only the record and the expressions decide the count, never the clock, so every attempt has the same result.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::failure::{Failure, Outcome};
-use crate::lock;
 
 /// The code of a record that costs more than `limits.cost`.
 const COST_LIMIT: &str = "cost_limit";
@@ -56,18 +55,18 @@ pub(crate) fn too_large(why: String) -> Failure {
 impl Meter {
     /// Runs `work` under the limits. Returns its result and its cost.
     pub(crate) fn within<T>(&self, limits: Limits, work: impl FnOnce() -> T) -> (T, u64) {
-        *lock(&self.0) = State {
+        *self.0.lock() = State {
             limits: Some(limits),
             ..State::default()
         };
         let result = work();
-        (result, std::mem::take(&mut *lock(&self.0)).spent)
+        (result, std::mem::take(&mut *self.0.lock()).spent)
     }
 
     /// Charges for some operations, and for one value of this many bytes.
     pub(crate) fn charge(&self, operations: usize, bytes: usize) -> Outcome {
         self.check_size(bytes)?;
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let cost = (operations as u64).saturating_add(bytes as u64 / BYTES_PER_OPERATION);
         state.spent = state.spent.saturating_add(cost);
         match state.limits {
@@ -81,7 +80,7 @@ impl Meter {
 
     pub(crate) fn check_size(&self, bytes: usize) -> Outcome {
         self.check()?;
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         match state.limits {
             Some(Limits { size, .. }) if bytes as u64 > size => state.exceed(
                 SIZE_LIMIT,
@@ -93,7 +92,7 @@ impl Meter {
 
     /// Fails once the record has exceeded a limit.
     pub(super) fn check(&self) -> Outcome {
-        lock(&self.0).exceeded.clone().map_or(Ok(()), Err)
+        self.0.lock().exceeded.clone().map_or(Ok(()), Err)
     }
 }
 

@@ -17,12 +17,13 @@ mod rewrite;
 mod subject;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use cel::common::ast::{EntryExpr, Expr};
 use cel::objects::OptionalValue;
 use cel::{Context, Env, ExecutionError, IdedExpr, Value};
+use parking_lot::Mutex;
 
 use self::analysis::{Names, Needs};
 pub(crate) use self::functions::{Lookups, Secrets};

@@ -1,13 +1,13 @@
 //! Runs the regular expressions of `matches` and `regex_replace`, and keeps them compiled.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use regex::Regex;
 
 use super::meter::Meter;
 use crate::failure::{Failure, Outcome};
-use crate::lock;
 
 /// Compiled patterns kept by one task.
 const PATTERNS_MAX: usize = 64;
@@ -59,7 +59,7 @@ impl Patterns {
     fn prepare(&self, text: &str, pattern: &str) -> Outcome<Arc<Regex>> {
         self.meter
             .charge(text.len().saturating_mul(pattern.len()) / 256, text.len())?;
-        let mut compiled = lock(&self.compiled);
+        let mut compiled = self.compiled.lock();
         if let Some(regex) = compiled.get(pattern) {
             return Ok(regex.clone());
         }

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use super::shard::{Page, Shard, is_out_of_range};
 use super::{Connection, unavailable};
 use crate::failure::Outcome;
-use crate::lock;
 use crate::marks::{LogId, SharedMark};
 use crate::once::Log;
 use crate::record::{Partition, Record};
@@ -73,7 +72,7 @@ impl ShardFeed {
         let Some((stream, from)) = self.stream.zip(self.next) else {
             return self.identify().await.map(|()| Vec::new());
         };
-        let generation = lock(&self.mark).generation;
+        let generation = self.mark.lock().generation;
         let page = self.shard.page(from, stream.incarnation, generation).await;
         if !stream.is_durable && (page.is_err() || stream.checked.elapsed() > MEMORY_CHECK_INTERVAL)
         {
@@ -89,7 +88,7 @@ impl ShardFeed {
                 generation,
             }) => {
                 if generation.is_some() {
-                    lock(&self.mark).generation = generation;
+                    self.mark.lock().generation = generation;
                 }
                 self.next = Some(next);
                 if records.is_empty() && next > from {
@@ -98,7 +97,7 @@ impl ShardFeed {
                 return Ok(records);
             }
             Ok(Page::Diverged { generation, end }) => {
-                lock(&self.mark).generation = Some(generation);
+                self.mark.lock().generation = Some(generation);
                 if end < from {
                     self.jump_to(Cause::Truncated, from, end);
                 }
@@ -132,7 +131,9 @@ impl ShardFeed {
                 .map_or(id, |log| log.incarnation);
         }
         let log = LogId::new("stream", &id.to_string());
-        let is_recreated = lock(&self.mark)
+        let is_recreated = self
+            .mark
+            .lock()
             .log
             .as_ref()
             .is_some_and(|old| log.replaces(old));
@@ -143,7 +144,7 @@ impl ShardFeed {
             }
             self.next = Some(oldest);
         }
-        lock(&self.mark).log = Some(log);
+        self.mark.lock().log = Some(log);
         self.stream = Some(Stream {
             incarnation,
             is_durable,
@@ -153,7 +154,7 @@ impl ShardFeed {
     }
 
     fn restart(&mut self, cause: Cause, oldest: u64) {
-        lock(&self.mark).generation = None;
+        self.mark.lock().generation = None;
         self.jump_to(cause, self.next.unwrap_or(0), oldest);
     }
 

@@ -3,7 +3,7 @@
 //! The leader gives each member only its rank and the number of members. Each works out its own shards from those, so
 //! a stream that grows needs no rebalance.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use felix_client::raw::{
     Asks, KafkaCommit, KafkaDelete, KafkaHeartbeat, KafkaJoin, KafkaLeave, KafkaSync, Leaving,
     List, OffsetOf, OffsetsOf, Protocol, Raw, RawError, Share, Text,
 };
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +19,6 @@ use super::{Connection, bad_call, check, unavailable};
 use crate::config::Plan;
 use crate::failure::{Failure, Outcome};
 use crate::limits::REFRESH_INTERVAL;
-use crate::lock;
 use crate::marks::Marks;
 use crate::record::{Partition, Position};
 use crate::source::Change;
@@ -103,7 +103,7 @@ impl Group {
                 return;
             }
             if is(&ended, RawError::UnknownMemberId) {
-                lock(&self.member).0 = "".into();
+                self.member.lock().0 = "".into();
             } else if !is_orderly && !is(&ended, RawError::MemberIdRequired) {
                 if logged.replace(ended.code.clone()).as_ref() != Some(&ended.code) {
                     tracing::warn!(failure = %ended, "not a member of the group");
@@ -139,10 +139,10 @@ impl Group {
             .await
             .map_err(unavailable)?;
         if joined.error == RawError::MemberIdRequired.number() {
-            lock(&self.member).0 = joined.member.clone();
+            self.member.lock().0 = joined.member.clone();
         }
         check(joined.error)?;
-        *lock(&self.member) = (joined.member.clone(), joined.generation);
+        *self.member.lock() = (joined.member.clone(), joined.generation);
         let count = joined.members.len();
         let shares = joined.members.iter().enumerate();
         let shares = List::build(shares.map(|(rank, member)| Share {
@@ -289,7 +289,7 @@ impl Group {
     }
 
     fn member(&self) -> (Text, i64) {
-        lock(&self.member).clone()
+        self.member.lock().clone()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Reads one shard from its leader, and appends to it as an idempotent producer.
 
-use std::sync::Mutex;
-
 use bytes::{Buf, Bytes};
 use felix_client::raw::{
     FetchShard, FetchStream, FetchedShard, List, OffsetAsk, Raw, RawAppend, RawError, RawFetch,
@@ -11,11 +9,11 @@ use felix_client::{CallFailed, PublishFailed};
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, ProducerId, ProducerStamp, Records};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::{Connection, bad_call, check, failure, unavailable};
 use crate::failure::{Failure, Outcome};
 use crate::limits::{READ_BYTES, READ_RECORDS};
-use crate::lock;
 use crate::once::{Log, after};
 use crate::record::{Partition, Record};
 
@@ -54,7 +52,7 @@ impl Shard {
         &self,
         call: impl FnOnce(Raw) -> F,
     ) -> Outcome<T> {
-        let known = lock(&self.leader).take();
+        let known = self.leader.lock().take();
         let leader = if let Some(leader) = known {
             leader
         } else {
@@ -63,7 +61,7 @@ impl Shard {
             found.await.map_err(unavailable)?
         };
         let answer = call(leader.clone()).await?;
-        *lock(&self.leader) = Some(leader);
+        *self.leader.lock() = Some(leader);
         Ok(answer)
     }
 

@@ -1,10 +1,11 @@
 //! Appends to a stream. A shard gets one batch at a time from each task, so a failure never reorders records.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use felix_client::{Publisher, Width};
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::shard::Shard;
@@ -12,7 +13,6 @@ use super::{Connection, failure, unavailable};
 use crate::config::file::Partitioning;
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::{APPEND_BYTES, REFRESH_INTERVAL};
-use crate::lock;
 use crate::once::Writer;
 use crate::record::{Partition, Record};
 use crate::sink::{Origin, Sink};
@@ -56,7 +56,7 @@ impl StreamSink {
 
     /// With a lineage the count never changes, because a repeated record must find its first copy.
     async fn width(&self, origin: &Origin) -> Width {
-        let (width, counted) = *lock(&self.width);
+        let (width, counted) = *self.width.lock();
         if counted.elapsed() < REFRESH_INTERVAL || !origin.lineage.is_empty() {
             return width;
         }
@@ -66,7 +66,7 @@ impl StreamSink {
             .stream_shards(&self.stream)
             .await
             .unwrap_or(width);
-        *lock(&self.width) = (width, Instant::now());
+        *self.width.lock() = (width, Instant::now());
         width
     }
 
@@ -114,7 +114,7 @@ impl StreamSink {
                 tokio::sync::Mutex::default(),
             ))
         };
-        let shared = lock(&self.writers).entry(index).or_insert_with(new).clone();
+        let shared = self.writers.lock().entry(index).or_insert_with(new).clone();
         let (shard, writer) = shared.as_ref();
         let name = format!("{}:{}", origin.lineage, self.destination);
         writer.lock().await.append(shard, &name, records).await

@@ -1,9 +1,10 @@
 //! Reads streams. The offsets are kept in a Kafka group, which fences the commits of replaced members.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use felix_client::raw::{DescribedStream, KafkaOffsets, List, ShardsOf};
 use futures_util::future::{BoxFuture, try_join_all};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -13,7 +14,6 @@ use super::shard::Shard;
 use super::{Connection, bad_call, check};
 use crate::config::Plan;
 use crate::failure::Outcome;
-use crate::lock;
 use crate::once::Log;
 use crate::record::{Partition, Position};
 use crate::source::{Change, Feed, Layout, Source};
@@ -125,7 +125,7 @@ impl Source for StreamSource {
 
     fn join(&self) -> Outcome<mpsc::UnboundedReceiver<Change>> {
         let (sender, changes) = mpsc::unbounded_channel();
-        *lock(&self.member) = Some(tokio::spawn(self.group.clone().take_part(sender)));
+        *self.member.lock() = Some(tokio::spawn(self.group.clone().take_part(sender)));
         Ok(changes)
     }
 
@@ -141,7 +141,7 @@ impl Source for StreamSource {
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {
-        if let Some(member) = lock(&self.member).take() {
+        if let Some(member) = self.member.lock().take() {
             member.abort();
         }
         Box::pin(self.group.leave())

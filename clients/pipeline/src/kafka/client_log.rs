@@ -1,15 +1,13 @@
 //! Passes librdkafka's messages to the log. It repeats them at every attempt to connect, so each kind is rate-limited.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel as Level;
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::KafkaError;
-
-use crate::lock;
 
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
@@ -19,7 +17,7 @@ pub(super) struct ClientLog(Mutex<BTreeMap<String, Instant>>);
 
 impl ClientLog {
     fn warn(&self, kind: &str, line: &str) {
-        let mut logged = lock(&self.0);
+        let mut logged = self.0.lock();
         if logged
             .get(kind)
             .is_some_and(|at| at.elapsed() < REPEAT_AFTER)

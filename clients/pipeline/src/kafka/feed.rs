@@ -16,7 +16,6 @@ use super::source::offset_of;
 use super::{blocking, record_of, unavailable};
 use crate::failure::Outcome;
 use crate::limits::{READ_BYTES, READ_RECORDS, REQUEST_TIMEOUT};
-use crate::lock;
 use crate::marks::{LogId, Mark, SharedMark};
 use crate::record::{Partition, Record};
 use crate::source::{Cause, Feed, Jump};
@@ -71,7 +70,7 @@ impl Feed for QueueFeed {
                     self.has_read = true;
                 }
                 let mut records = std::mem::take(&mut self.held);
-                if lock(&self.consumer.context().notices).has_recreated_topic() {
+                if self.consumer.context().notices.lock().has_recreated_topic() {
                     // The consumer is being replaced, and this task ends with it.
                     return std::future::pending().await;
                 }
@@ -116,7 +115,7 @@ impl QueueFeed {
         committed: Option<u64>,
         mark: SharedMark,
     ) -> Outcome<Self> {
-        let queue = lock(&consumer.context().queues).remove(partition);
+        let queue = consumer.context().queues.lock().remove(partition);
         let mut queue = queue.ok_or_else(|| unavailable(format!("{partition} is not assigned")))?;
         let filled = Arc::new(Notify::new());
         let notify = filled.clone();
@@ -125,7 +124,7 @@ impl QueueFeed {
             log,
             committed: before,
             ..
-        } = lock(&mark).clone();
+        } = mark.lock().clone();
         let cluster = consumer
             .context()
             .cluster_id
@@ -215,10 +214,10 @@ impl QueueFeed {
     /// Drops the records that were fetched after the position was lost. They are fetched again.
     fn keep_until_lost(&mut self, records: &mut Vec<Record>) {
         let member = self.consumer.context();
-        let mut notices = lock(&member.notices);
+        let mut notices = member.notices.lock();
         let cluster = member.cluster_id.get().and_then(Option::as_deref);
         if let Some((cluster, id)) = cluster.zip(notices.topic_id(&self.partition.topic)) {
-            let (log, mut mark) = (LogId::new(cluster, id), lock(&self.mark));
+            let (log, mut mark) = (LogId::new(cluster, id), self.mark.lock());
             if mark.log.as_ref().is_some_and(|old| log.replaces(old)) {
                 records.clear();
                 self.lost = Some(Lost::Topic(log));
@@ -246,7 +245,7 @@ impl QueueFeed {
             let (topic, index) = (&partition.topic, partition.index.cast_signed());
             let bounds = consumer.fetch_watermarks(topic, index, REQUEST_TIMEOUT);
             let oldest = bounds.map_err(unavailable)?.0.max(0);
-            lock(&consumer.context().notices).forget_reset(&partition);
+            consumer.context().notices.lock().forget_reset(&partition);
             let sought = consumer.seek(topic, index, Offset::Offset(oldest), REQUEST_TIMEOUT);
             sought.map(|()| oldest.cast_unsigned()).map_err(unavailable)
         });
@@ -259,7 +258,7 @@ impl QueueFeed {
         };
         match lost {
             Lost::Topic(log) => {
-                lock(&self.mark).log = Some(log);
+                self.mark.lock().log = Some(log);
                 self.jump_to(Cause::Recreated, self.next.unwrap_or(0), oldest);
             }
             Lost::At(at) if at < oldest => self.jump_to(

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::base_consumer::PartitionQueue;
@@ -22,7 +23,6 @@ use super::notices::Notices;
 use super::{blocking, login, matches, unavailable};
 use crate::failure::{Failure, Outcome};
 use crate::limits::{REFRESH_INTERVAL, REQUEST_TIMEOUT};
-use crate::lock;
 use crate::record::Partition;
 use crate::source::Change;
 
@@ -91,7 +91,7 @@ impl Group {
     }
 
     pub(super) fn consumer(&self) -> Arc<BaseConsumer<Member>> {
-        lock(&self.consumer).clone()
+        self.consumer.lock().clone()
     }
 
     /// Returns the thread that stays in the group until [`leave`](Self::leave).
@@ -133,7 +133,7 @@ impl Group {
             if std::mem::take(&mut is_first) && topics.is_empty() {
                 tracing::warn!(patterns = self.names.join(" "), "no topic matches yet");
             }
-            *lock(&self.topics) = topics;
+            *self.topics.lock() = topics;
             tokio::time::sleep(interval).await;
         }
     }
@@ -175,7 +175,7 @@ impl Group {
                 return Ok(());
             }
             let next = new_consumer(&self.config)?;
-            *lock(&self.consumer) = next;
+            *self.consumer.lock() = next;
         }
     }
 
@@ -183,9 +183,9 @@ impl Group {
         let (member, mut subscribed) = (consumer.context(), Vec::new());
         let _ = member.poller.set(std::thread::current());
         let mut waiting = Vec::new();
-        while !self.is_leaving() && !lock(&member.notices).has_recreated_topic() {
-            if *lock(&self.topics) != subscribed {
-                subscribed.clone_from(&lock(&self.topics));
+        while !self.is_leaving() && !member.notices.lock().has_recreated_topic() {
+            if *self.topics.lock() != subscribed {
+                subscribed.clone_from(&self.topics.lock());
                 let topics: Vec<&str> = subscribed.iter().map(String::as_str).collect();
                 if topics.is_empty() {
                     consumer.unsubscribe();
@@ -193,7 +193,7 @@ impl Group {
                     consumer.subscribe(&topics).map_err(unavailable)?;
                 }
             }
-            waiting.append(&mut lock(&member.waiting));
+            waiting.append(&mut member.waiting.lock());
             let failure = match consumer.poll(Duration::ZERO) {
                 None if member.was_called.swap(false, Ordering::Relaxed) => None,
                 None => {
@@ -241,7 +241,7 @@ impl Member {
     /// Waits until `notices` has every line that was logged before this call.
     pub(super) async fn await_notices(&self) {
         let (waiter, emptied) = oneshot::channel();
-        lock(&self.waiting).push(waiter);
+        self.waiting.lock().push(waiter);
         self.wake_poller();
         let _ = emptied.await;
     }
@@ -268,7 +268,7 @@ impl ClientContext for Member {
 
     fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
         self.note_call();
-        if !lock(&self.notices).read(facility, line) {
+        if !self.notices.lock().read(facility, line) {
             self.log.log(level, facility, line);
         }
     }
@@ -296,11 +296,11 @@ impl ConsumerContext for Member {
                 self.cluster_id
                     .get_or_init(|| consumer.client().fetch_cluster_id(Duration::ZERO));
                 for partition in listed(list) {
-                    lock(&self.notices).forget_reset(&partition);
+                    self.notices.lock().forget_reset(&partition);
                     if let Some(queue) = consumer
                         .split_partition_queue(&partition.topic, partition.index.cast_signed())
                     {
-                        lock(&self.queues).insert(partition, queue);
+                        self.queues.lock().insert(partition, queue);
                     }
                 }
             }
@@ -314,7 +314,9 @@ impl ConsumerContext for Member {
                 let partitions = listed(list);
                 self.tell(change(partitions.clone(), release));
                 let _ = released.blocking_recv();
-                lock(&self.queues).retain(|partition, _| !partitions.contains(partition));
+                self.queues
+                    .lock()
+                    .retain(|partition, _| !partitions.contains(partition));
             }
             Rebalance::Error(error) => self.tell(Change::Failed(unavailable(error))),
         }

@@ -40,7 +40,7 @@ impl Identity {
         .await
     }
 
-    /// Felix gives the id `felix.TENANT`, which many clusters share.
+    /// Felix's ids begin with `felix.TENANT`, and single nodes and older clusters have no more than that.
     pub(crate) fn is_felix(&self) -> bool {
         self.id.as_ref().is_some_and(|id| id.starts_with("felix."))
     }

@@ -2,10 +2,10 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rdkafka::client::OAuthToken;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -19,7 +19,6 @@ use crate::config::file::{KafkaCluster, Mechanism, Sasl};
 use crate::connect::read_secret;
 use crate::failure::{Failure, Outcome};
 use crate::limits::LOGIN_TIMEOUT;
-use crate::lock;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -132,14 +131,14 @@ fn probe(cluster: &Cluster, directory: &Path) -> Outcome {
         .map_err(|error| invalid(format!("{error}; check the files under `tls`")))?;
     let (probe, deadline) = (consumer.context(), Instant::now() + LOGIN_TIMEOUT);
     // A broker may close the connection before its reason arrives, and give it at the next attempt.
-    let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && lock(&probe.cause).is_some();
+    let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && probe.cause.lock().is_some();
     while !is_refused() && Instant::now() < deadline {
         consumer.poll(PROBE_INTERVAL);
         if consumer.client().fetch_cluster_id(Duration::ZERO).is_some() {
             return Ok(());
         }
     }
-    lock(&probe.cause).take().map_or(Ok(()), Err)
+    probe.cause.lock().take().map_or(Ok(()), Err)
 }
 
 impl ClientContext for Probe {
@@ -147,7 +146,7 @@ impl ClientContext for Probe {
 
     fn generate_oauth_token(&self, source: Option<&str>) -> Result<OAuthToken, Box<dyn Error>> {
         Ok(oauth::token(source).inspect_err(|failure| {
-            *lock(&self.cause) = Some(failure.clone());
+            *self.cause.lock() = Some(failure.clone());
             self.has_tried_all.store(true, Ordering::Relaxed);
         })?)
     }
@@ -165,7 +164,8 @@ impl ClientContext for Probe {
             self.has_tried_all.fetch_or(is_last, Ordering::Relaxed);
             return;
         };
-        lock(&self.cause)
+        self.cause
+            .lock()
             .get_or_insert_with(|| Failure::unavailable(word, format!("{advice}: {reason}")));
     }
 }

@@ -1,7 +1,8 @@
 //! Sends records with idempotent producers, which keep the order through their own retries.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -16,7 +17,6 @@ use super::client_log::ClientLog;
 use super::{blocking, unavailable};
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::PRODUCE_BYTES;
-use crate::lock;
 use crate::record::Record;
 
 pub(super) const TOO_LARGE: &str = "too_large";
@@ -39,7 +39,7 @@ impl Sender {
     }
 
     fn producer(&self) -> Outcome<Arc<ThreadedProducer<Reports>>> {
-        let (config, producer) = &mut *lock(&self.0);
+        let (config, producer) = &mut *self.0.lock();
         if let Some(producer) = producer
             .as_ref()
             .filter(|producer| producer.client().fatal_error().is_none())
@@ -59,7 +59,9 @@ impl Sender {
     }
 
     pub(super) fn batch_bytes(&self) -> usize {
-        let size = lock(&self.0)
+        let size = self
+            .0
+            .lock()
             .0
             .get("batch.size")
             .and_then(|size| size.parse().ok());
@@ -69,7 +71,7 @@ impl Sender {
     /// Keeps later batches within this size.
     pub(super) fn limit_batches(&self, bytes: usize) {
         if bytes < self.batch_bytes() {
-            let (config, producer) = &mut *lock(&self.0);
+            let (config, producer) = &mut *self.0.lock();
             config.set("batch.size", bytes.max(1).to_string());
             // Stopping a producer blocks.
             let old = producer.take();
@@ -140,10 +142,11 @@ impl Sender {
             match queued {
                 Ok(()) => {}
                 Err(failure) if failure.class == Class::Rejected => {
-                    lock(&call.failures).push((index, failure))
+                    call.failures.lock().push((index, failure))
                 }
                 Err(failure) => {
-                    lock(&call.failures)
+                    call.failures
+                        .lock()
                         .extend((index..records.len()).map(|index| (index, failure.clone())));
                     break;
                 }
@@ -165,7 +168,7 @@ impl Sender {
 
     /// Discards the records that are queued.
     pub(super) fn purge(&self) {
-        if let Some(producer) = &lock(&self.0).1 {
+        if let Some(producer) = &self.0.lock().1 {
             producer.purge(PurgeConfig::default().queue().non_blocking());
         }
     }
@@ -208,7 +211,7 @@ impl ProducerContext for Reports {
 
     fn delivery(&self, result: &DeliveryResult<'_>, record: Self::DeliveryOpaque) {
         if let Err((error, _)) = result {
-            lock(&record.0.failures).push((record.1, failure_of(error)));
+            record.0.failures.lock().push((record.1, failure_of(error)));
         }
     }
 }
@@ -216,7 +219,7 @@ impl ProducerContext for Reports {
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(done) = self.done.take() {
-            let _ = done.send(std::mem::take(&mut lock(&self.failures)));
+            let _ = done.send(std::mem::take(&mut self.failures.lock()));
         }
     }
 }

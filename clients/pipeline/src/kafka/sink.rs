@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +17,6 @@ use crate::config::file::{Delivery, Partitioning};
 use crate::config::{Destination, Input, Plan, SOURCE_TOPIC, Topic};
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::REQUEST_TIMEOUT;
-use crate::lock;
 use crate::record::Record;
 use crate::sink::{Origin, Sink};
 use crate::source::{Layout, Source};
@@ -130,7 +130,7 @@ impl TopicSink {
 
     /// Makes sure that the topic exists, and that batches fit it. Without a `source`, it takes every source topic.
     async fn prepare(&self, name: &str, source: Option<&Arc<str>>) -> Outcome {
-        let is_prepared = || lock(&self.prepared).contains(name);
+        let is_prepared = || self.prepared.lock().contains(name);
         if is_prepared() {
             return Ok(());
         }
@@ -160,7 +160,7 @@ impl TopicSink {
                 _ => {}
             }
         }
-        lock(&self.prepared).insert(name.to_owned());
+        self.prepared.lock().insert(name.to_owned());
         Ok(())
     }
 

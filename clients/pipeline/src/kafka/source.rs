@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -22,7 +23,6 @@ use super::{blocking, client_config, missing_topic, unavailable};
 use crate::config::{Cluster, Plan};
 use crate::failure::Outcome;
 use crate::limits::REQUEST_TIMEOUT;
-use crate::lock;
 use crate::marks::Marks;
 use crate::record::{Partition, Position};
 use crate::source::{Change, Feed, Layout, Source};
@@ -166,7 +166,7 @@ impl Source for TopicSource {
 
     fn join(&self) -> Outcome<mpsc::UnboundedReceiver<Change>> {
         let (sender, changes) = mpsc::unbounded_channel();
-        *lock(&self.poller) = Some(self.group.clone().join(sender)?);
+        *self.poller.lock() = Some(self.group.clone().join(sender)?);
         Ok(changes)
     }
 
@@ -214,7 +214,7 @@ impl Source for TopicSource {
 
     fn leave(&self) -> BoxFuture<'_, ()> {
         self.group.leave();
-        let poller = lock(&self.poller).take();
+        let poller = self.poller.lock().take();
         Box::pin(async move {
             let _ = tokio::task::spawn_blocking(move || poller.map(JoinHandle::join)).await;
         })

@@ -1,15 +1,14 @@
 //! Holds requests back after a receiver has asked for that, with `Retry-After` or with 410 Gone.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use crate::failure::{Failure, Outcome};
 use crate::limits::{ALARM_AFTER, RETRY_AFTER_MAX};
-use crate::lock;
 
 /// Shared by every request to one webhook. It holds the answer that began the pause, and its end if it has one.
 #[derive(Default)]
@@ -31,7 +30,7 @@ impl Pause {
     /// Pauses for `wait`, or for good without one. A pause is never shortened.
     pub(super) fn begin(&self, failure: Failure, wait: Option<Duration>) {
         let end = wait.map(|wait| Instant::now() + wait);
-        let mut pause = lock(&self.0);
+        let mut pause = self.0.lock();
         let is_longer = match (&*pause, end) {
             (Some((_, Some(before))), Some(end)) => end > *before,
             (Some((_, None)), _) => false,
@@ -46,7 +45,7 @@ impl Pause {
     pub(super) async fn wait(&self) -> Outcome {
         let patience = Instant::now() + ALARM_AFTER / 2;
         loop {
-            let pause = lock(&self.0).clone();
+            let pause = self.0.lock().clone();
             let now = Instant::now();
             match pause {
                 None => return Ok(()),

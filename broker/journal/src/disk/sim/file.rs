@@ -3,7 +3,8 @@
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
-use std::sync::MutexGuard;
+
+use parking_lot::MutexGuard;
 
 use super::crash::SECTOR;
 use super::node::{Change, NodeId};

@@ -3,9 +3,10 @@
 mod client;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 
 pub(crate) use self::client::{Client, SchemaFile};
 use super::Schema;
@@ -13,7 +14,6 @@ use crate::config::Retry;
 use crate::config::file::OnOutage;
 use crate::failure::{Class, Failure, Outcome};
 use crate::limits::{SCHEMA_REQUESTS_MAX, SCHEMAS_KEPT_MAX};
-use crate::lock;
 
 const UNKNOWN: &str = "unknown_schema";
 const UNAVAILABLE: &str = "registry_unavailable";
@@ -63,7 +63,7 @@ impl Registry {
     }
 
     pub(crate) fn known(&self, id: u32) -> Option<Arc<Schema>> {
-        lock(&self.known).get(&id).cloned()
+        self.known.lock().get(&id).cloned()
     }
 
     pub(super) async fn get(&self, id: u32) -> Outcome<Arc<Schema>> {
@@ -76,7 +76,7 @@ impl Registry {
         };
         let place = format_args!("schema {id} of registry {}", self.name);
         let schema = Arc::new(fetched.map_err(|failure| failure.during(place))?);
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         if known.len() >= SCHEMAS_KEPT_MAX {
             known.clear();
         }
