@@ -19,7 +19,7 @@ from harness import check
 from restartable import Machine
 from restarts import append, connect
 
-from clients import confluent, java, kafka_python, remote
+from clients import confluent, java, kafka_python, kafkajs, remote, sarama
 
 
 def one_copy(machine: Machine) -> str:
@@ -105,6 +105,34 @@ def a_kafka_python_group_that_committed_beyond_a_lost_tail_resumes_at_the_cut(ma
     machine.cut_power()
     append(connect(machine, log.topic), 5)
     assert read_and_commit(114) == list(range(110, 115))
+
+
+@check
+def groups_that_commit_no_epoch_resume_at_the_cut(machine: Machine) -> None:
+    log = connect(machine, one_copy(machine))
+    groups = {module: fresh("group") for module in (kafkajs, sarama)}
+
+    def all_read_and_commit(first: int, end: int) -> None:
+        for module, group in groups.items():
+            with contextlib.closing(module.Client(machine.node)) as client:
+                member = client.join(log.topic, group)
+                until(member.taken)
+                assert member.look()["first"] == first, (module.TITLE, member.look())
+                until(lambda member=member: member.taken() == end - first)
+                member.commit(log.topic, end)
+                member.leave()
+
+    append(log, 60)
+    lose = machine.checkpoint(log.topic)
+    append(log, 40)
+    all_read_and_commit(0, 100)
+    machine.cut_power(lose)
+    append(connect(machine, log.topic), 50)
+    all_read_and_commit(60, 110)
+    # An epoch that ended without a loss moves nothing back.
+    machine.cut_power()
+    append(connect(machine, log.topic), 5)
+    all_read_and_commit(110, 115)
 
 
 @check

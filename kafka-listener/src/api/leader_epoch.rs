@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use felix_client::raw::{CommittedShard, EpochAsk, EpochEnd, List, RawEpochEnd};
+use felix_client::raw::{EpochAsk, EpochEnd, List, RawEpochEnd};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -13,7 +13,7 @@ use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpoch
 
 use super::{Ctx, Head, gather, metadata};
 use crate::topics::Topic;
-use crate::wire::codes::{FENCED_LEADER_EPOCH, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::wire::codes::UNKNOWN_TOPIC_OR_PARTITION;
 
 pub(super) async fn answer(
     ctx: Arc<Ctx>,
@@ -47,40 +47,6 @@ async fn one(ctx: &Ctx, asked: OffsetForLeaderTopic) -> OffsetForLeaderTopicResu
         .with_partitions(partitions)
 }
 
-/// Moves committed offsets that lie in a lost tail back to the cut, as a Java consumer does by itself.
-pub(super) async fn rewind_to_cut(
-    ctx: &Ctx,
-    topic: &Topic,
-    committed: &mut [(i32, CommittedShard)],
-) {
-    if committed
-        .iter()
-        .all(|(_, position)| position.generation < 0)
-    {
-        return;
-    }
-    // Two questions for each partition: where the commit's epoch ends, and whether that epoch is over.
-    let mut asked = Vec::new();
-    for (partition, position) in &*committed {
-        let epoch = i32::try_from(position.generation).unwrap_or(-1);
-        for current in [-1, epoch] {
-            asked.push(
-                OffsetForLeaderPartition::default()
-                    .with_partition(*partition)
-                    .with_leader_epoch(epoch)
-                    .with_current_leader_epoch(current),
-            );
-        }
-    }
-    let ends = look(ctx, topic, &asked).await;
-    for ((partition, position), [cut, probe]) in committed.iter_mut().zip(ends.as_chunks::<2>().0) {
-        if probe.error == FENCED_LEADER_EPOCH && (0..position.offset).contains(&cut.end) {
-            tracing::warn!(topic = %topic.name, partition = *partition, committed = position.offset, cut = cut.end, "a committed offset lies in a lost tail; the consumer resumes at the cut");
-            (position.offset, position.generation) = (cut.end, cut.generation);
-        }
-    }
-}
-
 const fn missing(error: i16) -> EpochEnd {
     EpochEnd {
         error,
@@ -89,7 +55,11 @@ const fn missing(error: i16) -> EpochEnd {
     }
 }
 
-async fn look(ctx: &Ctx, topic: &Topic, asked: &[OffsetForLeaderPartition]) -> Vec<EpochEnd> {
+pub(super) async fn look(
+    ctx: &Ctx,
+    topic: &Topic,
+    asked: &[OffsetForLeaderPartition],
+) -> Vec<EpochEnd> {
     let shards = i64::from(topic.stream.shards);
     let there =
         |asked: &OffsetForLeaderPartition| (0..shards).contains(&i64::from(asked.partition));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use felix_client::CallFailed;
 use felix_client::raw::{DescribedShard, DescribedStream, List, RawDescribe, StreamName};
 
+use super::brokers::Route;
 use super::{Ctx, too_long};
 use crate::limits::{DESCRIBE_TIMEOUT, DESCRIBED_AT_ONCE};
 use crate::routes::{Routes, Target};
@@ -29,11 +30,7 @@ pub(super) async fn describe(
                 .map(|shard| (ctx.route(routes, topic, shard), (Arc::clone(topic), shard))),
         );
     }
-    let described = ctx.scatter(partitions, |broker, share| async move {
-        let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, ask(ctx, broker, &share)).await;
-        reply.unwrap_or_else(|_| Ok(vec![Err(LEADER_NOT_AVAILABLE); share.len()]))
-    });
-    let mut described = described.await.into_iter().map(Result::flatten);
+    let mut described = describe_partitions(ctx, partitions).await.into_iter();
     let by_topic = topics.iter().map(|topic| {
         described
             .by_ref()
@@ -41,6 +38,18 @@ pub(super) async fn describe(
             .collect()
     });
     by_topic.collect()
+}
+
+/// Describes partitions, in their order.
+pub(super) async fn describe_partitions(
+    ctx: &Ctx,
+    partitions: Vec<(Route, Partition)>,
+) -> Vec<Described> {
+    let described = ctx.scatter(partitions, |broker, share| async move {
+        let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, ask(ctx, broker, &share)).await;
+        reply.unwrap_or_else(|_| Ok(vec![Err(LEADER_NOT_AVAILABLE); share.len()]))
+    });
+    described.await.into_iter().map(Result::flatten).collect()
 }
 
 /// Whether the leader of every partition agrees that the topic may gain partitions.

@@ -13,7 +13,7 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 
 use super::super::{Ctx, Head, metadata};
-use super::{call, told};
+use super::{call, lost_tail, told};
 use crate::limits::OFFSET_METADATA_BYTES_MAX;
 use crate::topics::Topic;
 use crate::wire::codes::{
@@ -37,7 +37,7 @@ pub(in super::super) async fn answer(
         });
         let judged: Vec<i16> = judged.collect();
         if let Ok(topic) = topic
-            && let Some(stream) = positions(&topic, asked, &judged)
+            && let Some(stream) = positions(&ctx, &topic, asked, &judged).await
         {
             streams.push(stream);
         }
@@ -67,10 +67,15 @@ fn judge(topic: &Topic, asked: &OffsetCommitRequestPartition) -> i16 {
     }
 }
 
-fn positions(topic: &Topic, asked: &OffsetCommitRequestTopic, judged: &[i16]) -> Option<OffsetsOf> {
+async fn positions(
+    ctx: &Ctx,
+    topic: &Arc<Topic>,
+    asked: &OffsetCommitRequestTopic,
+    judged: &[i16],
+) -> Option<OffsetsOf> {
     let good = asked.partitions.iter().zip(judged);
     let good = good.filter(|(_, error)| **error == NONE);
-    let shards: Vec<OffsetOf> = good
+    let mut shards: Vec<OffsetOf> = good
         .map(|(partition, _)| OffsetOf {
             shard: partition.partition_index.unsigned_abs(),
             // Kafka stores negative offsets too. Committing -1 makes a group start afresh.
@@ -82,6 +87,7 @@ fn positions(topic: &Topic, asked: &OffsetCommitRequestTopic, judged: &[i16]) ->
     if shards.is_empty() {
         return None;
     }
+    lost_tail::note_epochs(ctx, topic, &mut shards).await;
     Some(OffsetsOf {
         namespace: Text::from(topic.stream.namespace.as_str()),
         stream: Text::from(topic.stream.stream.as_str()),

@@ -3,7 +3,6 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use felix_client::raw::{CommittedShard, KafkaCommitted, KafkaOffsets, List, ShardsOf, Text};
@@ -15,8 +14,8 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 
 use super::super::once::once;
-use super::super::{Ctx, Head, gather, leader_epoch, metadata, text};
-use super::{call, narrow, said, told};
+use super::super::{Ctx, Head, gather, metadata, text};
+use super::{call, lost_tail, narrow, said, told};
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::topics::{TopicId, Topics};
 use crate::wire::codes::{INVALID_REQUEST, NONE};
@@ -156,11 +155,9 @@ async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<Req
         (Ok(committed), None) => Ok(every(ctx, &topics, &committed)),
         (Ok(committed), Some(asked)) => {
             let mut found = pick(&topics, asked, &committed);
-            if ctx.needs_rewind.load(Ordering::Relaxed) {
-                // A leader that does not answer must not keep the member from its other partitions.
-                let _ = tokio::time::timeout(DESCRIBE_TIMEOUT, validate(ctx, &topics, &mut found))
-                    .await;
-            }
+            // A leader that does not answer must not keep the member from its other partitions.
+            let _ =
+                tokio::time::timeout(DESCRIBE_TIMEOUT, validate(ctx, &topics, &mut found)).await;
             Ok(found)
         }
         (Err(error), asked) => Err((error, asked.unwrap_or_default())),
@@ -171,7 +168,7 @@ async fn look(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<Req
 async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [Found]) {
     for found in found {
         if let Some(topic) = topics.named(found.topic.as_str()) {
-            leader_epoch::rewind_to_cut(ctx, topic, &mut found.partitions).await;
+            lost_tail::rewind_to_cut(ctx, topic, &mut found.partitions).await;
         }
     }
 }

@@ -10,6 +10,7 @@ mod heartbeat;
 mod join;
 mod leave;
 mod list;
+mod lost_tail;
 mod sync;
 
 pub(super) use self::commit::answer as offset_commit;
