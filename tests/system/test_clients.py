@@ -15,7 +15,9 @@ import protocol
 import pytest
 import robot
 from brokers import PATIENCE_SECONDS, until
+from confluent_kafka.admin import AdminClient
 from protocol import Member, Partition, Reader
+from system import System
 
 LATEST, MAX_TIMESTAMP = -1, -3
 LIST_PARTITION_REASSIGNMENTS = 46
@@ -184,6 +186,26 @@ def test_kafka_tools_see_every_leader_as_preferred_and_see_moves(start):
     assert sorted(replicas) == sorted([*before, adding])
     until(reassignments, "the move to end")
     until(lambda: ledger.metadata()["leader"] != adding, "the new leader")
+
+
+def kafka_cluster_id(cluster, broker):
+    admin = AdminClient({"bootstrap.servers": cluster.nodes[broker]["kafka_address"]})
+    return admin.list_topics(timeout=PATIENCE_SECONDS).cluster_id
+
+
+def test_each_new_cluster_has_a_kafka_id_of_its_own_that_lasts(programs, tmp_path):
+    ids = []
+    for name in ("one", "two"):
+        (tmp_path / name).mkdir()
+        with contextlib.ExitStack() as cleanup:
+            cluster = System(programs, tmp_path / name, cleanup)
+            (found,) = {kafka_cluster_id(cluster, broker) for broker in cluster.nodes}
+            cluster.stop("dev")
+            cluster.start("dev")
+            assert kafka_cluster_id(cluster, "dev") == found
+            ids.append(found)
+    assert ids[0] != ids[1]
+    assert all(one.startswith("felix.dev.") for one in ids)
 
 
 def test_the_console_shows_the_shards_and_kafka_groups_of_every_broker(cluster):

@@ -384,6 +384,9 @@ pub enum Event {
         broker: BrokerRecord,
         /// Whether it forms the cluster and gets every stream and cache created so far.
         founder: bool,
+        /// The id of the cluster that it forms, if that is a new one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cluster_id: Option<String>,
         /// The assignments that follow from it.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,

@@ -274,7 +274,11 @@ impl Answer {
 
 /// What clients take for the name of the cluster: each tenant has one of its own.
 pub(crate) fn cluster_id(ctx: &Ctx) -> String {
-    format!("felix.{}", ctx.who.tenant())
+    let tenant = ctx.who.tenant();
+    match ctx.shared.names.catalogue().cluster().id() {
+        Some(id) => format!("felix.{tenant}.{id}"),
+        None => format!("felix.{tenant}"),
+    }
 }
 
 /// Does work at the same time, so much of it, and gives the results in its order.

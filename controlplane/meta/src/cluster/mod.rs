@@ -45,6 +45,8 @@ pub struct Cluster {
     brokers: SharedMap<BrokerId, BrokerRecord>,
     /// The broker that was given everything created up to that revision.
     founder: Option<(BrokerId, Revision)>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    id: Option<String>,
     placements: SharedMap<ResourceId, Arc<Placement>>,
     loads: Loads,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -142,6 +144,13 @@ impl Cluster {
     #[must_use]
     pub fn is_eligible(&self, id: BrokerId) -> bool {
         self.broker(id).is_some_and(BrokerRecord::is_eligible)
+    }
+
+    /// What tells this cluster from others. A single node has none, nor has a cluster that grew from one or was formed
+    /// by 74363e14. A restore keeps it.
+    #[must_use]
+    pub fn id(&self) -> Option<&str> {
+        self.id.as_deref()
     }
 
     /// Whether most of these brokers are live.
@@ -259,8 +268,12 @@ impl Cluster {
     pub(crate) fn apply(&mut self, event: &Event, revision: Revision) {
         match event {
             Event::BrokerRegistered {
-                broker, founder, ..
+                broker,
+                founder,
+                cluster_id,
+                ..
             } => {
+                self.id = self.id.take().or_else(|| cluster_id.clone());
                 self.set_state(&broker.spec.node_id, BrokerState::Replaced);
                 self.brokers.insert(broker.id, broker.clone());
                 if *founder {
@@ -287,6 +300,7 @@ impl Cluster {
             }
             Event::ClusterRestored => {
                 *self = Self {
+                    id: self.id.take(),
                     epoch: self.epoch,
                     ..Self::default()
                 }

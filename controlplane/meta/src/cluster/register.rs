@@ -3,13 +3,17 @@
 use felix_model::NodeId;
 
 use super::{
-    BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterConflict, Registration,
+    BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterConflict, DISK_RECOVERY,
+    Registration,
 };
 use crate::catalogue::Catalogue;
 use crate::check;
 use crate::decide::{Conflict, Refused, room};
 use crate::event::Event;
 use crate::limits::{BROKER_ID_CLAIMED_MAX, BROKERS_MAX};
+
+/// A cluster's id is the beginning of its founder's random disk id.
+const CLUSTER_ID_CHARS: usize = 16;
 
 impl Catalogue {
     pub(super) fn register(&self, registration: &Registration) -> Result<Option<Event>, Refused> {
@@ -41,9 +45,12 @@ impl Catalogue {
         };
         let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
+        // Clients already know a node that has data by its old id. Releases without this feature cannot read a new one.
+        let is_new = founder && !spec.standalone_data && features.contains(DISK_RECOVERY);
         Ok(changed.then_some(Event::BrokerRegistered {
             broker,
             founder,
+            cluster_id: is_new.then(|| spec.disk_id.chars().take(CLUSTER_ID_CHARS).collect()),
             assigned: Vec::new(),
         }))
     }
@@ -88,6 +95,7 @@ impl Cluster {
             None => Ok(Some(Event::BrokerRegistered {
                 broker,
                 founder: true,
+                cluster_id: None,
                 assigned: Vec::new(),
             })),
             Some((founder, _)) if founder == broker.id => Ok(None),
