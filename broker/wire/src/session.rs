@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::ack::{Ack, AckForm};
 use crate::error::{Code, Failure};
-use crate::extension::{ExtensionFrame, Extensions, Request};
+use crate::extension::{Extension, ExtensionFrame, Extensions, Request};
 use crate::flags::{Flags, Layout};
 use crate::frame::{Accepts, Frame, FrameRefused, Incoming};
 use crate::limits::{PAYLOAD_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX};
@@ -306,10 +306,11 @@ impl Slot {
 #[derive(Debug)]
 pub struct Window<T> {
     size: Option<usize>,
-    /// Number of the oldest request not yet answered.
-    oldest: u64,
-    /// Answers that wait for older ones; `None` where even the answer is missing.
-    waiting: VecDeque<Option<T>>,
+    has_early_acks: bool,
+    /// Number of the next request.
+    next: u64,
+    /// Requests by rising number, with the answers that wait for older ones.
+    waiting: VecDeque<(u64, Option<T>)>,
     /// How many requests are unanswered when answers are not ordered.
     open: usize,
 }
@@ -320,7 +321,8 @@ impl<T> Window<T> {
         let size = peer.publish_window.map(|size| size as usize);
         Self {
             size,
-            oldest: 0,
+            has_early_acks: peer.extensions.contains(Extension::EarlyAcks),
+            next: 0,
             waiting: VecDeque::new(),
             open: 0,
         }
@@ -352,8 +354,9 @@ impl<T> Window<T> {
             self.open += 1;
             return Slot(0);
         }
-        self.waiting.push_back(None);
-        Slot(self.oldest + self.waiting.len() as u64 - 1)
+        self.waiting.push_back((self.next, None));
+        self.next += 1;
+        Slot(self.next - 1)
     }
 
     /// Gives an answer its place, and appends to `ready` whatever may leave now.
@@ -364,15 +367,33 @@ impl<T> Window<T> {
             ready.push(answer);
             return;
         }
-        let index = slot.number().checked_sub(self.oldest);
-        let index = index.and_then(|index| usize::try_from(index).ok());
-        if let Some(place) = index.and_then(|index| self.waiting.get_mut(index)) {
+        let index = self.index_of(slot.number());
+        if let Some((_, place)) = index.and_then(|index| self.waiting.get_mut(index)) {
             *place = Some(answer);
         }
         // protocol: publish.17
-        while let Some(Some(_)) = self.waiting.front() {
-            ready.extend(self.waiting.pop_front().flatten());
-            self.oldest += 1;
+        while let Some((_, Some(_))) = self.waiting.front() {
+            ready.extend(self.waiting.pop_front().and_then(|(_, answer)| answer));
         }
+    }
+
+    /// As [`Self::fill`], for a publish that succeeded. With `early_acks` its answer leaves at once.
+    pub fn acknowledge(&mut self, slot: Slot, answer: T, ready: &mut Vec<T>) {
+        // protocol: early_acks.1
+        match self.index_of(slot.0) {
+            Some(index @ 1..) if self.has_early_acks => {
+                self.waiting.remove(index);
+                ready.push(answer);
+            }
+            _ => self.fill(slot, answer, ready),
+        }
+    }
+
+    fn index_of(&self, wanted: u64) -> Option<usize> {
+        if self.waiting.front()?.0 == wanted {
+            return Some(0);
+        }
+        let found = self.waiting.binary_search_by_key(&wanted, |it| it.0);
+        found.ok()
     }
 }

@@ -193,6 +193,7 @@ pub(crate) const PUBLISHES: Wants = Wants {
     reauth: true,
     positions: true,
     goaway: true,
+    early_acks: true,
 };
 
 impl PipeSlot {

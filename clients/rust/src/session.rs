@@ -34,6 +34,8 @@ pub(crate) struct Wants {
     pub(crate) positions: bool,
     /// To be told before the broker exits.
     pub(crate) goaway: bool,
+    /// Acknowledgements that do not wait for those of other shards.
+    pub(crate) early_acks: bool,
 }
 
 /// What a stream for calls asks for.
@@ -46,6 +48,7 @@ pub(crate) const CALLS: Wants = Wants {
     reauth: false,
     positions: false,
     goaway: false,
+    early_acks: false,
 };
 
 /// What the stream that keeps tokens asks for.
@@ -58,6 +61,7 @@ pub(crate) const KEEPS: Wants = Wants {
     reauth: true,
     positions: false,
     goaway: false,
+    early_acks: false,
 };
 
 impl Wants {
@@ -79,6 +83,7 @@ impl Wants {
                 (self.reauth, Extension::Reauth),
                 (self.positions, Extension::Positions),
                 (self.goaway, Extension::Goaway),
+                (self.early_acks, Extension::EarlyAcks),
             ]
             .into_iter()
             .filter_map(|(wanted, extension)| wanted.then_some(extension))
@@ -284,6 +289,7 @@ mod tests {
             reauth: true,
             positions: true,
             goaway: true,
+            early_acks: true,
         }
         .offer();
         assert_eq!(all.flags, Some(Flags::ALL));

@@ -11,19 +11,51 @@ use felix_wire::publish::Names;
 use quinn::TransportConfig;
 use rustix::process::Signal;
 
-#[tokio::test]
-async fn a_cache_without_its_majority_delays_no_read_of_another() -> Outcome {
+/// The first broker leads `stuck`, which has three copies, and `healthy`, which has one.
+async fn start(kind: &str, flag: &str) -> Outcome<Cluster> {
     let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
-    let (leader, followers) = cluster.brokers.split_first().ok_or("no brokers")?;
-    for (cache, copies) in [("stuck", 3), ("healthy", 1)] {
+    let leader = &cluster.brokers.first().ok_or("no brokers")?.name;
+    for (name, copies) in [("stuck", 3), ("healthy", 1)] {
         cluster
-            .run(&format!("cache create {cache} --replication {copies}"))
+            .run(&format!("{kind} create {name} --replication {copies}"))
             .await?;
-        let line = format!("shard move {cache} --cache --to {} --wait", leader.name);
-        if let Err(error) = cluster.run(&line).await {
+        let line = format!("shard move {name} --to {leader} --wait {flag}");
+        if let Err(error) = cluster.run(line.trim_end()).await {
             assert!(error.to_string().contains("already_leader"), "{error}");
         }
     }
+    Ok(cluster)
+}
+
+#[tokio::test]
+async fn a_stream_without_its_majority_delays_no_publish_to_another() -> Outcome {
+    let cluster = start("stream", "").await?;
+    let client = cluster.client(0).await?;
+    let (stuck, healthy) = (client.publisher("stuck")?, client.publisher("healthy")?);
+    for publisher in [&stuck, &healthy] {
+        publisher.publish("first").await?;
+    }
+    for follower in &cluster.brokers[1..] {
+        follower.pause().await?;
+    }
+    let waiting = stuck.send("waits").await?;
+    // More than the window holds.
+    for _ in 0..300 {
+        let passing = healthy.send("passes").await?;
+        passing.await?;
+    }
+    for follower in &cluster.brokers[1..] {
+        follower.signal(Signal::CONT)?;
+    }
+    // It would have timed out if the others had waited for it.
+    waiting.await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_cache_without_its_majority_delays_no_read_of_another() -> Outcome {
+    let cluster = start("cache", "--cache").await?;
+    let (leader, followers) = cluster.brokers.split_first().ok_or("no brokers")?;
     let (ready, transport) = (cluster.node.ready(), TransportConfig::default());
     let wire = Wire::through(ready, &leader.address, &[], transport).await?;
     let mut stream = wire.authenticated().await?;
@@ -34,7 +66,7 @@ async fn a_cache_without_its_majority_delays_no_read_of_another() -> Outcome {
     }
 
     for follower in followers {
-        follower.signal(Signal::STOP)?;
+        follower.pause().await?;
     }
     // The first read waits for a confirmation, and the second for the next leader.
     let mut order = Vec::new();

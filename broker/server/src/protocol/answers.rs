@@ -173,11 +173,15 @@ impl Answers {
         self.ready.notified().await;
     }
 
-    fn fill(&self, slot: Slot, answer: Bytes) {
+    fn fill(&self, slot: Slot, answer: Bytes, is_stored: bool) {
         let mut state = self.lock();
         let State { window, ready, .. } = &mut *state;
         let before = ready.len();
-        window.fill(slot, answer, ready);
+        if is_stored {
+            window.acknowledge(slot, answer, ready);
+        } else {
+            window.fill(slot, answer, ready);
+        }
         let wake = ready.len() > before;
         drop(state);
         if wake {
@@ -191,10 +195,15 @@ impl Answers {
 }
 
 impl AnswerSlot {
-    /// Answers the publish with a whole frame.
-    pub(crate) fn fill(mut self, answer: Bytes) {
+    /// Answers the request with a whole frame.
+    pub(crate) fn fill(self, answer: Bytes) {
+        self.fill_publish(answer, false);
+    }
+
+    /// As [`Self::fill`]. The answer to a stored publish may overtake earlier ones.
+    pub(crate) fn fill_publish(mut self, answer: Bytes, is_stored: bool) {
         if let Some(slot) = self.slot.take() {
-            self.answers.fill(slot, answer);
+            self.answers.fill(slot, answer, is_stored);
         }
     }
 }

@@ -86,7 +86,8 @@ pub(super) async fn publish(
     let reply = move |outcome| {
         if let Some((slot, form)) = slot {
             let (outcome, owner) = explain(outcome, is_idempotent, &peer);
-            slot.fill(encode(outcome, owner, form, &peer));
+            let is_stored = outcome.is_ok();
+            slot.fill_publish(encode(outcome, owner, form, &peer), is_stored);
         }
     };
     if let Some(failure) = state.refusal() {

@@ -48,17 +48,20 @@ pub enum Extension {
     Positions,
     /// A broker that is about to exit tells its clients to use another.
     Goaway,
+    /// The acknowledgement of a stored publish does not wait for the answers to earlier ones.
+    EarlyAcks,
 }
 
 impl Extension {
     /// Every extension this library knows.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Records,
         Self::Requests,
         Self::Raw,
         Self::Reauth,
         Self::Positions,
         Self::Goaway,
+        Self::EarlyAcks,
     ];
 
     /// The name it is negotiated by.
@@ -70,6 +73,7 @@ impl Extension {
             Self::Reauth => "reauth",
             Self::Positions => "positions",
             Self::Goaway => "goaway",
+            Self::EarlyAcks => "early_acks",
         }
     }
 
@@ -81,6 +85,7 @@ impl Extension {
             Self::Reauth => 0x0008,
             Self::Positions => 0x0010,
             Self::Goaway => 0x0020,
+            Self::EarlyAcks => 0x0040,
         }
     }
 }

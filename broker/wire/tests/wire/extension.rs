@@ -308,6 +308,7 @@ fn names_that_nobody_here_knows_are_passed_over() {
         "reauth",
         "positions",
         "goaway",
+        "early_acks",
         "raw",
         "requests",
         "records",
@@ -323,7 +324,8 @@ fn names_that_nobody_here_knows_are_passed_over() {
             "raw",
             "reauth",
             "positions",
-            "goaway"
+            "goaway",
+            "early_acks"
         ]
     );
     assert!(Extensions::from_names(&names[..1]).is_empty());

@@ -306,6 +306,26 @@ fn peer(auth: &str) -> Peer {
 }
 
 #[test]
+fn only_successes_overtake_and_only_with_early_acks() {
+    let early = [felix_wire::extension::Extension::EarlyAcks];
+    for (extensions, overtakers) in [(&early[..], &["stored"][..]), (&[], &[])] {
+        let mut window = Window::new(&Peer {
+            extensions: extensions.iter().copied().collect(),
+            ..peer(AUTH)
+        });
+        let mut ready = Vec::new();
+        let (first, second, third) = (window.take(), window.take(), window.take());
+        window.fill(second, "refused", &mut ready);
+        window.acknowledge(third, "stored", &mut ready);
+        assert_eq!(ready, overtakers);
+        assert_eq!(window.len(), 3 - overtakers.len());
+        window.acknowledge(first, "first", &mut ready);
+        assert_eq!(ready[overtakers.len()..][..2], ["first", "refused"]);
+        assert_eq!((ready.len(), window.len()), (3, 0));
+    }
+}
+
+#[test]
 fn answers_leave_in_the_order_of_requests_when_a_window_was_granted() {
     let mut window = Window::new(&peer(AUTH));
     let mut ready = Vec::new();

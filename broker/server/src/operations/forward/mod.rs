@@ -114,9 +114,13 @@ impl Leader {
 
 /// The extensions that tunnels use.
 pub(crate) fn extensions() -> Extensions {
-    [Extension::Records, Extension::Requests]
-        .into_iter()
-        .collect()
+    [
+        Extension::Records,
+        Extension::Requests,
+        Extension::EarlyAcks,
+    ]
+    .into_iter()
+    .collect()
 }
 
 /// Decodes a leader's answer to an extension frame.
