@@ -4,7 +4,6 @@ import contextlib
 import ctypes
 import json
 import os
-import re
 import signal
 import subprocess
 import time
@@ -17,8 +16,6 @@ CLONE_NEWNET = 0x40000000
 # Each broker runs under a group id of its own, by which the firewall knows its packets.
 FIRST_GROUP = 61000
 PATIENCE_SECONDS = 180
-# The published client stays with a cache's former leader until it exits. A call can cross the closing of the connection.
-CACHE_CALL_AT_EXIT = re.compile("cache request to shard .* closed by peer: shutting down")
 
 
 def until(missing: Callable[[], object], what: str) -> None:

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import confluent_kafka as kafka
 import felix
-from brokers import CACHE_CALL_AT_EXIT, PATIENCE_SECONDS, Cluster, pause, until
+from brokers import PATIENCE_SECONDS, Cluster, pause, until
 
 
 class Clients:
@@ -33,7 +33,6 @@ class Clients:
         self.written: dict[str, list[str]] = {}
         self.waits: list[float] = []
         self.errors: list[str] = []
-        self.in_doubt: dict[str, str] = {}
         self.stopping = threading.Event()
         first = via(cluster, brokers[0])
         self.readers = {
@@ -68,10 +67,7 @@ class Clients:
                     write(value := f"{writer}/{len(values)}")
                     values.append(value)
             except Exception as error:
-                if CACHE_CALL_AT_EXIT.search(str(error)):
-                    self.in_doubt[writer] = value
-                else:
-                    self.errors.append(f"{writer}: {error!r}")
+                self.errors.append(f"{writer}: {error!r}")
 
         thread = threading.Thread(target=repeat, daemon=True)
         thread.start()
@@ -103,7 +99,7 @@ class Clients:
         goal = {writer: len(values) + 3 for writer, values in self.written.items()}
 
         def behind() -> list[str]:
-            return [name for name in goal if name not in self.in_doubt and len(self.written[name]) < goal[name]]
+            return [name for name in goal if len(self.written[name]) < goal[name]]
 
         until(lambda: not self.errors and behind(), "writes")
         assert not self.errors, self.errors
@@ -126,8 +122,7 @@ class Clients:
         assert self.output("sub") == log
         until(lambda: len(set(log) - set(self.output("group"))), "the group")
         until(lambda: len(puts) > len(self.output("watch")), "the watch")
-        watched = [line.split()[-1] for line in self.output("watch")]
-        assert [value for value in watched if value not in self.in_doubt.values()] == puts
+        assert [line.split()[-1] for line in self.output("watch")] == puts
         for process in self.processes:
             process.kill()
         waits = [round(wait * 1000) for wait in sorted(self.waits)]

@@ -6,6 +6,7 @@ Usage: moves.py PROGRAMS [--only WORD]
 import argparse
 import contextlib
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import time
 import traceback
 from pathlib import Path
 
-from brokers import CACHE_CALL_AT_EXIT, Cluster, until
+from brokers import Cluster, until
 from faults import acknowledged_records_are_stored_once_and_in_order, every_client_goes_on, every_reader_saw_the_log
 from load import CACHE, STREAM, Load
 
@@ -22,6 +23,9 @@ sys.path.extend(str(Path(__file__).parents[1] / name) for name in ("compat", "co
 
 import faketime
 import released_data
+
+# The published client stays with its first broker until that exits. A call can cross the closing of the connection.
+CACHE_CALL_AT_EXIT = re.compile("^(get|put|add): .*closed by peer: shutting down")
 
 
 def test_a_drain_a_rebalance_a_removal_and_a_rolling_restart_refuse_no_publish_and_lose_nothing(home, cleanup):

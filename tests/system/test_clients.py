@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import socket
 import struct
 import subprocess
 import threading
@@ -50,10 +51,10 @@ def scope(cluster):
     return cluster.ready["tenant"], cluster.ready["namespace"]
 
 
-def published_client(cluster):
+def published_client(cluster, brokers=None):
     ready = cluster.ready
     trust = {"server_name": ready["server_name"], "ca_file": ready["ca_file"]}
-    return felix.Client(ready["brokers"], tenant_id=ready["tenant"], token=ready["token"], **trust)
+    return felix.Client(brokers or ready["brokers"], tenant_id=ready["tenant"], token=ready["token"], **trust)
 
 
 def test_a_lookup_by_time_skips_the_records_that_start_a_generation(cluster):
@@ -135,6 +136,22 @@ def test_shard_moved_names_the_new_leader(cluster):
         cluster.make_leader(new, *shard)
         moved, generation = next_event(timeout=PATIENCE_SECONDS), cluster.json("shard", "info", *shard)["generation"]
         assert (moved.node_id, moved.addr, moved.generation) == (new, cluster.nodes[new]["address"], generation)
+
+
+def test_the_published_client_does_not_dial_the_dead_leader_of_a_cache(cluster):
+    cluster.run("cache", "create", "prices")
+    leader = cluster.json("shard", "info", "prices", "--cache")["leader"]
+    client = published_client(cluster, [cluster.nodes[name]["address"] for name in cluster.others(leader)])
+    assert client.counter_add(*scope(cluster), "prices", "count", 1) == 1
+    cluster.kill(leader)
+    until(lambda: cluster.attempt("counter", "get", "prices", "count").returncode, "the next leader")
+    host, _, port = cluster.nodes[leader]["address"].rpartition(":")
+    with socket.socket(type=socket.SOCK_DGRAM) as listener:
+        listener.bind((host, int(port)))
+        listener.setblocking(False)
+        assert [client.counter_add(*scope(cluster), "prices", "count", 1) for _ in range(2)] == [2, 3]
+        with pytest.raises(BlockingIOError):
+            listener.recv(1)
 
 
 def coordinator(cluster, group):

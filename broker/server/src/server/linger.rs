@@ -1,6 +1,6 @@
 //! Keeps a broker that is about to exit serving until its clients have gone to other brokers.
 //!
-//! Our clients leave when they are told to. The published ones send cache calls to a former leader until their
+//! Our clients leave when they are told to. The published ones stay with their first broker until the
 //! connection closes, so it is closed between two requests.
 
 use std::collections::HashMap;

@@ -61,6 +61,8 @@ pub(crate) async fn ask_owners(
         kind,
         request_id,
     };
-    let call = MessageCall::new(brokers, ask).needs(Features::SHARD_OWNERS, "shard_owners");
+    let mut call = MessageCall::new(brokers, ask).needs(Features::SHARD_OWNERS, "shard_owners");
+    // Only then does the answer have the addresses of a cache's leaders.
+    call.wants.requests = true;
     answer!(call.answer().await?, ShardOwnersView, request_id).map(|view| view.owners)
 }

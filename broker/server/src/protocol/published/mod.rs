@@ -15,6 +15,7 @@ use std::sync::Arc;
 use felix_meta::ResourceId;
 use felix_model::{CacheId, Routing, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::Extension;
 use felix_wire::message::{
     BrokerAddress, CacheShardsView, Message, ObjectKind, ProducerInitOk, PublishBatch,
     PublishIdempotent, PublishIf, PublishOne, ShardOwner, ShardOwners, ShardOwnersView,
@@ -355,12 +356,15 @@ async fn shard_owners(state: &StreamState, ask: ShardOwners) -> Result<Message, 
             },
         ))
     };
+    // The published client never forgets a cache's leader, and would keep dialling a dead one.
+    let gives_address =
+        ask.kind == ObjectKind::Stream || state.peer.extensions.contains(Extension::Requests);
     let owners = (0..shards)
         .map(|shard| match leader(shard) {
             Some(Ok((_, owner))) => ShardOwner {
                 shard,
                 node_id: Some(owner.node_id),
-                addr: owner.addr,
+                addr: owner.addr.filter(|_| gives_address),
                 generation: owner.generation,
                 unavailable: None,
             },
