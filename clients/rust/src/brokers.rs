@@ -18,7 +18,6 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Extension;
 use felix_wire::negotiate::Features;
 use parking_lot::{Mutex, MutexGuard};
-use quinn::Connection;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -34,7 +33,7 @@ use crate::link::{Link, PUBLISHES, PipeLimits};
 use crate::publish::Pipe;
 use crate::session::{Granted, NotAsked, Opened, is_about_token, open, with_token};
 use crate::token::TokenUsed;
-use crate::transport::{Transport, judgement};
+use crate::transport::{Connection, Transport};
 
 /// Pause before the next address is dialled beside one that has not answered.
 const STAGGER: Duration = Duration::from_millis(250);
@@ -489,7 +488,7 @@ impl Brokers {
 
     /// Which connection to the entry broker it is at this moment; another number after every reconnection.
     pub(crate) fn current_connection(&self) -> Option<usize> {
-        Some(self.open_link(None, 0)?.connection.stable_id())
+        Some(self.open_link(None, 0)?.connection.id())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -503,9 +502,7 @@ impl DialFailed {
     fn explained(self, connection: &Connection) -> Self {
         match self {
             Self::Attempt(attempt) => Self::Attempt(Attempt {
-                certificate: connection
-                    .close_reason()
-                    .and_then(|closed| judgement(&closed)),
+                certificate: connection.certificate_refused(),
                 ..attempt
             }),
             failed @ Self::Final(_) => failed,

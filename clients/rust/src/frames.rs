@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -11,9 +10,9 @@ use felix_wire::extension::{self, ExtensionFrame};
 use felix_wire::frame::{self, Frame, FrameRefused, Header, Incoming};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::{Message, MessageRefused};
-use quinn::RecvStream;
 
 use crate::limits::{CHUNKS_PER_READ, FRAME_FIRST_BYTES};
+use crate::transport::{RecvStream, StreamLost};
 
 /// Why no further frame comes off a stream.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -29,7 +28,7 @@ pub(crate) enum FramesEnded {
     Cut,
     /// The stream was reset, or the connection was lost.
     #[error("{0}")]
-    Lost(#[from] quinn::ReadError),
+    Lost(#[from] StreamLost),
 }
 
 /// A stream, read frame by frame.
@@ -66,7 +65,7 @@ impl Frames {
                 return Poll::Ready(Ok(Some(frame)));
             }
             let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
-            let read = pin!(self.stream.read_chunks(&mut chunks)).poll(cx);
+            let read = self.stream.poll_read(cx, &mut chunks);
             let Some(count) = ready!(read)? else {
                 return Poll::Ready(if self.assembler.is_inside_payload() {
                     Err(FramesEnded::Cut)

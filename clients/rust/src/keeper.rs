@@ -11,7 +11,6 @@ use felix_wire::error::Failure;
 use felix_wire::extension::{Answer, Extension, Extensions, Refused, Renew};
 use felix_wire::frame::Incoming;
 use felix_wire::message::Message;
-use quinn::{Connection, SendStream};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
@@ -19,6 +18,7 @@ use crate::frames::Frames;
 use crate::limits::TOKEN_RETRY_MS;
 use crate::session::{KEEPS, NotAsked, Opened, is_about_token, open};
 use crate::token::TokenSource;
+use crate::transport::{Connection, SendStream};
 
 /// A stream that was kept this long was a good one.
 const KEPT: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ impl Keeper {
     async fn run(self) {
         // Another token is tried at once, but not one after the other.
         let mut refused = false;
-        while self.connection.close_reason().is_none() {
+        while !self.connection.is_closed() {
             let began = Instant::now();
             match self.keep().await {
                 Ended::Unknown => return,
@@ -72,7 +72,7 @@ impl Keeper {
                 Ended::Refused | Ended::Lost => refused = false,
             }
             tokio::select! {
-                _ = self.connection.closed() => return,
+                () = self.connection.closed() => return,
                 () = sleep(Duration::from_millis(TOKEN_RETRY_MS)) => {}
             }
         }
@@ -132,7 +132,7 @@ impl Keeper {
                 identity,
                 token: token.to_string(),
             };
-            send.write_chunk(renew.encode(identity)?).await.ok()?;
+            send.write_all(&mut [renew.encode(identity)?]).await.ok()?;
             loop {
                 match heard(frames).await? {
                     Heard::Renewed => break,

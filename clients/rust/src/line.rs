@@ -11,7 +11,6 @@ use felix_wire::frame::Incoming;
 use felix_wire::message::Message;
 use felix_wire::publish::PublishTooLong;
 use parking_lot::{Mutex, MutexGuard};
-use quinn::SendStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::frames::Frames;
@@ -20,6 +19,7 @@ use crate::limits::{CALL_BYTES, CALLS_UNANSWERED};
 use crate::publish::Outbox;
 use crate::session::{NotAsked, Opened, ran_out};
 use crate::token::TokenUsed;
+use crate::transport::SendStream;
 
 /// A way for calls. Clones share it.
 #[derive(Clone, Debug)]
@@ -289,9 +289,9 @@ async fn write(shared: Arc<Shared>, mut send: SendStream) {
             if outbox.is_empty() {
                 break;
             }
-            if let Err(error) = send.write_all_chunks(outbox.chunks()).await {
+            if let Err(error) = send.write_all(outbox.chunks()).await {
                 // A broker that refuses to go on says why, and the other task reads it.
-                if !matches!(error, quinn::WriteError::Stopped(_)) {
+                if !error.is_stopped {
                     shared.lose(error.to_string());
                 }
                 return;

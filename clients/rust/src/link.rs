@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use felix_wire::message::Auth;
 use parking_lot::{Mutex, MutexGuard};
-use quinn::{Connection, VarInt};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -17,9 +16,7 @@ use crate::publish::Pipe;
 use crate::router::Router;
 use crate::session::{Granted, NotAsked, Opened, Wants, open};
 use crate::token::TokenUsed;
-
-/// Close code of a client that goes away in good order.
-const CLOSE_DONE: VarInt = VarInt::from_u32(0);
+use crate::transport::Connection;
 
 /// A connection on which a token was accepted. Closed when the last handle is dropped.
 #[derive(Debug)]
@@ -115,7 +112,7 @@ impl Link {
 
     /// Whether new requests may use this connection.
     pub(crate) fn is_alive(&self) -> bool {
-        self.connection.close_reason().is_none() && !self.pipe.is_retired.load(Ordering::Acquire)
+        !self.connection.is_closed() && !self.pipe.is_retired.load(Ordering::Acquire)
     }
 
     /// The publish stream; a new one, opened with this token, when the last has ended.
@@ -166,7 +163,7 @@ impl Link {
     /// Closes the connection, or what is ours on somebody else's.
     pub(crate) fn close(&self) {
         let Some(carrier) = &self.carrier else {
-            return self.connection.close(CLOSE_DONE, b"");
+            return self.connection.close("");
         };
         if let Some(keeper) = &carrier.keeper {
             keeper.abort();

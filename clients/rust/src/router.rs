@@ -10,13 +10,13 @@ use std::time::Duration;
 use felix_wire::error::Code;
 use felix_wire::message::Message;
 use parking_lot::Mutex;
-use quinn::Connection;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::error::CallFailed;
 use crate::frames::Frames;
 use crate::limits::{HELLO_TIMEOUT, UNCLAIMED_STREAMS_MAX};
+use crate::transport::Connection;
 
 /// The event streams of one connection.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl Router {
     }
 
     async fn accept(self: Arc<Self>, connection: Connection) {
-        while let Ok(stream) = connection.accept_uni().await {
+        while let Some(stream) = connection.accept_uni().await {
             let router = Arc::clone(&self);
             tokio::spawn(async move { router.hear(Frames::new(stream, false)).await });
         }

@@ -8,12 +8,12 @@ use felix_wire::extension::{Extension, Extensions};
 use felix_wire::flags::Flags;
 use felix_wire::message::{Auth, Message};
 use felix_wire::negotiate::{Features, NotWelcome, Offer, Welcome};
-use quinn::{Connection, SendStream};
 
 use crate::error::{CallFailed, ConnectFailed, Refused};
 use crate::frames::{Frames, FramesEnded};
 use crate::limits::PUBLISH_WINDOW;
 use crate::token::{TokenFailed, TokenSource, TokenUsed};
+use crate::transport::{Connection, SendStream};
 
 /// What a stream is meant to carry besides what every stream may.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -209,7 +209,7 @@ pub(crate) async fn ask(
 ) -> Result<Message, NotAsked> {
     let (mut send, mut frames) = begin(connection, &[auth.into(), request]).await?;
     // A stream the broker has stopped reading still delivers its answer.
-    let _ = send.finish();
+    send.finish();
     welcome(&mut frames).await?;
     frames.message().await?.ok_or_else(ended_early)
 }
@@ -225,11 +225,10 @@ async fn begin(
     for message in messages {
         message.encode_into(&mut bytes);
     }
-    let written = send.write_chunk(bytes.freeze()).await;
-    match written {
+    match send.write_all(&mut [bytes.freeze()]).await {
         // A broker that refuses the token may stop reading before it says so.
-        Ok(()) | Err(quinn::WriteError::Stopped(_)) => Ok((send, Frames::new(recv, false))),
-        Err(error) => Err(lost(true, error.to_string())),
+        Err(error) if !error.is_stopped => Err(lost(true, error.to_string())),
+        _ => Ok((send, Frames::new(recv, false))),
     }
 }
 

@@ -1,5 +1,7 @@
 //! The UDP socket and what is asked of QUIC.
 
+mod connection;
+
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -7,11 +9,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{
-    ClientConfig, Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
-    TokioRuntime, TransportConfig, VarInt,
+    ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TokioRuntime,
+    TransportConfig, VarInt,
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub(crate) use self::connection::{Connection, RecvStream, SendStream, StreamLost, Traffic};
 use crate::error::CertificateRefused;
 use crate::limits::{
     BLACK_HOLE_COOLDOWN, BROKER_STREAMS_MAX, DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MIN, IDLE_TIMEOUT,
@@ -53,6 +56,13 @@ impl DialFailed {
     }
 }
 
+impl Connection {
+    /// What the broker said of this client's certificate when it closed the connection.
+    pub(crate) fn certificate_refused(&self) -> Option<CertificateRefused> {
+        judgement(&self.0.close_reason()?)
+    }
+}
+
 /// Where alerts of TLS begin among the codes with which QUIC closes connections (RFC 9001, 4.8).
 const ALERTS: u64 = 0x100;
 
@@ -62,7 +72,7 @@ const ALERTS: u64 = 0x100;
     clippy::wildcard_enum_match_arm,
     reason = "every other end is about something else"
 )]
-pub(crate) fn judgement(closed: &quinn::ConnectionError) -> Option<CertificateRefused> {
+fn judgement(closed: &quinn::ConnectionError) -> Option<CertificateRefused> {
     let code = match closed {
         quinn::ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
         _ => return None,
@@ -115,9 +125,8 @@ impl Transport {
             &self.network
         };
         let endpoint = self.endpoint(remote.is_ipv6())?;
-        Ok(endpoint
-            .connect_with(config.clone(), remote, server_name)?
-            .await?)
+        let connecting = endpoint.connect_with(config.clone(), remote, server_name)?;
+        Ok(Connection(connecting.await?))
     }
 
     /// Waits until every closed connection has been said goodbye to.

@@ -11,11 +11,11 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Expiring;
 use felix_wire::message::Message;
 use parking_lot::{Mutex, MutexGuard};
-use quinn::{Connection, SendStream};
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use super::answers::Answers;
+use super::link::{Link, SendStream};
 use super::login::{Login, is_same};
 use super::service::Service;
 use crate::limits::{
@@ -26,7 +26,7 @@ use crate::operations::shared::Shared;
 
 /// How a client is connected.
 pub(crate) enum Transport {
-    Quic(Connection),
+    Direct(Arc<dyn Link>),
     /// Through another broker.
     Tunnel,
     InProcess,
@@ -97,37 +97,34 @@ impl Conn {
         })
     }
 
-    fn quic(&self) -> Option<&Connection> {
+    fn link(&self) -> Option<&Arc<dyn Link>> {
         match &self.transport {
-            Transport::Quic(quic) => Some(quic),
+            Transport::Direct(link) => Some(link),
             Transport::Tunnel | Transport::InProcess => None,
         }
     }
 
     /// The address on this side, where it is known.
     pub(crate) fn local_ip(&self) -> Option<IpAddr> {
-        self.quic().and_then(Connection::local_ip)
+        self.link()?.local_ip()
     }
 
     /// Opens a stream to the client; `None` when the connection is lost, or is none that has streams.
-    pub(crate) async fn open_uni(&self) -> Option<SendStream> {
-        match self.quic() {
-            Some(quic) => quic.open_uni().await.ok(),
-            None => None,
-        }
+    pub(crate) async fn open_uni(&self) -> Option<Box<dyn SendStream>> {
+        self.link()?.open_uni().await
     }
 
     /// Resolves when the connection is gone.
     pub(crate) async fn closed(&self) {
-        match self.quic() {
-            Some(quic) => drop(quic.closed().await),
+        match self.link() {
+            Some(link) => link.closed().await,
             None => std::future::pending().await,
         }
     }
 
     /// Tells the client to use another broker when this one is about to exit.
     pub(crate) fn warn_before_exit(&self) {
-        let Some(quic) = self.quic().cloned() else {
+        let Some(link) = self.link().cloned() else {
             return;
         };
         if self.service.dialer.is_none() || self.will_warn.swap(true, Ordering::Relaxed) {
@@ -136,13 +133,15 @@ impl Conn {
         let leaving = self.shared.leaving.clone();
         tokio::spawn(async move {
             tokio::select! {
-                _ = quic.closed() => return,
+                () = link.closed() => return,
                 () = leaving.cancelled() => {}
             }
             let notice = Failure::new(Code::Draining, "the broker is shutting down");
             // A client that does not hear it sees the connection close.
-            if let Ok(mut stream) = quic.open_uni().await {
-                let _ = stream.write_chunk(Message::Error(notice).encode()).await;
+            if let Some(mut stream) = link.open_uni().await {
+                let _ = stream
+                    .write_all(&mut [Message::Error(notice).encode()])
+                    .await;
             }
         });
     }

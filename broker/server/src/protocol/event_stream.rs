@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use felix_auth::Principal;
 use felix_model::Offset;
-use felix_wire::error::{Code, Failure};
+use felix_wire::error::Failure;
 use felix_wire::message::ShardMoved;
 use felix_wire::negotiate::Ending;
-use quinn::{SendStream, VarInt};
 
+use super::link::{ClientGone, SendStream};
 use super::login::{Login, LoginState, Over};
 use super::stream::StreamState;
 use crate::limits::{ENDING_WAIT, SMALL_FRAME_BYTES};
@@ -62,11 +62,6 @@ pub(crate) enum Barred {
     Refused(Failure),
 }
 
-/// The stream cannot be written to any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the client is gone, or takes nothing")]
-pub(crate) struct Unheard;
-
 impl ReadAccess {
     /// On what the stream rests that asked, for as long as the principal is allowed what `needs` asks for. It was allowed
     /// at the stream's last look.
@@ -106,64 +101,46 @@ impl ReadAccess {
             LoginState::Over(over @ Over::Revoked(_)) => Err(Barred::Refused(over.failure())),
         }
     }
+}
 
-    /// Writes whole frames out. A client that does not take them has little time once the token is revoked.
-    ///
-    /// # Errors
-    /// [`Unheard`]; the stream is cut if it was the client's doing.
-    pub(crate) async fn write(
-        &self,
-        send: &mut SendStream,
-        chunks: &mut Vec<Bytes>,
-    ) -> Result<(), Unheard> {
-        gather_small(chunks);
-        let written = {
-            let writing = send.write_all_chunks(chunks);
-            tokio::pin!(writing);
-            tokio::select! {
-                biased;
-                written = &mut writing => Some(written),
-                () = revoked(&self.login) => {
-                    tokio::time::timeout(ENDING_WAIT, writing).await.ok()
-                }
-            }
-        };
-        chunks.clear();
-        match written {
-            Some(Ok(())) => Ok(()),
-            Some(Err(_)) => Err(Unheard),
-            None => {
-                cut(send);
-                Err(Unheard)
-            }
+/// Writes whole frames. Once the login is revoked, a client that does not take them soon has its stream cut.
+pub(crate) async fn write_until_revoked(
+    send: &mut (dyn SendStream + 'static),
+    login: &Login,
+    chunks: &mut Vec<Bytes>,
+) -> Result<(), ClientGone> {
+    gather_small(chunks);
+    let written = {
+        let writing = send.write_all(chunks);
+        tokio::pin!(writing);
+        tokio::select! {
+            biased;
+            written = &mut writing => Some(written),
+            () = revoked(login) => tokio::time::timeout(ENDING_WAIT, writing).await.ok(),
         }
-    }
+    };
+    chunks.clear();
+    written.unwrap_or_else(|| {
+        send.cut();
+        Err(ClientGone)
+    })
 }
 
 /// Says the last thing on an event stream, for as long as a client may take to hear it.
-pub(crate) async fn last_words(send: &mut SendStream, last: Option<Bytes>) {
-    if let Some(last) = last {
-        // A client that is gone needs no ending.
-        let said = tokio::time::timeout(ENDING_WAIT, send.write_chunk(last));
-        if said.await.is_err() {
-            return cut(send);
-        }
+pub(crate) async fn last_words(send: &mut (dyn SendStream + 'static), mut last: Option<Bytes>) {
+    // A client that is gone needs no ending.
+    match tokio::time::timeout(ENDING_WAIT, send.write_all(last.as_mut_slice())).await {
+        Ok(_) => send.finish(),
+        Err(_) => send.cut(),
     }
-    let _ = send.finish();
 }
 
 /// Resolves once a login was revoked. A token that runs out ends nothing that is on its way.
-pub(crate) async fn revoked(login: &Login) {
+async fn revoked(login: &Login) {
     match login.is_over().await {
         Over::Revoked(_) => {}
         Over::Expired => std::future::pending().await,
     }
-}
-
-/// Ends a stream without what is on its way.
-pub(crate) fn cut(send: &mut SendStream) {
-    // A stream that the client stopped already is cut.
-    let _ = send.reset(VarInt::from_u32(Code::Revoked.number().into()));
 }
 
 /// Copies runs of small frames together: the transport looks through its list of chunks for every datagram.

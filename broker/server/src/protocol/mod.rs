@@ -9,6 +9,7 @@ pub(crate) mod event_stream;
 mod events;
 pub(crate) mod extensions;
 mod group_errors;
+pub(crate) mod link;
 pub(crate) mod login;
 mod principals;
 mod publish;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quinn::{Connection, VarInt};
 
+use super::quic::presented;
 use super::stream;
 use crate::limits::{
     AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_FIRST, CLIENT_STREAMS_MAX, CLIENT_UNI_STREAMS_FIRST,
 };
-use crate::protocol::client_certificate;
 use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::service::Service;
 
@@ -21,13 +21,13 @@ pub(crate) async fn serve(quic: Connection, id: u64, service: Arc<Service>) {
         .shared
         .config
         .tls_client_cert_bind_subject
-        .then(|| client_certificate::presented(&quic))
+        .then(|| presented(&quic))
         .flatten();
     let remote = quic.remote_address();
     let conn = Conn::new(
         id,
         remote,
-        Transport::Quic(quic.clone()),
+        Transport::Direct(Arc::new(quic.clone())),
         certificate,
         service,
     );
@@ -49,7 +49,7 @@ async fn accept_streams(conn: &Arc<Conn>, quic: &Connection) {
                 if let Some(more) = bidirectional.grow(conn.tasks.len()) {
                     quic.set_max_concurrent_bi_streams(more);
                 }
-                conn.tasks.spawn(stream::serve(Arc::clone(conn), Some(send), recv));
+                conn.tasks.spawn(stream::serve(Arc::clone(conn), Some(Box::new(send)), recv));
             }
             accepted = quic.accept_uni() => {
                 let Ok(recv) = accepted else { return };

@@ -1,21 +1,20 @@
 //! Both directions of a client's stream, as frames.
 
 use bytes::Bytes;
-use quinn::SendStream;
 
 use super::frames::Frames;
-use crate::limits::ENDING_WAIT;
-use crate::protocol::event_stream::{cut, gather_small, revoked};
+use crate::protocol::event_stream::{gather_small, write_until_revoked};
+use crate::protocol::link::SendStream;
 use crate::protocol::login::Login;
 
 /// Both directions of a stream.
 pub(super) struct FramedStream {
     pub(super) frames: Frames,
-    send: Option<SendStream>,
+    send: Option<Box<dyn SendStream>>,
 }
 
 impl FramedStream {
-    pub(super) fn new(frames: Frames, send: Option<SendStream>) -> Self {
+    pub(super) fn new(frames: Frames, send: Option<Box<dyn SendStream>>) -> Self {
         Self { frames, send }
     }
 
@@ -26,41 +25,34 @@ impl FramedStream {
             return true;
         };
         gather_small(frames);
-        let written = send.write_all_chunks(frames).await.is_ok();
+        let written = send.write_all(frames).await.is_ok();
         frames.clear();
         written
     }
 
     /// The same for as long as the login lasts.
     pub(super) async fn write_while(&mut self, login: &Login, frames: &mut Vec<Bytes>) -> bool {
-        let written = {
-            let writing = self.write(frames);
-            tokio::pin!(writing);
-            tokio::select! {
-                biased;
-                written = &mut writing => Some(written),
-                () = revoked(login) => tokio::time::timeout(ENDING_WAIT, writing).await.ok(),
-            }
+        let Some(send) = &mut self.send else {
+            frames.clear();
+            return true;
         };
-        if written.is_none() {
-            self.cut();
-        }
-        written.unwrap_or(false)
+        let written = write_until_revoked(send.as_mut(), login, frames);
+        written.await.is_ok()
     }
 
     /// Says no more, also not what is on its way.
     pub(super) fn cut(&mut self) {
         if let Some(mut send) = self.send.take() {
-            cut(&mut send);
+            send.cut();
         }
     }
 
     /// Resolves when the client does not want answers any more, or is gone.
     pub(super) fn gone(&self) -> impl Future<Output = ()> + Send + use<> {
-        let stopped = self.send.as_ref().map(SendStream::stopped);
+        let stopped = self.send.as_ref().map(|send| send.stopped());
         async move {
             match stopped {
-                Some(stopped) => drop(stopped.await),
+                Some(stopped) => stopped.await,
                 None => std::future::pending().await,
             }
         }
@@ -68,11 +60,10 @@ impl FramedStream {
 
     pub(super) async fn finish(&mut self) {
         if let Some(mut send) = self.send.take() {
-            // A stream that the client stopped already needs no end.
-            let _ = send.finish();
+            send.finish();
             // Dropping the handle before everything is acknowledged would not lose it; waiting here keeps the
             // connection's task count honest. The connection's end resolves it, too.
-            let _ = send.stopped().await;
+            send.stopped().await;
         }
     }
 }

@@ -6,6 +6,7 @@ mod framed_stream;
 mod frames;
 pub(crate) mod in_process;
 pub(crate) mod listen;
+mod quic;
 mod stream;
 pub(crate) mod tls;
 pub(crate) mod tunnel;

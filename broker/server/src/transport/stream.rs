@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use felix_wire::extension::Extension;
 use felix_wire::session::{Heard, Refusal, Session, Ways};
-use quinn::{RecvStream, SendStream};
+use quinn::RecvStream;
 
 use super::framed_stream::FramedStream;
 use super::frames::{Frames, FramesEnded};
@@ -12,11 +12,12 @@ use crate::limits::ENDING_WAIT;
 use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
 use crate::protocol::dispatch::{handle_frame, submit_calls};
+use crate::protocol::link::SendStream;
 use crate::protocol::login::Over;
 use crate::protocol::stream::StreamState;
 
 /// Serves one stream. `send` is absent on a stream that only the client may write.
-pub(crate) async fn serve(conn: Arc<Conn>, send: Option<SendStream>, recv: RecvStream) {
+pub(crate) async fn serve(conn: Arc<Conn>, send: Option<Box<dyn SendStream>>, recv: RecvStream) {
     let Ok(permit) = Arc::clone(&conn.unknown).acquire_owned().await else {
         return;
     };

@@ -9,7 +9,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_wire::message::Message;
-use quinn::{Connection, VarInt};
 use tokio::time::{sleep, timeout};
 
 use super::Brokers;
@@ -17,6 +16,7 @@ use crate::address::Address;
 use crate::candidates::{Candidate, Candidates};
 use crate::link::Link;
 use crate::session::{Wants, ask};
+use crate::transport::{Connection, Traffic};
 
 /// How often a connection is checked, and a second broker is asked during a silence.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -88,10 +88,10 @@ impl Brokers {
                 until_dead(&brokers, &connection, &broker, slot).await
             };
             tokio::select! {
-                _ = connection.closed() => {}
+                () = connection.closed() => {}
                 Some(()) = monitor => {
                     tracing::info!(%broker, "the broker is silent and marked down; leaving it");
-                    connection.close(VarInt::from_u32(0), b"marked down");
+                    connection.close("marked down");
                 }
             }
         });
@@ -154,36 +154,16 @@ async fn until_dead(
     let mut unanswered = 0;
     loop {
         sleep(CHECK_INTERVAL + 2 * connection.rtt()).await;
-        if !silence.lasts(Traffic::of(connection)) {
+        if !silence.lasts(connection.traffic()) {
             continue;
         }
         let brokers = brokers.upgrade()?;
         let name = brokers.listed_name(broker, connection);
         if brokers.is_marked_down(&name, slot, &mut unanswered).await
-            && silence.lasts(Traffic::of(connection))
+            && silence.lasts(connection.traffic())
         {
             brokers.lock().candidates.put_last(broker);
             return Some(());
-        }
-    }
-}
-
-/// Totals of one connection.
-#[derive(Clone, Copy, Debug, Default)]
-struct Traffic {
-    /// Frames that the peer's transport must acknowledge, including retransmissions and keep-alives.
-    sent: u64,
-    /// Datagrams of any kind.
-    received: u64,
-}
-
-impl Traffic {
-    fn of(connection: &Connection) -> Self {
-        let stats = connection.stats();
-        Self {
-            // A probe after a loss carries IMMEDIATE_ACK instead of PING when the peer supports it.
-            sent: stats.frame_tx.stream + stats.frame_tx.ping + stats.frame_tx.immediate_ack,
-            received: stats.udp_rx.datagrams,
         }
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use felix_wire::extension::Extension;
 use parking_lot::Mutex;
-use quinn::Connection;
 use tokio::sync::watch;
 
 use super::{Brokers, DialFailed, State, attempt};
@@ -16,7 +15,7 @@ use crate::keeper;
 use crate::link::{Carrier, Link, Place};
 use crate::session::Opened;
 use crate::token::{TokenSource, TokenUsed};
-use crate::transport::Transport;
+use crate::transport::{Connection, Transport};
 
 /// How a connection is come by.
 #[derive(Debug)]

@@ -8,14 +8,11 @@
 mod driver;
 
 use std::collections::VecDeque;
-use std::future::Future as _;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quinn::SendStream;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
 use self::driver::Driver;
@@ -24,6 +21,7 @@ use super::outbox::Outbox;
 use crate::limits::COALESCE_BYTES;
 use crate::session::{Granted, Opened};
 use crate::token::TokenUsed;
+use crate::transport::{SendStream, StreamLost};
 
 /// A publish stream that authenticated. Dropping the last handle leaves the driver running until the connection
 /// is closed.
@@ -236,8 +234,7 @@ impl Pipe {
 
     /// Ends the stream without waiting for answers.
     pub(crate) fn end(&self) {
-        // A stream that has ended already is as good.
-        let _ = self.shared.lock().send.finish();
+        self.shared.lock().send.finish();
     }
 
     /// Holds back new publishes, calls `idle` when the earlier ones are answered, and ends the stream. Those that were
@@ -263,11 +260,10 @@ impl Pipe {
         let _room = self.shared.room.acquire_many(self.shared.room_size).await;
         let arrived = {
             let mut state = self.shared.lock();
-            // A stream that has ended already has nothing more to deliver.
-            let _ = state.send.finish();
+            state.send.finish();
             state.send.stopped()
         };
-        let _ = arrived.await;
+        arrived.await;
     }
 }
 
@@ -305,18 +301,10 @@ impl Shared {
         }
     }
 
-    fn poll_flush(
-        &self,
-        state: &mut State,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), quinn::WriteError>> {
+    fn poll_flush(&self, state: &mut State, cx: &mut Context<'_>) -> Poll<Result<(), StreamLost>> {
         while !state.outbox.is_empty() {
-            let written = pin!(state.send.write_chunks(state.outbox.chunks())).poll(cx);
-            let Poll::Ready(written) = written else {
-                return Poll::Pending;
-            };
-            let written = written?;
-            state.outbox.took(written.chunks, written.bytes);
+            let (chunks, bytes) = ready!(state.send.poll_write(cx, state.outbox.chunks()))?;
+            state.outbox.took(chunks, bytes);
             state.unsent_from = state.next_id();
         }
         let room = std::mem::take(&mut state.unanswered_room);

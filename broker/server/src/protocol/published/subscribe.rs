@@ -15,7 +15,6 @@ use felix_wire::message::{
     SubscribeCursorError, Subscribed, SubscriptionLagged,
 };
 use felix_wire::negotiate::{Ending, Peer};
-use quinn::SendStream;
 
 use crate::errors::{closed, unreadable_at};
 use crate::limits::PULL_BYTES;
@@ -28,8 +27,9 @@ use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::permissions::check_stream;
 use crate::operations::subscriptions::Listing;
 use crate::protocol::connection::{Conn, OpenSubscription};
-use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved};
+use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved, write_until_revoked};
 use crate::protocol::events::{Form, frames};
+use crate::protocol::link::SendStream;
 use crate::protocol::stream::StreamState;
 
 /// How long a client may take to grant the event stream. Published clients grant a thousand ahead.
@@ -230,7 +230,7 @@ struct Egress {
     peer: Peer,
     reader: Reader,
     mailbox: Arc<Mailbox>,
-    send: SendStream,
+    send: Box<dyn SendStream>,
     form: Form,
     subscription_id: u64,
     key: ShardKey,
@@ -250,16 +250,13 @@ impl Egress {
             subscription_id: self.subscription_id,
         };
         let mut chunks = vec![Message::from(hello).encode()];
-        let stopped = self.send.stopped();
-        tokio::pin!(stopped);
+        let mut stopped = self.send.stopped();
         let login = Arc::clone(self.access.login());
         let moved = login.changed();
         tokio::pin!(moved);
         loop {
             if !chunks.is_empty()
-                && self
-                    .access
-                    .write(&mut self.send, &mut chunks)
+                && write_until_revoked(self.send.as_mut(), &login, &mut chunks)
                     .await
                     .is_err()
             {
@@ -354,7 +351,7 @@ impl Egress {
 
     async fn end(mut self, ending: Ending) {
         let last = self.peer.ending(ending).map(|last| last.encode());
-        last_words(&mut self.send, last).await;
+        last_words(self.send.as_mut(), last).await;
         drop(self.open);
     }
 }

@@ -22,7 +22,6 @@ use felix_wire::message::{
     SubscribeCursorError,
 };
 use felix_wire::negotiate::{Ending, Peer};
-use quinn::SendStream;
 
 use super::watch_events::{Filter, event, events};
 use crate::clock::expiry_now;
@@ -38,7 +37,8 @@ use crate::logs::spec::Spec;
 use crate::operations::cache::shard_of_key;
 use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
 use crate::protocol::connection::{Conn, OpenSubscription};
-use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved};
+use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved, write_until_revoked};
+use crate::protocol::link::SendStream;
 use crate::protocol::stream::StreamState;
 
 /// How long a client may take to grant the event stream. Published clients grant a thousand ahead.
@@ -367,7 +367,7 @@ struct Egress {
     position: Offset,
     /// Of a durable cache.
     log: Option<LogReader>,
-    send: SendStream,
+    send: Box<dyn SendStream>,
     filter: Filter,
     /// Current values still to be sent.
     retained: VecDeque<(Key, Entry)>,
@@ -391,16 +391,13 @@ impl Egress {
             subscription_id: self.subscription_id,
         };
         let mut chunks = vec![Message::from(hello).encode()];
-        let stopped = self.send.stopped();
-        tokio::pin!(stopped);
+        let mut stopped = self.send.stopped();
         let login = Arc::clone(self.access.login());
         let moved = login.changed();
         tokio::pin!(moved);
         loop {
             if !chunks.is_empty()
-                && self
-                    .access
-                    .write(&mut self.send, &mut chunks)
+                && write_until_revoked(self.send.as_mut(), &login, &mut chunks)
                     .await
                     .is_err()
             {
@@ -540,13 +537,16 @@ impl Egress {
             resume_from: resume.0,
         };
         // A client that is gone needs no ending.
-        let _ = self.send.write_chunk(Message::from(lagged).encode()).await;
+        let _ = self
+            .send
+            .write_all(&mut [Message::from(lagged).encode()])
+            .await;
         self.end(None).await;
     }
 
     async fn end(mut self, ending: Option<Ending>) {
         let last = ending.and_then(|ending| self.peer.ending(ending));
-        last_words(&mut self.send, last.map(|last| last.encode())).await;
+        last_words(self.send.as_mut(), last.map(|last| last.encode())).await;
     }
 }
 
