@@ -63,7 +63,7 @@ step cluster-faults     full  clients  20 'programs cluster identity chromium' "
 step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
 step cluster-power      full  clients  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
 step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
-step system             full  clients  30 'programs cluster' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
+step system             full  clients  30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
 step cluster-growth     full  clients  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
 step backup             full  clients  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
 step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
@@ -92,7 +92,7 @@ step long-kills         long  first   240 programs "$bin/felix-e2e" kills --coun
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
-step long-system        long  first   480 'programs cluster' "$cache/cluster-venv/bin/python" -m pytest tests/system -m long -s
+step long-system        long  first   480 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m long -s
 step long-overload      long  first    30 'programs cluster' python3 tests/cluster/overload.py "$bin"
 step long-moves         long  first    60 'programs cluster identity chromium faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin"
 step long-gateway-moves long  first    30 'programs python' env FELIX_TEST_MOVES=1 "$python" tests/conformance/gateway.py "$bin"

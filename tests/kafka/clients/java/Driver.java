@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.Admin;
@@ -36,6 +37,7 @@ public final class Driver {
     private static final long PATIENCE_MS = 60_000;
     private final Map<String, Member> members = new HashMap<>();
     private final Map<String, KafkaProducer<String, String>> senders = new HashMap<>();
+    private final List<String> failures = new CopyOnWriteArrayList<>();
 
     public static void main(String[] arguments) throws Exception {
         var driver = new Driver();
@@ -70,6 +72,20 @@ public final class Driver {
                 var record = new ProducerRecord<String, String>(text(ask, "topic"), text(ask, "value"));
                 senders.get(text(ask, "sender")).send(record).get();
                 yield null;
+            }
+            case "enqueue" -> {
+                for (JsonNode record : ask.get("records")) {
+                    senders.get(text(ask, "sender")).send(record(text(ask, "topic"), record), (stored, error) -> {
+                        if (error != null) {
+                            failures.add(error.toString());
+                        }
+                    });
+                }
+                yield failures;
+            }
+            case "flush" -> {
+                senders.get(text(ask, "sender")).flush();
+                yield failures;
             }
             case "shut" -> {
                 senders.remove(text(ask, "sender")).close();
