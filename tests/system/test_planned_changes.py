@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 import pytest
-from brokers import PATIENCE_SECONDS
+from brokers import PATIENCE_SECONDS, until
 from clients.remote import Driver
 
 from clients import java
@@ -60,7 +60,14 @@ class Producers:
 
 
 def move(cluster, choices):
-    cluster.make_leader(choices.choice(list(cluster.nodes)), STREAM, "--shard", str(choices.randrange(SHARDS)))
+    shard = [STREAM, "--shard", str(choices.randrange(SHARDS))]
+
+    def is_changing():
+        info = cluster.json("shard", "info", *shard)
+        return info["joining"] or len(info["replicas"]) != info["wanted"]
+
+    until(is_changing, "an earlier change of the copies to end")
+    cluster.make_leader(choices.choice(list(cluster.nodes)), *shard)
 
 
 def change_setting(cluster, choices):
