@@ -1,5 +1,8 @@
 //! A shard that cannot answer holds up no other shard on the same QUIC stream.
 
+use std::pin::pin;
+use std::task::{Context, Waker};
+
 use bytes::BytesMut;
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome};
@@ -40,15 +43,18 @@ async fn a_stream_without_its_majority_delays_no_publish_to_another() -> Outcome
     }
     let waiting = stuck.send("waits").await?;
     // More than the window holds.
+    let mut receipts = Vec::new();
     for _ in 0..300 {
-        let passing = healthy.send("passes").await?;
-        passing.await?;
+        receipts.push(healthy.send("passes").await?);
     }
+    for receipt in receipts {
+        receipt.await?;
+    }
+    let answer = pin!(waiting).poll(&mut Context::from_waker(Waker::noop()));
     for follower in &cluster.brokers[1..] {
         follower.signal(Signal::CONT)?;
     }
-    // It would have timed out if the others had waited for it.
-    waiting.await?;
+    assert!(answer.is_pending(), "{answer:?}");
     Ok(())
 }
 
