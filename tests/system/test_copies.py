@@ -88,10 +88,16 @@ def test_a_shard_that_opens_slowly_does_not_wait_for_copies_that_left_meanwhile(
     until(lambda: len(cluster.json("shard", "info", "ledger")["replicas"]) < 3, "three copies")
     cluster.publish("ledger", ["undated"])
     leader = cluster.leader("ledger")
+
+    def surplus():
+        # If the blocked file stalls the take-over too, the shard rightly goes to another broker.
+        others = cluster.others(leader, cluster.leader("ledger"))
+        return [name for name in others if cluster.segments(name, "ledger")]
+
     # An opening reads this file, and then writes to the group log.
     with opening_blocked(cluster.segments(leader, "ledger")[0].with_name("append.times")):
         cluster.run("stream", "set", "ledger", "--replication", "1")
-        until(lambda: [name for name in cluster.others(leader) if cluster.segments(name, "ledger")], "one copy")
+        until(surplus, "one copy")
     cluster.publish("ledger", ["alone"])
     assert cluster.read("ledger") == [*RECORDS, "undated", "alone"]
     assert "stepped down" not in cluster.log(leader)
