@@ -57,7 +57,7 @@ impl DialFailed {
 }
 
 impl Connection {
-    /// What the broker said of this client's certificate when it closed the connection.
+    /// Returns the reason, if the broker closed the connection because of this client's certificate.
     pub(crate) fn certificate_refused(&self) -> Option<CertificateRefused> {
         judgement(&self.0.close_reason()?)
     }

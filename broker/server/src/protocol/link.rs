@@ -1,4 +1,4 @@
-//! What the protocol needs from a transport. `transport/quic.rs` implements it.
+//! Defines the interface to a transport. `transport/quic.rs` implements it.
 
 use std::future::poll_fn;
 use std::net::IpAddr;

@@ -122,7 +122,7 @@ mod tests {
             }
         }
 
-        /// What a client with this certificate is known by, or why it is nobody here.
+        /// Connects with this certificate. Returns the names that the server sees, or the handshake error.
         async fn meet(
             &self,
             client: Option<&Identity>,

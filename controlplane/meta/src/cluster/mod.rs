@@ -146,8 +146,8 @@ impl Cluster {
         self.broker(id).is_some_and(BrokerRecord::is_eligible)
     }
 
-    /// What tells this cluster from others. A single node has none, nor has a cluster that grew from one or was formed
-    /// by 74363e14. A restore keeps it.
+    /// The cluster's unique id, which a restore keeps. It is `None` for a single node, a cluster that grew from one, and
+    /// a cluster formed by 74363e14.
     #[must_use]
     pub fn id(&self) -> Option<&str> {
         self.id.as_deref()
