@@ -80,9 +80,6 @@ pub fn copy(
 
 /// Like [`copy`], up to the end that `flush` returns for each attempt. Compaction drops a record because a later one
 /// replaces it, so a copy up to an end that was fixed earlier could hold neither. Blocking.
-///
-/// # Errors
-/// See [`CopyRefused`].
 pub fn copy_current(
     reader: &LogReader,
     disk: &dyn Disk,
@@ -112,9 +109,6 @@ pub fn copy_current(
 }
 
 /// Brings a copy back: into an empty or missing directory, every batch checked on the way. Nothing may be using either.
-///
-/// # Errors
-/// See [`CopyRefused`].
 pub fn restore(
     disk: &Arc<dyn Disk>,
     from: &Path,

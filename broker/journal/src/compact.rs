@@ -84,9 +84,6 @@ impl NewestByKey {
     }
 
     /// The same with another bound on keys.
-    ///
-    /// # Errors
-    /// See [`NewestByKey::gather`].
     pub fn gather_at_most(
         keys_max: usize,
         log: &LogReader,

@@ -146,9 +146,6 @@ pub struct CacheLocation {
 
 impl DataDir {
     /// Locks a data directory and checks whose it is. An empty or missing one becomes this node's.
-    ///
-    /// # Errors
-    /// See [`DataDirRefused`].
     pub fn open(
         disk: &dyn Disk,
         root: &Path,
@@ -206,27 +203,18 @@ impl DataDir {
     }
 
     /// The logs there are, in order. Directories that are not named like one are passed over with a warning.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn logs(&self, disk: &dyn Disk) -> Result<Vec<LogLocation>, DiskError> {
         logs(disk, &self.root)
     }
 }
 
 /// Whose a data directory is, without locking it; none when it does not say.
-///
-/// # Errors
-/// `Unreadable`, or the disk's.
 pub fn read_identity(disk: &dyn Disk, root: &Path) -> Result<Option<Identity>, DataDirRefused> {
     let bytes = spare::read(disk, &root.join(IDENTITY), is_damaged)?;
     bytes.map(|bytes| parse_identity(root, &bytes)).transpose()
 }
 
 /// Writes the identity of a directory that is in use again if it was removed, because no process could start from it.
-///
-/// # Errors
-/// The disk's.
 pub fn keep_identity(
     disk: &dyn Disk,
     root: &Path,
@@ -241,9 +229,6 @@ pub fn keep_identity(
 }
 
 /// Gives a backup the identity of a data directory, from the spare if the file is damaged.
-///
-/// # Errors
-/// The disk's.
 pub fn copy_identity(disk: &dyn Disk, root: &Path, to: &Path) -> Result<(), DiskError> {
     match spare::read(disk, &root.join(IDENTITY), is_damaged)? {
         Some(bytes) => durable::replace(disk, &to.join(IDENTITY), &bytes),
@@ -326,9 +311,6 @@ pub fn is_internal(root: &Path, log_dir: &Path) -> bool {
 }
 
 /// The group logs under `root`, in the order of [`logs`].
-///
-/// # Errors
-/// The disk's.
 pub fn group_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
     let mut found = Vec::new();
     for place in logs(disk, root)? {
@@ -355,9 +337,6 @@ pub fn lane_beside(log_dir: &Path) -> PathBuf {
 }
 
 /// The former name of [`group_logs`].
-///
-/// # Errors
-/// The disk's.
 #[deprecated]
 pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
     group_logs(disk, root)
@@ -385,17 +364,11 @@ pub fn cache_log_dir(
 }
 
 /// The logs under `root`, in order; see [`DataDir::logs`].
-///
-/// # Errors
-/// The disk's.
 pub fn logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
     walk(disk, &root.join(STREAMS), place)
 }
 
 /// The logs of caches under `root`, in order. Directories that are not named like one are passed over with a warning.
-///
-/// # Errors
-/// The disk's.
 pub fn cache_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<CacheLocation>, DiskError> {
     walk(disk, &root.join(CACHES), cache_place)
 }

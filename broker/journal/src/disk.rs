@@ -27,9 +27,6 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file for reading only; writing through it fails.
-    ///
-    /// # Errors
-    /// As [`Disk::open`].
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Creates an empty file. Its directory entry is durable only after [`Disk::sync_dir`].
@@ -75,9 +72,6 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// How much room the file system holding `dir` has.
-    ///
-    /// # Errors
-    /// Whatever the disk says.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 
     /// Takes a file's lock, creating the file when missing. The lock goes with the handle, also when the process
@@ -103,9 +97,6 @@ pub type Boot = [u8; 16];
 /// An open file. All methods take `&self`: one writer and any number of readers share it.
 pub trait DiskFile: Send + Sync + Debug {
     /// Reads at a position, up to the length of `into`. Fewer bytes mean the end of the file.
-    ///
-    /// # Errors
-    /// Whatever the disk says.
     fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<usize>;
 
     /// Writes all buffers back to back, starting at a position.
@@ -122,15 +113,9 @@ pub trait DiskFile: Send + Sync + Debug {
     fn sync_data(&self) -> io::Result<()>;
 
     /// Cuts or extends the file; space reserved past the new length is given back.
-    ///
-    /// # Errors
-    /// Whatever the disk says.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
     /// The file's length in bytes.
-    ///
-    /// # Errors
-    /// Whatever the disk says.
     fn byte_len(&self) -> io::Result<u64>;
 
     /// Reserves space up to `bytes` from the start of the file without changing its length.

@@ -27,9 +27,6 @@ pub fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskError> 
 }
 
 /// Removes a file's name; durable when it returns. A file that is not there is removed already.
-///
-/// # Errors
-/// The disk's.
 pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     match disk.unlink(path) {
         Ok(()) => sync_parent(disk, path),
@@ -40,9 +37,6 @@ pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
 
 /// Creates a directory and those above it that are missing, syncing each parent. Parents of those that are there
 /// already are synced as well: whoever created them may have been interrupted before that.
-///
-/// # Errors
-/// The disk's.
 pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     // Asking to create it says whether it is there, at the same price for a directory of ten thousand entries.
@@ -100,9 +94,6 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskErr
 pub const TEMPORARY: &str = ".tmp";
 
 /// Reads a whole small file; none when it is not there.
-///
-/// # Errors
-/// The disk's.
 pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
     let file = match disk.open_read_only(path) {
         Ok(file) => file,

@@ -488,9 +488,6 @@ fn seal(
 }
 
 /// Looks at every log of a data directory; see [`inspect`].
-///
-/// # Errors
-/// The disk's.
 pub fn inspect_all(disk: &dyn Disk, root: &Path) -> Result<Vec<Inspection>, DiskError> {
     let logs = crate::data_dir::logs(disk, root)?;
     let group_logs = crate::data_dir::group_logs(disk, root)?;

@@ -256,9 +256,6 @@ impl LogHandle {
     }
 
     /// Closes the active segment, so that it can be compacted; blocking, while writes go on. An empty one is left as it is.
-    ///
-    /// # Errors
-    /// See [`RollFailed`].
     pub fn roll(&self) -> Result<(), RollFailed> {
         self.owner.queued_log.roll()
     }
@@ -267,9 +264,6 @@ impl LogHandle {
     /// called about every 256 KiB with the bytes read since; its break ends the compaction, and so does closing the log.
     /// One log of a journal is compacted at a time; the others wait.
     /// What was committed until then stays done. A log that is closed is left alone.
-    ///
-    /// # Errors
-    /// See [`CompactFailed`].
     pub fn compact(
         &self,
         options: CompactOptions,
@@ -294,26 +288,17 @@ impl LogHandle {
     }
 
     /// Writes what is queued and makes it durable; blocking. Answers the durable end (exclusive).
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn flush(&self) -> Result<Offset, SyncFailed> {
         self.owner.queued_log.flush(&self.owner.pool)
     }
 
     /// Writes what is queued, makes it durable and closes; blocking. Later writes are dropped.
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn close(&self) -> Result<(), SyncFailed> {
         self.owner.queued_log.close(&self.owner.pool)
     }
 
     /// Copies a consistent prefix, everything durable that ends at or below `until` (exclusive), into an empty or
     /// missing directory of the same disk while writes go on; blocking.
-    ///
-    /// # Errors
-    /// See [`CopyRefused`].
     pub fn copy_to(&self, dir: &Path, until: Offset) -> Result<Copied, CopyRefused> {
         self.flush()?;
         backup::copy(

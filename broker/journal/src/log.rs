@@ -99,9 +99,6 @@ pub struct Log {
 
 impl Log {
     /// Opens the log in a directory, creating both when missing, and recovers it.
-    ///
-    /// # Errors
-    /// See [`OpenRefused`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -112,9 +109,6 @@ impl Log {
 
     /// What [`Recovered::lost_durable_bytes`] would be if the log in a directory were opened now. Changes nothing, so that what
     /// was lost can be noted before its traces are.
-    ///
-    /// # Errors
-    /// See [`OpenRefused`].
     pub fn lost_durable_bytes(
         disk: &dyn Disk,
         dir: &Path,
@@ -124,9 +118,6 @@ impl Log {
     }
 
     /// As [`Log::open`], sharing a bounded set of open files with other logs.
-    ///
-    /// # Errors
-    /// See [`OpenRefused`].
     pub fn open_in(
         files: &Arc<OpenFiles>,
         dir: &Path,
@@ -136,9 +127,6 @@ impl Log {
     }
 
     /// Appends batches that already carry their final offsets and continue the log, in one write (two at a roll).
-    ///
-    /// # Errors
-    /// See [`AppendFailed`].
     pub fn append(&mut self, batches: &[Bytes]) -> Result<(), AppendFailed> {
         if self.shared.is_poisoned() {
             return Err(AppendFailed::Poisoned);

@@ -101,9 +101,6 @@ impl LogReader {
     ///
     /// A page ends with its segment, so it may be shorter than `max_bytes` although more follows: [`Page::next`] says where
     /// to go on. In a replica, the read waits while damage in its way is mended.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn read(&self, from: Offset, max_bytes: usize, until: Offset) -> Result<Page, ReadRefused> {
         self.mending(|| self.read_page(from, max_bytes, until))
     }
@@ -270,9 +267,6 @@ impl LogReader {
     /// The first record below `until` (exclusive) whose time is at or after `time_ms`, however times go back and
     /// forth; none when there is no such record. Control batches are skipped. The index counts their times, so a search
     /// for an earlier time reads on from such a batch.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn offset_for_time(
         &self,
         time_ms: i64,
@@ -434,9 +428,6 @@ impl LogReader {
     }
 
     /// The largest time of a record in `offsets`, without control batches, or -1. It reads every segment that may hold it.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn max_record_time(&self, offsets: Range<Offset>) -> Result<i64, ReadRefused> {
         const PAGE_BYTES: usize = 1024 * 1024;
         let mut segments = Vec::from_iter(self.shared.segments().iter().cloned());

@@ -54,9 +54,6 @@ pub enum RepairRefused {
 
 /// Cuts a log at a byte of a segment: everything before it stays, everything after it, later segments included, goes.
 /// The place is the one an inspection or a refused open named, so that nobody cuts by guess.
-///
-/// # Errors
-/// See [`RepairRefused`].
 pub fn cut(
     disk: &dyn Disk,
     dir: &Path,

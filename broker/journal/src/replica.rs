@@ -48,9 +48,6 @@ pub enum CutFailed {
 }
 
 /// Cuts the closed log in `dir` so that it ends at `end`. Zero replaces it by an empty log, even if it is damaged.
-///
-/// # Errors
-/// See [`CutFailed`].
 pub fn truncate(disk: &Arc<dyn Disk>, dir: &Path, end: Offset) -> Result<(), CutFailed> {
     if end == Offset::ZERO {
         let staged = begin_replacement(disk.as_ref(), dir)?;
@@ -106,9 +103,6 @@ pub fn damaged_copy(dir: &Path) -> PathBuf {
 }
 
 /// Moves the closed log in `dir` to [`damaged_copy`]. An earlier one stays instead, because it was never replaced in full.
-///
-/// # Errors
-/// The disk's.
 pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let kept = damaged_copy(dir);
     if disk.list(&kept).is_ok() || disk.list(dir).is_err() {
@@ -122,9 +116,6 @@ pub fn keep_damaged_copy(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
 }
 
 /// Whether the closed log in `dir` exists and has everything that was flushed. Changes nothing.
-///
-/// # Errors
-/// See [`OpenRefused`].
 pub fn is_intact(disk: &dyn Disk, dir: &Path, options: LogOptions) -> Result<bool, OpenRefused> {
     let plan = crate::log::plan(disk, dir, options.verify_bytes)?;
     Ok(!plan.segments.is_empty() && plan.lost_durable_bytes() == 0)

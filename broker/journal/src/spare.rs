@@ -26,18 +26,12 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), DiskErr
 }
 
 /// Removes the file and its spare.
-///
-/// # Errors
-/// The disk's.
 pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     durable::unlink(disk, &spare_path(path))?;
     durable::unlink(disk, path)
 }
 
 /// Reads the file, or its spare if the two differ and `is_damaged(file, spare)`. Changes nothing.
-///
-/// # Errors
-/// The disk's.
 pub fn read(
     disk: &dyn Disk,
     path: &Path,

@@ -102,9 +102,6 @@ macro_rules! name {
             }
 
             /// Checks a string without keeping it, for a look-up that may miss.
-            ///
-            /// # Errors
-            /// As [`Self::new`].
             pub fn check(text: &str) -> Result<(), BadName> {
                 $alphabet.check(text, $limit)
             }

@@ -48,9 +48,6 @@ pub struct Replicas {
 
 impl Replicas {
     /// Loads or creates the key and the promises, and listens for peers. The events of one log arrive in order.
-    ///
-    /// # Errors
-    /// See [`StartFailed`].
     pub async fn start(
         options: Options,
         events: mpsc::UnboundedSender<(LogId, Event)>,
@@ -268,9 +265,6 @@ impl Replicas {
     }
 
     /// Stores a log's sets until the log is deleted.
-    ///
-    /// # Errors
-    /// The disk's.
     pub async fn remember(&self, log: &LogId, sets: Sets) -> Result<(), DiskError> {
         self.context.promises.save(log, Change::Learned(sets)).await
     }
@@ -378,9 +372,6 @@ impl Replicas {
 
     /// Ends the replication of a log whose set is this broker alone. It must succeed before the broker writes to the log
     /// by itself, also after a restart. Costs nothing for a log that is not replicated.
-    ///
-    /// # Errors
-    /// The disk's.
     pub async fn make_single(&self, log: &LogId) -> Result<(), DiskError> {
         self.remove(log).await;
         if !self.context.promises.contains(log) {

@@ -290,9 +290,6 @@ impl Outgoing<'_> {
     }
 
     /// The whole frame in one piece.
-    ///
-    /// # Errors
-    /// As for [`head`](Self::head).
     pub fn encode(&self, payloads: &Payloads) -> Result<Bytes, PublishTooLong> {
         let mut frame = self.head(payloads)?;
         frame.extend_from_slice(&payloads.bytes);

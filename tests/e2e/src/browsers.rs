@@ -91,9 +91,6 @@ struct Delays {
 }
 
 /// Lets browsers come, publishes, and counts.
-///
-/// # Errors
-/// [`NotMeasured`].
 pub async fn run(load: &Load) -> Result<Measured, NotMeasured> {
     // What is allocated once belongs to no browser.
     let board = load.boards.first().cloned().unwrap_or_default();

@@ -48,9 +48,6 @@ pub struct Grown {
 }
 
 /// Lets `count` connections come to a node of its own: as our client makes them, and then as the published one does.
-///
-/// # Errors
-/// [`NotMeasured`].
 pub async fn run(home: &Home, count: usize) -> Result<[Grown; 2], NotMeasured> {
     let node = home.start().await?;
     let ours = measure(&node, count, 1, client).await?;

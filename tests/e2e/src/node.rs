@@ -265,9 +265,6 @@ impl Home {
     }
 
     /// The payloads of a stream with one shard, as text.
-    ///
-    /// # Errors
-    /// As [`Home::ok`].
     pub async fn payloads(&self, stream: &str) -> Result<Vec<String>, NodeFailed> {
         let text = self
             .ok(&["read", stream, "--from", "earliest", "-f", "%v\\n"])
@@ -342,17 +339,11 @@ impl Node {
     }
 
     /// A client with the node's own token.
-    ///
-    /// # Errors
-    /// When it cannot connect.
     pub async fn client(&self) -> Result<felix_client::Client, NodeFailed> {
         self.client_with(self.ready.token.as_str()).await
     }
 
     /// A client with another token.
-    ///
-    /// # Errors
-    /// When it cannot connect.
     pub async fn client_with(&self, token: &str) -> Result<felix_client::Client, NodeFailed> {
         Ok(self.builder().token(token).connect().await?)
     }

@@ -45,9 +45,6 @@ impl Node {
     }
 
     /// What the admin listener answers for a path.
-    ///
-    /// # Errors
-    /// When it does not.
     pub async fn admin(&self, path: &str) -> reqwest::Result<reqwest::Response> {
         let url = format!("{}/{path}", self.ready().broker_admin_url);
         http().get(url).send().await
@@ -90,9 +87,6 @@ impl Node {
     }
 
     /// A token of the developer of tenant `dev`, changed by the fields given.
-    ///
-    /// # Errors
-    /// As [`Node::bootstrap`].
     pub async fn token(&self, home: &Home, mut spec: Value) -> reqwest::Result<String> {
         if let Some(fields) = spec.as_object_mut() {
             fields

@@ -93,9 +93,6 @@ pub struct Wire {
 
 impl Wire {
     /// Connects as the published client does, without a protocol list.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn connect(ready: &Ready) -> Result<Self, WireFailed> {
         Self::offering(ready, &[]).await
     }
@@ -113,9 +110,6 @@ impl Wire {
     }
 
     /// Connects by way of another address, with transport settings of the caller's.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn through(
         ready: &Ready,
         address: &str,
@@ -146,9 +140,6 @@ impl Wire {
     }
 
     /// A stream on which nothing was said.
-    ///
-    /// # Errors
-    /// [`WireFailed::Lost`].
     pub async fn open(&self) -> Result<Stream, WireFailed> {
         let (send, recv) = in_time(async { Ok(self.connection.open_bi().await?) }).await?;
         Ok(Stream {
@@ -166,9 +157,6 @@ impl Wire {
     }
 
     /// A stream whose first answer was good, with an offer of the caller's.
-    ///
-    /// # Errors
-    /// As [`Wire::authenticated`].
     pub async fn authenticated_with(&self, offer: &Offer) -> Result<Stream, WireFailed> {
         let mut stream = self.open().await?;
         let answer = stream
@@ -183,9 +171,6 @@ impl Wire {
 
     /// Asks for a subscription and finishes the request's side, as the published client does. Gives the answer, and
     /// the event stream if there is one. One call at a time: event streams are taken in the order they come.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn subscribe(
         &self,
         ask: Subscribe,
@@ -213,9 +198,6 @@ impl Wire {
     }
 
     /// The next stream that the broker opens.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn events(&self) -> Result<Listener, WireFailed> {
         let recv = in_time(async { Ok(self.connection.accept_uni().await?) }).await?;
         Ok(Listener::new(recv))
@@ -266,26 +248,17 @@ impl Stream {
     }
 
     /// Says a message.
-    ///
-    /// # Errors
-    /// As [`Stream::write`].
     pub async fn say(&mut self, message: impl Into<Message>) -> Result<(), WireFailed> {
         self.write(&message.into().encode()).await
     }
 
     /// Says a message and takes the next one for its answer.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn ask(&mut self, message: impl Into<Message>) -> Result<Message, WireFailed> {
         self.say(message).await?;
         self.message().await
     }
 
     /// Says JSON as it is written down, and takes the next message for its answer.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn ask_json(&mut self, json: &serde_json::Value) -> Result<Message, WireFailed> {
         let payload = Bytes::from(json.to_string());
         let frame = Frame {
@@ -298,9 +271,6 @@ impl Stream {
 
     /// Makes a binary call on a stream or cache of tenant `dev`, namespace `default`, and takes the next frame for its
     /// answer.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn call(&mut self, object: &str, ask: impl Into<Ask>) -> Result<Answer, WireFailed> {
         const CORRELATION: u64 = 5;
         let unexpected = |what: &dyn std::fmt::Display| WireFailed::Unexpected(what.to_string());
@@ -342,9 +312,6 @@ impl Stream {
     }
 
     /// As [`Stream::send`], and takes the next frame for the binary answer.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn publish(
         &mut self,
         to: &Target<'_>,
@@ -355,9 +322,6 @@ impl Stream {
     }
 
     /// The next message.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn message(&mut self) -> Result<Message, WireFailed> {
         self.incoming.message().await
     }
@@ -402,9 +366,6 @@ impl Listener {
     }
 
     /// The next frame; `None` once the broker has finished the stream.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn frame(&mut self) -> Result<Option<Incoming>, WireFailed> {
         let accepts = Accepts {
             payload_bytes_max: FRAME_BYTES_MAX,
@@ -423,9 +384,6 @@ impl Listener {
     }
 
     /// The next frame, which is JSON.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn message(&mut self) -> Result<Message, WireFailed> {
         let frame = self.published().await?;
         if frame.flags != Flags::NONE {
@@ -435,9 +393,6 @@ impl Listener {
     }
 
     /// The next frame, which is a binary answer.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn ack(&mut self) -> Result<Ack, WireFailed> {
         let frame = self.published().await?;
         match frame.layout() {
@@ -450,9 +405,6 @@ impl Listener {
     }
 
     /// The next frame, which is a batch of events.
-    ///
-    /// # Errors
-    /// [`WireFailed`].
     pub async fn events(&mut self) -> Result<EventBatch, WireFailed> {
         let frame = self.published().await?;
         match frame.layout() {

@@ -62,9 +62,6 @@ fn client(error: impl std::fmt::Display) -> ComparisonFailed {
 }
 
 /// Runs both phases, each for `phase`.
-///
-/// # Errors
-/// [`ComparisonFailed`].
 pub async fn run(home: &Home, phase: Duration) -> Result<Comparison, ComparisonFailed> {
     let node = home.start().await?;
     home.ok(&["stream", "create", STREAM]).await?;

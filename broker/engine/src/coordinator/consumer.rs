@@ -177,9 +177,6 @@ impl Consumer {
 
     /// Whether a member may commit. Of an epoch it did not hear the end of yet, too: what it has to give back it commits
     /// first.
-    ///
-    /// # Errors
-    /// Why not.
     pub fn may_commit(&self, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
         if epoch < 0 && who.member.is_empty() {
             return match self.members.is_empty() {

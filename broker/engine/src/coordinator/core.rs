@@ -284,9 +284,6 @@ impl Coordinator {
     }
 
     /// Handles a call of a native member. Its answer must wait for the write that this may push.
-    ///
-    /// # Errors
-    /// [`MembershipRefused`].
     pub fn native(
         &mut self,
         now: TimeMs,

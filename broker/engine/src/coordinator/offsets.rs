@@ -67,9 +67,6 @@ impl Coordinator {
     }
 
     /// Whether a member may ask for positions as one.
-    ///
-    /// # Errors
-    /// Why not.
     pub fn may_ask(&self, id: &GroupId, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
         match self.groups.get(id).map(|group| &group.members) {
             Some(Members::Consumer(consumer)) if epoch >= 0 => consumer.may_commit(who, epoch),
@@ -78,9 +75,6 @@ impl Coordinator {
     }
 
     /// What forgetting positions changes.
-    ///
-    /// # Errors
-    /// [`NotCommitted::NoGroup`].
     pub fn forget_positions(
         &self,
         id: &GroupId,

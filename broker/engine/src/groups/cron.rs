@@ -38,9 +38,6 @@ pub enum BadRecurrence {
 
 impl Cron {
     /// Checks a recurrence.
-    ///
-    /// # Errors
-    /// [`BadRecurrence`].
     pub fn new(recurrence: Recurrence) -> Result<Self, BadRecurrence> {
         let limit = limits::CRON_BYTES_MAX;
         if recurrence.cron.len() > limit || !recurrence.cron.is_ascii() {

@@ -55,9 +55,6 @@ impl BadGroupName {
 
 impl GroupName {
     /// A name, if it is one.
-    ///
-    /// # Errors
-    /// [`BadGroupName`].
     pub fn new(name: &str) -> Result<Self, BadGroupName> {
         BadGroupName::check(name.len())?;
         Ok(Self(name.into()))
@@ -77,9 +74,6 @@ impl fmt::Display for GroupName {
 
 impl ScheduleId {
     /// An id, if it is one.
-    ///
-    /// # Errors
-    /// [`BadGroupName`].
     pub fn new(id: &[u8]) -> Result<Self, BadGroupName> {
         BadGroupName::check(id.len())?;
         Ok(Self(id.into()))

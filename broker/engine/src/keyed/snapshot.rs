@@ -172,9 +172,6 @@ impl Loaded {
 }
 
 /// Reads a snapshot to its end.
-///
-/// # Errors
-/// [`SnapshotRefused`].
 pub fn read(source: &mut impl Read) -> Result<Loaded, SnapshotRefused> {
     let mut loaded = Loaded {
         covered: read_head(source)?,

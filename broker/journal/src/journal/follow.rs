@@ -9,9 +9,6 @@ use crate::replica::Survivors;
 
 impl LogHandle {
     /// Like [`LogHandle::compact`], but also calls `pause` when its turn has come and nothing has changed yet.
-    ///
-    /// # Errors
-    /// See [`CompactFailed`].
     pub fn compact_to(
         &self,
         mut survivors: Survivors,

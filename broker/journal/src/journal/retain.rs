@@ -8,9 +8,6 @@ use crate::log::{Log, RetentionPolicy, Sweep};
 
 impl LogHandle {
     /// Applies retention as [`Log::retain`] does.
-    ///
-    /// # Errors
-    /// See [`Log::retain`].
     pub fn retain(
         &self,
         policy: RetentionPolicy,
@@ -23,9 +20,6 @@ impl LogHandle {
 
     /// Like [`LogHandle::retain`], but removes nothing. The caller can make the new start durable first, and then
     /// call [`LogHandle::forget_before`].
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn first_retained(
         &self,
         policy: RetentionPolicy,
@@ -38,9 +32,6 @@ impl LogHandle {
 
     /// Removes the records below an offset, wherever the segments end. They may stay while they are less than an
     /// eighth of the log.
-    ///
-    /// # Errors
-    /// See [`Log::retain`].
     pub fn forget_before(&self, offset: Offset) -> Result<(), DiskError> {
         self.sweep(|log| log.plan_removal(offset), |sweep| self.remove(sweep))
             .map(drop)

@@ -32,9 +32,6 @@ pub(super) struct AppendTime {
 
 impl LogReader {
     /// The offset below which every record is known to have been appended before `time`.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn appended_before(&self, time: TimeMs) -> Result<Offset, DiskError> {
         let shared = self.shared();
         let times = AppendTimes::open(shared.files.disk().as_ref(), &shared.dir)?;
@@ -43,9 +40,6 @@ impl LogReader {
 
     /// When the log reached offsets above `above`, oldest first. Each time is exact to an eighth of its age, so
     /// about a hundred describe a year.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn append_times(
         &self,
         above: Offset,

@@ -32,9 +32,6 @@ pub struct PrepareJob {
 
 impl PrepareJob {
     /// Creates the file and reserves its space, while nobody has to wait for it. Its name is temporary, so nothing is synced.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn run(&self) -> Result<Arc<dyn DiskFile>, DiskError> {
         let disk = self.shared.files.disk();
         let path = self.shared.dir.join(names::NEXT);
@@ -215,9 +212,6 @@ impl Log {
     }
 
     /// Takes note of a seal. A failed sync poisons the log, as any other.
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn finish_seal(
         &mut self,
         job: &SealJob,
@@ -278,9 +272,6 @@ impl Log {
     }
 
     /// Syncs, seals, writes the indexes, and lets files and memory go. The next append takes them up again.
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn rest(&mut self) -> Result<(), SyncFailed> {
         self.sync()?;
         if self.prepared.take().is_some() {
@@ -325,9 +316,6 @@ impl Log {
     }
 
     /// Syncs, writes the indexes and closes, so that the next open has nothing to check.
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn close(mut self) -> Result<(), SyncFailed> {
         self.rest()
     }

@@ -142,9 +142,6 @@ impl Log {
     }
 
     /// Compacts what is closed; see [`Log::begin_compact`] and [`CompactJob::run`].
-    ///
-    /// # Errors
-    /// See [`CompactFailed`].
     pub fn compact(
         &mut self,
         options: CompactOptions,
@@ -157,9 +154,6 @@ impl Log {
 
     /// Closes the active segment, makes it durable and seals it, so that it can be compacted. Answers where the new one
     /// begins. An empty one is left as it is.
-    ///
-    /// # Errors
-    /// See [`RollFailed`].
     pub fn close_segment(&mut self) -> Result<Offset, RollFailed> {
         self.begin_close_segment()?;
         self.sync()?;
@@ -209,9 +203,6 @@ impl CompactJob {
     /// appends and reads go on. `settle` is called before each commit and makes durable all that was written until then:
     /// what replaces a record must not be lost after the record has gone. `pause` is called with the bytes read since its last call, four times a mebibyte; it may
     /// wait, and may end the compaction, which keeps what was committed.
-    ///
-    /// # Errors
-    /// See [`CompactFailed`].
     pub fn run(
         &self,
         keep: &mut dyn Keep,

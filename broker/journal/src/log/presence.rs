@@ -75,9 +75,6 @@ impl Shared {
 }
 
 /// Where the closed log in `dir` began, if its oldest segment has been removed and retention did not do it.
-///
-/// # Errors
-/// The disk's.
 pub fn missing_start(disk: &dyn Disk, dir: &Path) -> Result<Option<Offset>, DiskError> {
     let is_gone = |base: &u64| is_missing(disk, &names::path(dir, *base, Kind::Log));
     Ok(marked(disk, dir)?.into_iter().find(is_gone).map(Offset))

@@ -58,9 +58,6 @@ impl From<SyncFailed> for TruncateRefused {
 impl Log {
     /// Cuts the log back so that it ends at `end`, which must be where a batch begins. Only what nobody relies on may
     /// be cut: a restore's business, or a follower's.
-    ///
-    /// # Errors
-    /// See [`TruncateRefused`].
     pub fn truncate_to(&mut self, end: Offset) -> Result<(), TruncateRefused> {
         if end >= self.end() {
             return Ok(());

@@ -136,9 +136,6 @@ impl RetainJob {
 
     /// Removes them, the oldest first. Readers that hold one open go on reading it. What cannot be removed is left to
     /// the next job, and with it all that is newer.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn run(&self) -> Result<(), DiskError> {
         let disk = self.shared.files.disk().as_ref();
         let mut forgotten = self.shared.forgotten();
@@ -186,9 +183,6 @@ impl Log {
     }
 
     /// Removes the closed segments that end at or below an offset.
-    ///
-    /// # Errors
-    /// As [`Log::retain`].
     pub fn forget_before(&mut self, offset: Offset) -> Result<(), DiskError> {
         self.drop_segments(&Sweep::before(offset))
             .map_or(Ok(()), |job| job.run())

@@ -55,9 +55,6 @@ impl SyncJob {
 
 impl Log {
     /// Makes everything appended durable and seals finished segments; answers the durable end (exclusive).
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn sync(&mut self) -> Result<Offset, SyncFailed> {
         self.sync_records()?;
         self.seal_all()?;
@@ -65,9 +62,6 @@ impl Log {
     }
 
     /// Makes everything appended durable and leaves the seals to somebody else.
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn sync_records(&mut self) -> Result<Offset, SyncFailed> {
         if let Some(job) = self.begin_sync()? {
             let result = job.run();
@@ -107,9 +101,6 @@ impl Log {
 
     /// Takes note of a sync that ran. A failed one poisons the log: the kernel may have dropped the bytes, and
     /// another sync would then succeed without them.
-    ///
-    /// # Errors
-    /// See [`SyncFailed`].
     pub fn finish_sync(
         &mut self,
         job: &SyncJob,

@@ -18,9 +18,6 @@ const CHECK_PAUSE_NANOS_PER_BYTE: u64 = 100;
 impl LogReader {
     /// Checks every batch that is readable now, reading at the pace the caller sets through `pause`, which is called
     /// with the bytes read after each segment.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn scrub(&self, mut pause: impl FnMut(u64)) -> Result<Scrubbed, ReadRefused> {
         self.scrub_until(|bytes| {
             pause(bytes);
@@ -29,9 +26,6 @@ impl LogReader {
     }
 
     /// Like [`LogReader::scrub`], but `pause` can end it early.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn scrub_until(
         &self,
         mut pause: impl FnMut(u64) -> ControlFlow<()>,
@@ -64,18 +58,12 @@ impl LogReader {
     }
 
     /// Notes which segment of a replica's open log is the oldest, for [`crate::replica::missing_start`].
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn mark_first(&self) -> Result<(), DiskError> {
         self.shared.mark_first()
     }
 
     /// Checks the segments of the compacted prefix that begin in `range`. A batch's own checks cannot tell that its offset
     /// has moved into a gap that compaction left; this can.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn check_compacted(&self, range: Range<Offset>) -> Result<(), ReadRefused> {
         let segments: Vec<Arc<Segment>> = self.shared.segments().clone();
         let last = segments

@@ -9,9 +9,6 @@ use super::{LogReader, ReadRefused};
 impl LogReader {
     /// The first offset in `range` that holds a batch of a later generation, or the end of the range. Generations
     /// never fall along a log, so a binary search finds it.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn generation_end(
         &self,
         generation: Generation,

@@ -31,9 +31,6 @@ pub trait Source: Debug + Send + Sync {
     fn generations(&self) -> Generations;
 
     /// Batches from `from` on, from the first replica that has one which `fits`. Blocking.
-    ///
-    /// # Errors
-    /// See [`NotMended`].
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended>;
 
     /// Damage was found in the open log, which needs a call of [`LogReader::mend`]. It must not block.
@@ -124,9 +121,6 @@ impl LogReader {
 
 /// Mends the first segment that keeps the closed log in `dir` from opening with all that was flushed. If there is none,
 /// it mends the segment that holds `suspect`. Returns `Ok` only if something changed.
-///
-/// # Errors
-/// See [`NotMended`].
 pub fn mend(
     disk: &dyn Disk,
     dir: &Path,

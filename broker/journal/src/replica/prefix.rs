@@ -116,9 +116,6 @@ impl Prefix {
     }
 
     /// Reads one chunk.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn chunk(&self, index: u32) -> Result<Bytes, DiskError> {
         let Some(part) = self.parts.get(index as usize) else {
             return Ok(self.last.clone());

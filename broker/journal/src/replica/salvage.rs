@@ -23,9 +23,6 @@ pub enum Salvaged {
 }
 
 /// Reads from `from` on, until the batches fill `max_bytes` or their segment ends. Changes nothing.
-///
-/// # Errors
-/// The disk's.
 pub fn salvage(
     disk: &dyn Disk,
     dir: &Path,

@@ -29,9 +29,6 @@ pub struct Survivors {
 impl Survivors {
     /// Lists the records in the compacted part of a log. Compaction waits meanwhile: otherwise the list could have a
     /// value but not its deletion.
-    ///
-    /// # Errors
-    /// See [`ReadRefused`].
     pub fn list(log: &LogReader) -> Result<Bytes, ReadRefused> {
         let _unchanged = log.shared().manifest();
         let (mut next, below) = (log.start(), log.cleaned_to());

@@ -305,9 +305,6 @@ impl BatchHeader {
     }
 
     /// Refuses attribute bits that only a broker may set, by looking at the header alone.
-    ///
-    /// # Errors
-    /// Names the bits.
     pub fn check_client_bits(&self) -> Result<(), BatchRefused> {
         self.check_bits(ATTR_CLIENT)
     }

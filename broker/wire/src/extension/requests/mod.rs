@@ -376,9 +376,6 @@ impl Call {
 
 impl Reply {
     /// Appends the reply as a frame to a buffer.
-    ///
-    /// # Errors
-    /// As for [`Call::encode_into`].
     pub fn encode_into(&self, correlation: u64, into: &mut BytesMut) -> Result<(), PublishTooLong> {
         frame_into(self.kind().reply_number(), correlation, into, |into| {
             self.put(into)
