@@ -2,6 +2,7 @@
 
 mod caches;
 mod commits;
+mod egress;
 mod groups;
 mod inspect;
 mod reads;
@@ -161,26 +162,16 @@ async fn publish_one(state: &mut StreamState, one: PublishOne) -> Answered {
     let payloads = felix_model::Payloads::build([one.payload.as_ref()])
         .map_err(|error| Failure::new(Code::InvalidRequest, error.to_string()))?;
     let request = json(payloads, one.key, one.shard);
-    publish(
-        state,
-        StreamName::Text(&one.tenant_id, &one.namespace, &one.stream),
-        request,
-        reply,
-    )
-    .await;
+    let name = StreamName::Text(&one.tenant_id, &one.namespace, &one.stream);
+    publish(state, name, request, reply).await;
     Ok(None)
 }
 
 async fn publish_batch(state: &mut StreamState, batch: PublishBatch) -> Answered {
     let reply = json_reply(batch.ack, batch.request_id)?;
     let request = json(batch.payloads, batch.key, batch.shard);
-    publish(
-        state,
-        StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
-        request,
-        reply,
-    )
-    .await;
+    let name = StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream);
+    publish(state, name, request, reply).await;
     Ok(None)
 }
 
@@ -193,13 +184,8 @@ async fn publish_idempotent(state: &mut StreamState, batch: PublishIdempotent) -
         id: batch.producer_id,
         sequence: batch.sequence,
     });
-    publish(
-        state,
-        StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
-        request,
-        reply,
-    )
-    .await;
+    let name = StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream);
+    publish(state, name, request, reply).await;
     Ok(None)
 }
 
@@ -218,14 +204,8 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
         .with_reason("not_durable"));
     }
     // Conditional publishes are redirected, not forwarded.
-    let handle = state
-        .client
-        .stream_to_publish(StreamName::Text(
-            &batch.tenant_id,
-            &batch.namespace,
-            &batch.stream,
-        ))
-        .await;
+    let name = || StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream);
+    let handle = state.client.stream_to_publish(name()).await;
     let shard = request.shard.map_or_else(
         || spec.routing.shard(request.key.as_deref(), spec.shards),
         ShardIndex,
@@ -237,13 +217,7 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
     {
         return Err(error.into());
     }
-    publish(
-        state,
-        StreamName::Text(&batch.tenant_id, &batch.namespace, &batch.stream),
-        request,
-        reply,
-    )
-    .await;
+    publish(state, name(), request, reply).await;
     Ok(None)
 }
 

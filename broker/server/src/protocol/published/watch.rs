@@ -6,43 +6,32 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
 use felix_engine::cache::Found;
 use felix_engine::keyed::{Entry, Key};
-use felix_engine::{CloseReason, ReaderEnd, ReaderId, Start, SubscribeRefused};
+use felix_engine::{CloseReason, Start, SubscribeRefused};
 use felix_journal::LogReader;
 use felix_model::{CacheId, Offset, Record, Records, ShardIndex};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Extension;
-use felix_wire::message::{
-    CacheWatch, CacheWatchLagged, CacheWatchStarted, CursorReason, EventStreamHello, Message,
-    SubscribeCursorError,
-};
-use felix_wire::negotiate::{Ending, Peer};
+use felix_wire::message::{CacheWatch, CacheWatchLagged, CacheWatchStarted, Message};
+use felix_wire::negotiate::Ending;
 
+use super::egress::{Egress, NotStarted, Reader, Stop, open_event_stream};
 use super::watch_events::{Filter, event, events};
 use crate::clock::expiry_now;
-use crate::errors::{cache_closed, unreadable_at};
-use crate::limits::PULL_BYTES;
-use crate::logs::cache::shard::CacheActor;
+use crate::errors::cache_closed;
+use crate::logs::cache::shard::{Cache, CacheActor};
 use crate::logs::cache::values::{read_current, unreadable, value_of};
 use crate::logs::cache::{CacheSpec, Kind};
-use crate::logs::cluster::ShardKey;
-use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
 use crate::logs::position;
 use crate::logs::spec::Spec;
 use crate::operations::cache::shard_of_key;
 use crate::operations::permissions::{cache_forbidden, may_key, may_prefix};
-use crate::protocol::connection::{Conn, OpenSubscription};
-use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved, write_until_revoked};
-use crate::protocol::link::SendStream;
+use crate::protocol::event_stream::{Barred, ReadAccess};
 use crate::protocol::stream::StreamState;
-
-/// How long a client may take to grant the event stream. Published clients grant a thousand ahead.
-const EVENT_STREAM_WAIT: Duration = Duration::from_secs(5);
 
 /// Current values one watch may begin with: what is to be sent is listed before the first of it is.
 const RETAINED_MAX: usize = 2_000_000;
@@ -59,25 +48,12 @@ const READ_AHEAD_BYTES: usize = 64 * 1024;
 /// Answers `cache_watch`, and starts the event stream.
 pub(crate) async fn watch(state: &mut StreamState, ask: CacheWatch) {
     match begin(state, ask).await {
-        Ok((answer, egress)) => {
+        Ok((answer, watch)) => {
             state.answers.push(answer.encode());
-            state.conn.tasks.spawn(egress.run());
+            state.conn.tasks.spawn(watch.run());
         }
-        Err(NotWatched::Cursor(error)) => state.answers.push(Message::from(error).encode()),
-        Err(NotWatched::Failed(failure)) => {
-            state.answers.push(state.peer.error(failure).encode());
-        }
-    }
-}
-
-enum NotWatched {
-    Failed(Failure),
-    Cursor(SubscribeCursorError),
-}
-
-impl From<Failure> for NotWatched {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
+        Err(NotStarted::Cursor(error)) => state.answers.push(Message::from(error).encode()),
+        Err(NotStarted::Failed(failure)) => state.answers.push(state.peer.error(failure).encode()),
     }
 }
 
@@ -126,7 +102,7 @@ fn shard(spec: &CacheSpec, filter: &Filter, asked: Option<u32>) -> Result<ShardI
     }
 }
 
-async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egress), NotWatched> {
+async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Watch), NotStarted> {
     let filter = filter(&ask)?;
     let id = state
         .client
@@ -157,30 +133,19 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         is_stale = reset.is_some() || (known != log && is_compacted);
     }
     // No later change undoes one that was lost, so the watcher needs the current values.
-    let mut attached = attach(&actor, from.filter(|_| !is_stale)).await?;
-    attached.resnapshot |= is_stale;
-    let with_values = ask.retained || attached.resnapshot;
-    let retained = if with_values {
-        current(&actor, &filter, attached.live).await?
+    let (reader, is_collapsed) = attach(&actor, from.filter(|_| !is_stale)).await?;
+    let resnapshot = is_collapsed || is_stale;
+    let retained = if ask.retained || resnapshot {
+        current(&actor, &filter, reader.live).await?
     } else {
         Vec::new()
     };
-    // Not before the watch stands: a stream that was opened and is dropped reaches the client as one that ends
-    // without a hello.
-    let stream = tokio::time::timeout(EVENT_STREAM_WAIT, conn.open_uni()).await;
-    let Ok(Some(send)) = stream else {
-        return Err(Failure::new(
-            Code::LimitExceeded,
-            "the client granted no stream to send events on",
-        )
-        .with_reason("event_streams")
-        .into());
-    };
+    let send = open_event_stream(conn).await?;
     let subscription_id = conn.shared.subscriptions.next_id();
     let answer = CacheWatchStarted {
         subscription_id,
-        resume_offset: attached.live.0,
-        resnapshot: attached.resnapshot,
+        resume_offset: reader.live.0,
+        resnapshot,
         retained_count: ask.retained.then_some(retained.len() as u64),
         log,
         reset,
@@ -191,108 +156,40 @@ async fn begin(state: &mut StreamState, ask: CacheWatch) -> Result<(Message, Egr
         conn: Arc::clone(conn),
         peer: state.peer,
         durable: matches!(handle.spec().kind, Kind::Durable { .. }),
-        position: attached.from,
-        log: actor.log().map(|log| log.reader()),
-        reader: attached.reader,
-        mailbox: attached.mailbox,
+        reader,
         send,
-        filter,
-        retained: retained.into(),
         subscription_id,
         key: handle.spec().key(shard),
         access: ReadAccess::on(state, move |principal| check(principal, &id, &watched)),
         _open: open,
     };
-    Ok((answer.into(), egress))
+    let watch = Watch {
+        egress,
+        log: actor.log().map(|log| log.reader()),
+        filter,
+        retained: retained.into(),
+    };
+    Ok((answer.into(), watch))
 }
 
-/// A reader that stands where a watch is to begin.
-struct Attached {
-    reader: Reader,
-    mailbox: Arc<Mailbox>,
-    /// Where it begins to read.
-    from: Offset,
-    /// What comes from here on is live. Exclusive end of what was committed.
-    live: Offset,
-    /// The history that was asked for is not whole any more: current values come in its place.
-    resnapshot: bool,
-}
-
-async fn attach(actor: &Arc<CacheActor>, from: Option<Offset>) -> Result<Attached, NotWatched> {
+/// A reader at `from`, or at the end. The flag says that compaction has collapsed the history from there on.
+async fn attach(
+    actor: &Arc<CacheActor>,
+    from: Option<Offset>,
+) -> Result<(Reader<Cache>, bool), NotStarted> {
+    let start = from.map_or(Start::Latest, Start::Offset);
+    let refused = |why| NotStarted::of(why, start, cache_closed);
     let is_collapsed = || from.is_some_and(|from| from < actor.history_start());
-    let collapsed = is_collapsed();
-    let start = match from {
-        Some(from) if !collapsed => Start::Offset(from),
-        Some(_) | None => Start::Latest,
-    };
-    let attached = match subscribe(actor, start).await {
-        // Compaction came by meanwhile.
-        Ok(_) if !collapsed && is_collapsed() => Err(SubscribeRefused::TooOld {
-            oldest: actor.history_start(),
-        }),
-        attached => attached,
-    };
-    match attached {
-        Err(SubscribeRefused::TooOld { .. }) => {
-            let attached = subscribe(actor, Start::Latest).await;
-            let attached = attached.map_err(|why| refused(why, from))?;
-            Ok(Attached {
-                resnapshot: true,
-                ..attached
-            })
+    if !is_collapsed() {
+        match Reader::attach(actor, start).await {
+            Ok(reader) if !is_collapsed() => return Ok((reader, false)),
+            // Compaction ran meanwhile.
+            Ok(_) | Err(SubscribeRefused::TooOld { .. }) => {}
+            Err(why) => return Err(refused(why)),
         }
-        Err(why) => Err(refused(why, from)),
-        Ok(attached) => Ok(Attached {
-            resnapshot: collapsed,
-            ..attached
-        }),
     }
-}
-
-async fn subscribe(actor: &Arc<CacheActor>, start: Start) -> Result<Attached, SubscribeRefused> {
-    let (id, mailbox) = actor.subscribe(start);
-    let reader = Reader {
-        actor: Arc::clone(actor),
-        id,
-        mailbox: Arc::clone(&mailbox),
-    };
-    match mailbox.take().await {
-        ReaderEvent::Subscribed { start, live } => Ok(Attached {
-            reader,
-            mailbox,
-            from: start,
-            live,
-            resnapshot: false,
-        }),
-        ReaderEvent::Refused(why) => Err(why),
-        // Nothing is delivered to a reader that did not ask.
-        ReaderEvent::Deliver(_) | ReaderEvent::Ended(_) => Err(SubscribeRefused::Closed {
-            reason: CloseReason::Reopening,
-        }),
-    }
-}
-
-fn refused(why: SubscribeRefused, from: Option<Offset>) -> NotWatched {
-    let requested = from.map_or(0, |from| from.0);
-    let cursor = |reason, available: Offset| {
-        NotWatched::Cursor(SubscribeCursorError {
-            reason,
-            requested,
-            available: available.0,
-            trim_headers: None,
-        })
-    };
-    match why {
-        SubscribeRefused::TooOld { oldest } => cursor(CursorReason::TooOld, oldest),
-        SubscribeRefused::InFuture { next } => cursor(CursorReason::InFuture, next),
-        SubscribeRefused::TooManyReaders { .. } => {
-            Failure::new(Code::LimitExceeded, why.to_string())
-                .with_reason("subscriptions")
-                .into()
-        }
-        SubscribeRefused::Duplicate => Failure::new(Code::Internal, why.to_string()).into(),
-        SubscribeRefused::Closed { reason } => cache_closed(reason).into(),
-    }
+    let reader = Reader::attach(actor, Start::Latest).await;
+    Ok((reader.map_err(refused)?, true))
 }
 
 /// The live entries of the watched keys whose records lie below `until`, in order of these.
@@ -343,138 +240,82 @@ fn list(actor: &CacheActor, filter: &Filter, until: Offset) -> Result<Vec<(Key, 
     Ok(found)
 }
 
-/// A reader of a shard; dropped, it unsubscribes.
-struct Reader {
-    actor: Arc<CacheActor>,
-    id: ReaderId,
-    mailbox: Arc<Mailbox>,
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        self.actor.unsubscribe(self.id, &self.mailbox);
-    }
-}
-
-/// Writes one watch out.
-struct Egress {
-    conn: Arc<Conn>,
-    peer: Peer,
-    durable: bool,
-    reader: Reader,
-    mailbox: Arc<Mailbox>,
-    /// Everything below it was delivered. Exclusive.
-    position: Offset,
+struct Watch {
+    egress: Egress<Cache>,
     /// Of a durable cache.
     log: Option<LogReader>,
-    send: Box<dyn SendStream>,
     filter: Filter,
     /// Current values still to be sent.
     retained: VecDeque<(Key, Entry)>,
-    subscription_id: u64,
-    key: ShardKey,
-    access: ReadAccess,
-    _open: OpenSubscription,
 }
 
-impl Drop for Egress {
+impl Drop for Watch {
     fn drop(&mut self) {
-        self.conn.shared.metrics.cache_watches.decrement(1.0);
+        self.egress.conn.shared.metrics.cache_watches.decrement(1.0);
     }
 }
 
-impl Egress {
+impl Watch {
     async fn run(mut self) {
-        // The hello is the first thing on the stream and goes out in one write: a client waits for it before it
-        // looks at any other stream.
-        let hello = EventStreamHello {
-            subscription_id: self.subscription_id,
+        let ending = match self.write_events().await {
+            Stop::Silent => return,
+            Stop::Lagged(position) => {
+                let resume_from = position.0;
+                let lagged = Message::from(CacheWatchLagged { resume_from });
+                // A client that is gone needs no ending.
+                let _ = self.egress.send.write_all(&mut [lagged.encode()]).await;
+                None
+            }
+            Stop::Deleted => Some(Ending::Failed(cache_closed(CloseReason::Deleted))),
+            Stop::Ending(ending) => Some(ending),
         };
-        let mut chunks = vec![Message::from(hello).encode()];
-        let mut stopped = self.send.stopped();
-        let login = Arc::clone(self.access.login());
-        let moved = login.changed();
-        tokio::pin!(moved);
-        loop {
-            if !chunks.is_empty()
-                && write_until_revoked(self.send.as_mut(), &login, &mut chunks)
-                    .await
-                    .is_err()
-            {
-                return;
-            }
-            if !self.retained.is_empty() {
-                // Current values are in no order to resume in: who is to come back has them all.
-                if let Err(Barred::Refused(failure)) = self.access.look_ahead() {
-                    return self.end(Some(Ending::Failed(failure))).await;
-                }
-                match self.next_retained().await {
-                    Ok(frames) => chunks = frames,
-                    Err(failure) => return self.end(Some(Ending::Failed(failure))).await,
-                }
-                continue;
-            }
-            self.reader.actor.pull(self.reader.id, PULL_BYTES);
-            let said = loop {
-                if let Err(barred) = self.access.look() {
-                    return self.barred(barred).await;
-                }
-                tokio::select! {
-                    biased;
-                    said = self.mailbox.take() => break said,
-                    () = &mut moved => moved.set(login.changed()),
-                    _ = &mut stopped => return,
-                }
-            };
-            match said {
-                ReaderEvent::Deliver(delivery) if delivery.lost > 0 => {
-                    let first = Offset(delivery.from.0.saturating_sub(delivery.lost));
-                    return self.lagged(first).await;
-                }
-                // Compaction overtook the watch: deletions may be missing from what was read, and from what follows.
-                ReaderEvent::Deliver(_) if is_overtaken(self.position, self.log.as_ref()) => {
-                    let position = self.position;
-                    return self.lagged(position).await;
-                }
-                ReaderEvent::Deliver(delivery) => {
-                    if let Err(error) = self.deliver(&delivery, &mut chunks) {
-                        tracing::error!(%error, "a stored batch of a cache cannot be delivered");
-                        let failure = unreadable_at(self.position);
-                        return self.end(Some(Ending::Failed(failure))).await;
-                    }
-                    if let Some(last) = delivery.batches.iter().last() {
-                        self.position = last.end;
-                    }
-                }
-                // What was revoked with a deletion is told as revoked.
-                ReaderEvent::Ended(why) => match self.access.look() {
-                    Err(barred) => return self.barred(barred).await,
-                    Ok(()) => return self.ended(why).await,
-                },
-                ReaderEvent::Subscribed { .. } | ReaderEvent::Refused(_) => return,
-            }
-        }
+        self.egress.end(ending).await;
     }
 
-    fn deliver(
-        &self,
-        delivery: &Delivery,
-        chunks: &mut Vec<Bytes>,
-    ) -> Result<(), felix_model::BatchRefused> {
-        let now = expiry_now();
-        for batch in delivery.batches.iter() {
-            events(batch, delivery.from, &self.filter, now, chunks)?;
+    async fn write_events(&mut self) -> Stop {
+        let mut written = self.egress.write_hello().await;
+        while written.is_ok() && !self.retained.is_empty() {
+            written = match self.next_retained().await {
+                Ok(mut frames) => self.egress.write(&mut frames).await,
+                Err(failure) => return Stop::Ending(Ending::Failed(failure)),
+            };
         }
-        let metrics = &self.conn.shared.metrics;
-        metrics.delivered_messages.increment(chunks.len() as u64);
-        Ok(())
+        if written.is_err() {
+            return Stop::Silent;
+        }
+        let shared = Arc::clone(&self.egress.conn.shared);
+        let following = self.egress.follow(|delivery, position, frames| {
+            if delivery.lost > 0 {
+                let first = Offset(delivery.from.0.saturating_sub(delivery.lost));
+                return Err(Stop::Lagged(first));
+            }
+            if is_overtaken(position, self.log.as_ref()) {
+                return Err(Stop::Lagged(position));
+            }
+            let now = expiry_now();
+            for batch in delivery.batches.iter() {
+                events(batch, delivery.from, &self.filter, now, frames).map_err(|error| {
+                    tracing::error!(%error, "a stored batch of a cache cannot be delivered");
+                    Stop::unreadable(position)
+                })?;
+            }
+            let metrics = &shared.metrics;
+            metrics.delivered_messages.increment(frames.len() as u64);
+            let last = delivery.batches.iter().last();
+            Ok(last.map_or(position, |last| last.end))
+        });
+        following.await
     }
 
     /// The frames of some of the current values.
     async fn next_retained(&mut self) -> Result<Vec<Bytes>, Failure> {
+        // A client cannot resume among the current values, so a token that expires stops it only after them.
+        if let Err(Barred::Refused(failure)) = self.egress.access.look_ahead() {
+            return Err(failure);
+        }
         let step = self.retained.len().min(RETAINED_PER_WRITE);
         let rows: Vec<_> = self.retained.drain(..step).collect();
-        let actor = Arc::clone(&self.reader.actor);
+        let actor = Arc::clone(&self.egress.reader.actor);
         let reading = tokio::task::spawn_blocking(move || retained_frames(&actor, rows));
         reading.await.unwrap_or_else(|_| {
             Err(Failure::new(
@@ -482,71 +323,6 @@ impl Egress {
                 "reading the current values was interrupted",
             ))
         })
-    }
-
-    async fn barred(self, why: Barred) {
-        let ending = match why {
-            Barred::Expired => self.goes_on_at(self.position),
-            Barred::Refused(failure) => Ending::Failed(failure),
-        };
-        self.end(Some(ending)).await;
-    }
-
-    /// The client is to watch again, from this offset.
-    fn goes_on_at(&self, offset: Offset) -> Ending {
-        let resume_from = self.durable.then_some(offset);
-        moved(
-            &self.conn.shared,
-            &self.key,
-            self.subscription_id,
-            resume_from,
-        )
-    }
-
-    async fn ended(self, why: ReaderEnd) {
-        match why {
-            ReaderEnd::TooOld { position, .. } => self.lagged(position).await,
-            ReaderEnd::Unreadable { position } => {
-                let failure = unreadable_at(position);
-                self.end(Some(Ending::Failed(failure))).await;
-            }
-            // The connection is about to be closed, which is what makes a client resume elsewhere; a finished stream
-            // would mean the end.
-            ReaderEnd::Closed {
-                reason: CloseReason::Stopping,
-                ..
-            } => {
-                self.conn.closed().await;
-            }
-            ReaderEnd::Closed {
-                reason: reason @ CloseReason::Deleted,
-                ..
-            } => self.end(Some(Ending::Failed(cache_closed(reason)))).await,
-            ReaderEnd::Closed {
-                reason: CloseReason::Moved | CloseReason::Reopening,
-                resume,
-            } => {
-                let moved = self.goes_on_at(resume);
-                self.end(Some(moved)).await;
-            }
-        }
-    }
-
-    async fn lagged(mut self, resume: Offset) {
-        let lagged = CacheWatchLagged {
-            resume_from: resume.0,
-        };
-        // A client that is gone needs no ending.
-        let _ = self
-            .send
-            .write_all(&mut [Message::from(lagged).encode()])
-            .await;
-        self.end(None).await;
-    }
-
-    async fn end(mut self, ending: Option<Ending>) {
-        let last = ending.and_then(|ending| self.peer.ending(ending));
-        last_words(self.send.as_mut(), last.map(|last| last.encode())).await;
     }
 }
 

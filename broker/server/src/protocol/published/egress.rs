@@ -1,0 +1,243 @@
+//! Follows a shard's log for a subscription or a watch, and writes its events.
+//!
+//! The next delivery is pulled only after the last was written, so a slow reader delays nobody else.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_engine::{CloseReason, ReaderEnd, ReaderId, Start, SubscribeRefused};
+use felix_model::Offset;
+use felix_wire::error::{Code, Failure};
+use felix_wire::message::{CursorReason, EventStreamHello, Message, SubscribeCursorError};
+use felix_wire::negotiate::{Ending, Peer};
+
+use crate::errors::unreadable_at;
+use crate::limits::PULL_BYTES;
+use crate::logs::cluster::ShardKey;
+use crate::logs::driver::Driver;
+use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
+use crate::logs::readers::Readable;
+use crate::protocol::connection::{Conn, OpenSubscription};
+use crate::protocol::event_stream::{Barred, ReadAccess, last_words, moved, write_until_revoked};
+use crate::protocol::link::{ClientGone, SendStream};
+
+/// How long a client may take to grant the event stream. Published clients grant a thousand ahead.
+const EVENT_STREAM_WAIT: Duration = Duration::from_secs(5);
+
+/// Why a subscription or a watch did not start.
+pub(super) enum NotStarted {
+    Failed(Failure),
+    Cursor(SubscribeCursorError),
+}
+
+impl From<Failure> for NotStarted {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl NotStarted {
+    /// `closed` words the failure of a shard that has closed.
+    pub(super) fn of(
+        why: SubscribeRefused,
+        start: Start,
+        closed: fn(CloseReason) -> Failure,
+    ) -> Self {
+        let requested = match start {
+            Start::Offset(offset) => offset.0,
+            Start::Latest | Start::Earliest => 0,
+        };
+        let cursor = |reason, available: Offset| {
+            Self::Cursor(SubscribeCursorError {
+                reason,
+                requested,
+                available: available.0,
+                trim_headers: None,
+            })
+        };
+        match why {
+            SubscribeRefused::TooOld { oldest } => cursor(CursorReason::TooOld, oldest),
+            SubscribeRefused::InFuture { next } => cursor(CursorReason::InFuture, next),
+            SubscribeRefused::TooManyReaders { .. } => {
+                Failure::new(Code::LimitExceeded, why.to_string())
+                    .with_reason("subscriptions")
+                    .into()
+            }
+            SubscribeRefused::Duplicate => Failure::new(Code::Internal, why.to_string()).into(),
+            SubscribeRefused::Closed { reason } => closed(reason).into(),
+        }
+    }
+}
+
+/// A reader of a shard. Dropping it unsubscribes.
+pub(super) struct Reader<M: Readable> {
+    pub(super) actor: Arc<Driver<M>>,
+    pub(super) id: ReaderId,
+    mailbox: Arc<Mailbox>,
+    /// Everything below it was delivered.
+    pub(super) position: Offset,
+    /// The end of the committed log when the reader was attached.
+    pub(super) live: Offset,
+}
+
+impl<M: Readable> Reader<M> {
+    pub(super) async fn attach(
+        actor: &Arc<Driver<M>>,
+        start: Start,
+    ) -> Result<Self, SubscribeRefused> {
+        let (id, mailbox) = actor.subscribe(start);
+        let mut reader = Self {
+            actor: Arc::clone(actor),
+            id,
+            mailbox,
+            position: Offset::ZERO,
+            live: Offset::ZERO,
+        };
+        (reader.position, reader.live) = match reader.mailbox.take().await {
+            ReaderEvent::Subscribed { start, live } => (start, live),
+            ReaderEvent::Refused(why) => return Err(why),
+            // A shard sends neither before its answer.
+            ReaderEvent::Deliver(_) | ReaderEvent::Ended(_) => {
+                let reason = CloseReason::Reopening;
+                return Err(SubscribeRefused::Closed { reason });
+            }
+        };
+        Ok(reader)
+    }
+}
+
+impl<M: Readable> Drop for Reader<M> {
+    fn drop(&mut self) {
+        self.actor.unsubscribe(self.id, &self.mailbox);
+    }
+}
+
+/// Call this after the last step that can fail: a stream that is dropped reaches the client as one without a hello.
+pub(super) async fn open_event_stream(conn: &Conn) -> Result<Box<dyn SendStream>, Failure> {
+    let stream = tokio::time::timeout(EVENT_STREAM_WAIT, conn.open_uni()).await;
+    stream.ok().flatten().ok_or_else(|| {
+        let message = "the client granted no stream to send events on";
+        Failure::new(Code::LimitExceeded, message).with_reason("event_streams")
+    })
+}
+
+/// Why a reader stops following the log.
+pub(super) enum Stop {
+    /// The client gets no ending.
+    Silent,
+    /// The records from this offset on are gone.
+    Lagged(Offset),
+    Deleted,
+    Ending(Ending),
+}
+
+impl Stop {
+    pub(super) fn unreadable(position: Offset) -> Self {
+        Self::Ending(Ending::Failed(unreadable_at(position)))
+    }
+}
+
+/// A reader, and the stream that its events are written to.
+pub(super) struct Egress<M: Readable> {
+    pub(super) conn: Arc<Conn>,
+    pub(super) peer: Peer,
+    pub(super) reader: Reader<M>,
+    pub(super) send: Box<dyn SendStream>,
+    pub(super) subscription_id: u64,
+    pub(super) key: ShardKey,
+    pub(super) durable: bool,
+    pub(super) access: ReadAccess,
+    pub(super) _open: OpenSubscription,
+}
+
+impl<M: Readable> Egress<M> {
+    /// Writes the first frame. A client waits for it before it looks at any other stream.
+    pub(super) async fn write_hello(&mut self) -> Result<(), ClientGone> {
+        let subscription_id = self.subscription_id;
+        let hello = Message::from(EventStreamHello { subscription_id });
+        self.write(&mut vec![hello.encode()]).await
+    }
+
+    /// Empties `frames`.
+    pub(super) async fn write(&mut self, frames: &mut Vec<Bytes>) -> Result<(), ClientGone> {
+        write_until_revoked(self.send.as_mut(), self.access.login(), frames).await
+    }
+
+    /// Writes each delivery. `encode` takes the reader's position, adds the frames, and returns the next position.
+    pub(super) async fn follow(
+        &mut self,
+        mut encode: impl FnMut(&Delivery, Offset, &mut Vec<Bytes>) -> Result<Offset, Stop>,
+    ) -> Stop {
+        let mut frames = Vec::new();
+        let mut stopped = self.send.stopped();
+        let login = Arc::clone(self.access.login());
+        let login_changed = login.changed();
+        tokio::pin!(login_changed);
+        loop {
+            self.reader.actor.pull(self.reader.id, PULL_BYTES);
+            let event = loop {
+                if let Err(barred) = self.access.look() {
+                    return self.barred(barred);
+                }
+                tokio::select! {
+                    biased;
+                    event = self.reader.mailbox.take() => break event,
+                    () = &mut login_changed => login_changed.set(login.changed()),
+                    () = &mut stopped => return Stop::Silent,
+                }
+            };
+            match event {
+                ReaderEvent::Deliver(delivery) => {
+                    match encode(&delivery, self.reader.position, &mut frames) {
+                        Ok(next) => self.reader.position = next,
+                        Err(stop) => return stop,
+                    }
+                }
+                ReaderEvent::Ended(why) => return self.ended(why).await,
+                ReaderEvent::Subscribed { .. } | ReaderEvent::Refused(_) => return Stop::Silent,
+            }
+            if !frames.is_empty() && self.write(&mut frames).await.is_err() {
+                return Stop::Silent;
+            }
+        }
+    }
+
+    fn barred(&self, why: Barred) -> Stop {
+        match why {
+            Barred::Expired => self.resume_at(self.reader.position),
+            Barred::Refused(failure) => Stop::Ending(Ending::Failed(failure)),
+        }
+    }
+
+    /// Tells the client to start again from this offset.
+    fn resume_at(&self, offset: Offset) -> Stop {
+        let (shared, from) = (&self.conn.shared, self.durable.then_some(offset));
+        Stop::Ending(moved(shared, &self.key, self.subscription_id, from))
+    }
+
+    async fn ended(&mut self, why: ReaderEnd) -> Stop {
+        // If a deletion also revoked the token, the client is told of the revocation.
+        if let Err(barred) = self.access.look() {
+            return self.barred(barred);
+        }
+        match why {
+            ReaderEnd::TooOld { position, .. } => Stop::Lagged(position),
+            ReaderEnd::Unreadable { position } => Stop::unreadable(position),
+            ReaderEnd::Closed { reason, resume } => match reason {
+                CloseReason::Deleted => Stop::Deleted,
+                CloseReason::Moved | CloseReason::Reopening => self.resume_at(resume),
+                // A client resumes elsewhere when its connection closes. A finished stream would mean the end.
+                CloseReason::Stopping => {
+                    self.conn.closed().await;
+                    Stop::Silent
+                }
+            },
+        }
+    }
+
+    pub(super) async fn end(&mut self, ending: Option<Ending>) {
+        let last = ending.and_then(|ending| self.peer.ending(ending));
+        last_words(self.send.as_mut(), last.map(|last| last.encode())).await;
+    }
+}
