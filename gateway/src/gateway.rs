@@ -225,7 +225,7 @@ async fn upkeep(app: App, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {
-                app.metrics.upkeep();
+                app.metrics.export.upkeep();
                 app.metrics.feeds.set((app.feeds.len() + app.watches.len()) as f64);
             }
             _ = sweeps.tick() => app.people.sweep(app.uptime()),

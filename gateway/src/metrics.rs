@@ -8,98 +8,48 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use felix_process::Export;
 use hdrhistogram::Histogram as Times;
-use metrics::{Counter, Gauge, Histogram};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::app::App;
 
-/// Every metric a gateway exports: kind, name, help. `docs/reference/configuration.md` is compared with it.
-pub const CATALOGUE: &[(&str, &str, &str)] = &[
-    (
-        "counter",
-        "felix_gateway_connections_total",
-        "Connections of browsers accepted.",
-    ),
-    (
-        "counter",
-        "felix_gateway_connections_refused_total",
-        "Connections closed at once because a limit was reached.",
-    ),
-    (
-        "gauge",
-        "felix_gateway_sessions",
-        "Browsers that have joined a scope and are connected.",
-    ),
-    (
-        "counter",
-        "felix_gateway_joins_total",
-        "Browsers that joined a scope.",
-    ),
-    (
-        "counter",
-        "felix_gateway_joins_refused_total",
-        "Joins that were refused, for any reason.",
-    ),
-    (
-        "counter",
-        "felix_gateway_peers_dead_total",
-        "Sessions ended because nothing was heard of the browser any more.",
-    ),
-    (
-        "counter",
-        "felix_gateway_messages_total",
-        "Messages heard from browsers.",
-    ),
-    (
-        "counter",
-        "felix_gateway_messages_bad_total",
-        "Messages of browsers that were not understood or not allowed.",
-    ),
-    (
-        "counter",
-        "felix_gateway_writes_total",
-        "Publishes, counter adds and cache writes of browsers.",
-    ),
-    (
-        "counter",
-        "felix_gateway_writes_limited_total",
-        "Writes of browsers refused by a limit of the scope file.",
-    ),
-    (
-        "counter",
-        "felix_gateway_events_total",
-        "Events sent to browsers.",
-    ),
-    (
-        "counter",
-        "felix_gateway_event_bytes_total",
-        "Bytes of events sent to browsers, as they stand on the socket.",
-    ),
-    (
-        "gauge",
-        "felix_gateway_feeds",
-        "Subscriptions and cache watches at brokers that are shared by browsers.",
-    ),
-    (
-        "counter",
-        "felix_gateway_browsers_slow_total",
-        "Times a browser was too slow for a shared subscription and went on with its own reading.",
-    ),
-    (
-        "histogram",
-        "felix_gateway_publish_seconds",
-        "From sending a publish to the broker to its answer.",
-    ),
-    (
-        "histogram",
-        "felix_gateway_relay_seconds",
-        "From an event's arrival from the broker to its write to a browser's socket.",
-    ),
-];
+felix_process::metrics! {
+    connections = "counter" "felix_gateway_connections_total"
+        "Connections of browsers accepted.";
+    connections_refused = "counter" "felix_gateway_connections_refused_total"
+        "Connections closed at once because a limit was reached.";
+    sessions = "gauge" "felix_gateway_sessions"
+        "Browsers that have joined a scope and are connected.";
+    joins = "counter" "felix_gateway_joins_total"
+        "Browsers that joined a scope.";
+    joins_refused = "counter" "felix_gateway_joins_refused_total"
+        "Joins that were refused, for any reason.";
+    peers_dead = "counter" "felix_gateway_peers_dead_total"
+        "Sessions ended because nothing was heard of the browser any more.";
+    messages = "counter" "felix_gateway_messages_total"
+        "Messages heard from browsers.";
+    messages_bad = "counter" "felix_gateway_messages_bad_total"
+        "Messages of browsers that were not understood or not allowed.";
+    writes = "counter" "felix_gateway_writes_total"
+        "Publishes, counter adds and cache writes of browsers.";
+    writes_limited = "counter" "felix_gateway_writes_limited_total"
+        "Writes of browsers refused by a limit of the scope file.";
+    events = "counter" "felix_gateway_events_total"
+        "Events sent to browsers.";
+    event_bytes = "counter" "felix_gateway_event_bytes_total"
+        "Bytes of events sent to browsers, as they stand on the socket.";
+    feeds = "gauge" "felix_gateway_feeds"
+        "Subscriptions and cache watches at brokers that are shared by browsers.";
+    browsers_slow = "counter" "felix_gateway_browsers_slow_total"
+        "Times a browser was too slow for a shared subscription and went on with its own reading.";
+    publish_seconds = "histogram" "felix_gateway_publish_seconds"
+        "From sending a publish to the broker to its answer.";
+    relay_seconds = "histogram" "felix_gateway_relay_seconds"
+        "From an event's arrival from the broker to its write to a browser's socket.";
+    @field measured: Mutex<Measured>;
+}
 
 /// Why a limit refused something, as the JSON form names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,29 +82,6 @@ impl Limited {
             Self::IpSessions => "ip_sessions",
         }
     }
-}
-
-/// The counts and times of one gateway.
-#[derive(Debug)]
-pub(crate) struct Metrics {
-    export: Export,
-    pub(crate) connections: Counter,
-    pub(crate) connections_refused: Counter,
-    pub(crate) sessions: Gauge,
-    pub(crate) joins: Counter,
-    pub(crate) joins_refused: Counter,
-    pub(crate) peers_dead: Counter,
-    pub(crate) messages: Counter,
-    pub(crate) messages_bad: Counter,
-    pub(crate) writes: Counter,
-    pub(crate) writes_limited: Counter,
-    pub(crate) events: Counter,
-    pub(crate) event_bytes: Counter,
-    pub(crate) feeds: Gauge,
-    pub(crate) browsers_slow: Counter,
-    publish_seconds: Histogram,
-    relay_seconds: Histogram,
-    measured: Mutex<Measured>,
 }
 
 /// What only the JSON form has.
@@ -206,31 +133,6 @@ impl Serialize for Spread {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
-        let export = Export::new(CATALOGUE);
-        let (counter, gauge) = (|name| export.counter(name), |name| export.gauge(name));
-        Self {
-            connections: counter("felix_gateway_connections_total"),
-            connections_refused: counter("felix_gateway_connections_refused_total"),
-            sessions: gauge("felix_gateway_sessions"),
-            joins: counter("felix_gateway_joins_total"),
-            joins_refused: counter("felix_gateway_joins_refused_total"),
-            peers_dead: counter("felix_gateway_peers_dead_total"),
-            messages: counter("felix_gateway_messages_total"),
-            messages_bad: counter("felix_gateway_messages_bad_total"),
-            writes: counter("felix_gateway_writes_total"),
-            writes_limited: counter("felix_gateway_writes_limited_total"),
-            events: counter("felix_gateway_events_total"),
-            event_bytes: counter("felix_gateway_event_bytes_total"),
-            feeds: gauge("felix_gateway_feeds"),
-            browsers_slow: counter("felix_gateway_browsers_slow_total"),
-            publish_seconds: export.histogram("felix_gateway_publish_seconds"),
-            relay_seconds: export.histogram("felix_gateway_relay_seconds"),
-            measured: Mutex::default(),
-            export,
-        }
-    }
-
     /// A browser answered a ping.
     pub(crate) fn browser_rtt(&self, took: Duration) {
         self.measured().browser_rtt.record(took);
@@ -251,11 +153,6 @@ impl Metrics {
     /// A limit refused something.
     pub(crate) fn limited(&self, why: Limited) {
         *self.measured().refused.entry(why).or_default() += 1;
-    }
-
-    /// Moves samples out of the histograms' buffers; called once a second so that memory stays bounded.
-    pub(crate) fn upkeep(&self) {
-        self.export.upkeep();
     }
 
     fn measured(&self) -> MutexGuard<'_, Measured> {

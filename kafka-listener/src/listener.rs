@@ -393,7 +393,7 @@ async fn upkeep(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
     loop {
         ticks.tick().await;
-        shared.metrics.upkeep();
+        shared.metrics.export.upkeep();
     }
 }
 

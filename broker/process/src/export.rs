@@ -99,6 +99,46 @@ impl Export {
     }
 }
 
+/// Declares a program's `CATALOGUE` and its `Metrics` struct, from one entry for each metric.
+///
+/// `@listed` adds an entry that the program renders itself, and `@field` a field with a default value.
+#[macro_export]
+macro_rules! metrics {
+    (@type "counter") => { ::metrics::Counter };
+    (@type "gauge") => { ::metrics::Gauge };
+    (@type "histogram") => { ::metrics::Histogram };
+    (@new "counter") => { $crate::Export::counter };
+    (@new "gauge") => { $crate::Export::gauge };
+    (@new "histogram") => { $crate::Export::histogram };
+    (
+        $($field:ident = $kind:tt $name:literal $help:literal;)*
+        $(@listed $listed:expr;)?
+        $(@field $own:ident: $own_type:ty;)?
+    ) => {
+        /// The kind, name and help of every metric. `docs/reference/configuration.md` is compared with it.
+        pub const CATALOGUE: &[(&str, &str, &str)] = &[$(($kind, $name, $help),)* $($listed)?];
+
+        /// The handles of one server's metrics.
+        #[derive(Debug)]
+        pub(crate) struct Metrics {
+            pub(crate) export: $crate::Export,
+            $(pub(crate) $field: $crate::metrics!(@type $kind),)*
+            $($own: $own_type,)?
+        }
+
+        impl Metrics {
+            pub(crate) fn new() -> Self {
+                let export = $crate::Export::new(CATALOGUE);
+                Self {
+                    $($field: $crate::metrics!(@new $kind)(&export, $name),)*
+                    $($own: Default::default(),)?
+                    export,
+                }
+            }
+        }
+    };
+}
+
 fn key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
     let label = |(name, value): &(&'static str, &str)| Label::new(*name, (*value).to_owned());
     Key::from_parts(name, labels.iter().map(label).collect::<Vec<_>>())

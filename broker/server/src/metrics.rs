@@ -5,9 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ::metrics::{Counter, Gauge, Histogram};
 use felix_controlplane_client::CredentialEvent;
-use felix_process::Export;
 
 const TOP_LAG: (&str, &str, &str) = (
     "gauge",
@@ -16,37 +14,7 @@ const TOP_LAG: (&str, &str, &str) = (
 );
 const TOP_LAG_GROUPS: usize = 100;
 
-/// Makes the catalogue, the field and the registration of each metric from one line.
-macro_rules! metrics {
-    (@type "counter") => { Counter };
-    (@type "gauge") => { Gauge };
-    (@type "histogram") => { Histogram };
-    (@new "counter") => { Export::counter };
-    (@new "gauge") => { Export::gauge };
-    (@new "histogram") => { Export::histogram };
-    ($($field:ident = $kind:tt $name:literal $help:literal;)*) => {
-        /// Every metric a broker exports: kind, name, help. `docs/reference/configuration.md` is compared with it.
-        pub const CATALOGUE: &[(&str, &str, &str)] = &[$(($kind, $name, $help),)* TOP_LAG];
-
-        /// The handles of one broker. Each broker has its own recorder, so that several can live in one process.
-        pub(crate) struct Metrics {
-            export: Export,
-            $(pub(crate) $field: metrics!(@type $kind),)*
-        }
-
-        impl Metrics {
-            pub(crate) fn new() -> Self {
-                let export = Export::new(CATALOGUE);
-                Self {
-                    $($field: metrics!(@new $kind)(&export, $name),)*
-                    export,
-                }
-            }
-        }
-    };
-}
-
-metrics! {
+felix_process::metrics! {
     connections_total = "counter" "felix_broker_connections_total"
         "Client connections that finished their handshake.";
     connections = "gauge" "felix_broker_connections"
@@ -191,12 +159,7 @@ metrics! {
         "Records waiting for the time they are scheduled for.";
     ready = "gauge" "felix_ready_state"
         "1 while the broker takes new clients.";
-}
-
-impl std::fmt::Debug for Metrics {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Metrics").finish_non_exhaustive()
-    }
+    @listed TOP_LAG;
 }
 
 impl Metrics {
@@ -223,11 +186,6 @@ impl Metrics {
             text += &format!("{name}{{stream=\"{stream}\",group=\"{group}\"}} {lag}\n");
         }
         text
-    }
-
-    /// Moves samples out of the histograms' buffers; called once a second so that memory stays bounded.
-    pub(crate) fn upkeep(&self) {
-        self.export.upkeep();
     }
 }
 

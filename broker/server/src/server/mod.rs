@@ -358,7 +358,7 @@ impl Running {
         self.tasks.spawn(admin::serve(admin, shared, stop));
         self.every(UPKEEP_INTERVAL, |shared| {
             shared.shards.count_drops();
-            shared.metrics.upkeep();
+            shared.metrics.export.upkeep();
         });
         let service = Arc::clone(&self.service);
         self.every(EXPIRY_LOOK_INTERVAL, move |_| service.logins.tick(now()));
