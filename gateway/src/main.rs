@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use felix_gateway::{Config, Embedding, start};
-use felix_process::{log_to_stderr, stop_signal};
+use felix_process::{fail, log_to_stderr, serve};
+
+const PROGRAM: &str = "felix-gateway";
 
 /// A browser gateway of a Felix cluster.
 #[derive(Debug, Parser)]
@@ -23,7 +25,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let config = match Config::load(cli.config.as_deref()) {
         Ok(config) => config,
-        Err(error) => return failed(&error),
+        Err(error) => return fail(PROGRAM, &error),
     };
     if cli.print_config {
         print!("{}", config.to_toml());
@@ -33,39 +35,10 @@ fn main() -> ExitCode {
     for variable in Config::unknown_variables(std::env::vars().map(|(name, _)| name)) {
         tracing::warn!(variable, "an unknown variable is ignored");
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-    {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(&error),
-    };
-    runtime.block_on(run(config))
-}
-
-/// The life of the process: start, serve until told to stop, drain.
-async fn run(config: Config) -> ExitCode {
-    let mut stop = std::pin::pin!(stop_signal());
-    let started = tokio::select! {
-        biased;
-        started = start(config, Embedding::default()) => started,
-        () = &mut stop => return ExitCode::SUCCESS,
-    };
-    let running = match started {
-        Ok(running) => running,
-        Err(error) => return failed(&error),
-    };
-    stop.await;
-    let drained = running.shutdown().await;
-    tracing::info!(drained, "the gateway stopped");
-    if drained {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
-}
-
-fn failed(error: &dyn std::error::Error) -> ExitCode {
-    eprintln!("felix-gateway: {error}");
-    ExitCode::FAILURE
+    let starting = start(config, Embedding::default());
+    serve(PROGRAM, starting, async |running| {
+        let drained = running.shutdown().await;
+        tracing::info!(drained, "the gateway stopped");
+        drained
+    })
 }

@@ -1,7 +1,40 @@
-//! Sets up logging and the signals that stop a process.
+//! Runs a server process: its logging, its runtime and the signals that stop it.
+
+use std::fmt::Display;
+use std::process::ExitCode;
 
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
+
+/// Starts a server and runs it until a [`stop_signal`]. `stop` shuts it down, and returns whether that went cleanly.
+pub fn serve<Server, Refused: Display>(
+    program: &str,
+    start: impl Future<Output = Result<Server, Refused>>,
+    stop: impl AsyncFnOnce(Server) -> bool,
+) -> ExitCode {
+    let run = async {
+        let mut signal = std::pin::pin!(stop_signal());
+        let server = tokio::select! {
+            biased;
+            started = start => started?,
+            () = &mut signal => return Ok(true),
+        };
+        signal.await;
+        Ok::<_, Refused>(stop(server).await)
+    };
+    match tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(run)) {
+        Ok(Ok(true)) => ExitCode::SUCCESS,
+        Ok(Ok(false)) => ExitCode::FAILURE,
+        Ok(Err(refused)) => fail(program, &refused),
+        Err(error) => fail(program, &error),
+    }
+}
+
+/// Prints why a program ends, and returns its exit status.
+pub fn fail(program: &str, error: &dyn Display) -> ExitCode {
+    eprintln!("{program}: {error}");
+    ExitCode::FAILURE
+}
 
 /// Completes on `SIGTERM` or `SIGINT`. The handlers are installed by this call, not by the first poll, so call it
 /// before the process says that it is ready.

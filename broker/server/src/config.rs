@@ -277,20 +277,14 @@ impl Config {
             .collect();
         set.filter(|name| name.starts_with("FELIX_") && !known.contains(&name.as_str()))
             .map(|name| {
-                let close = known
-                    .iter()
-                    .map(|candidate| (common_prefix(candidate, &name), *candidate))
-                    .max()
-                    .filter(|(length, _)| *length > "FELIX_".len() + 3)
-                    .map(|(_, candidate)| candidate);
-                (name, close)
+                let best = felix_model::close_matches(&name, known.iter().copied());
+                let close = best
+                    .first()
+                    .and_then(|best| known.iter().find(|it| *it == best));
+                (name, close.copied())
             })
             .collect()
     }
-}
-
-fn common_prefix(a: &str, b: &str) -> usize {
-    a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count()
 }
 
 fn parse_quotas(text: &str) -> Result<BTreeMap<String, TenantRate>, ConfigRefused> {

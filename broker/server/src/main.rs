@@ -11,8 +11,10 @@ use felix_broker::{Config, Embedding, start};
 use felix_controlplane_client::{Held, wait_for_control_plane};
 use felix_journal::RealDisk;
 use felix_model::{Record, Records};
-use felix_process::{log_to_stderr, stop_signal};
+use felix_process::{fail, log_to_stderr, serve};
 use serde_json::{Value, json};
+
+const PROGRAM: &str = "felix-broker";
 
 /// A broker of a Felix cluster.
 #[derive(Debug, Parser)]
@@ -53,13 +55,13 @@ fn main() -> ExitCode {
     {
         if records {
             return print_records(&directory)
-                .map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS);
+                .map_or_else(|error| fail(PROGRAM, &error), |()| ExitCode::SUCCESS);
         }
         return inspect(&directory, json);
     }
     let config = match Config::load(cli.config.as_deref()) {
         Ok(config) => config,
-        Err(error) => return failed(&error),
+        Err(error) => return fail(PROGRAM, &error),
     };
     if cli.print_config {
         print!("{}", config.to_toml());
@@ -73,44 +75,20 @@ fn main() -> ExitCode {
             "an unknown variable is ignored"
         );
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-    {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(&error),
-    };
-    runtime.block_on(run(config))
-}
-
-/// The life of the process: start, serve until told to stop, drain.
-async fn run(config: Config) -> ExitCode {
     let embedding = || Embedding {
         token: Config::node_token().map(|token| Held::new(&token)),
         ..Embedding::default()
     };
-    let mut stop = std::pin::pin!(stop_signal());
-    let started = tokio::select! {
-        biased;
-        started = wait_for_control_plane(|| start(config.clone(), embedding())) => started,
-        () = &mut stop => return ExitCode::SUCCESS,
-    };
-    let running = match started {
-        Ok(running) => running,
-        Err(error) => return failed(&error),
-    };
-    stop.await;
-    let stopped = running.shutdown().await;
-    tracing::info!(
-        drained = stopped.drained,
-        unflushed_logs = stopped.unflushed_logs,
-        "the broker stopped"
-    );
-    if stopped.drained && stopped.unflushed_logs == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    let starting = wait_for_control_plane(|| start(config.clone(), embedding()));
+    serve(PROGRAM, starting, async |running| {
+        let stopped = running.shutdown().await;
+        tracing::info!(
+            drained = stopped.drained,
+            unflushed_logs = stopped.unflushed_logs,
+            "the broker stopped"
+        );
+        stopped.drained && stopped.unflushed_logs == 0
+    })
 }
 
 fn inspect(directory: &Path, json: bool) -> ExitCode {
@@ -136,7 +114,7 @@ fn inspect(directory: &Path, json: bool) -> ExitCode {
             }
             ExitCode::from(worst)
         }
-        Err(error) => failed(&error),
+        Err(error) => fail(PROGRAM, &error),
     }
 }
 
@@ -179,9 +157,4 @@ fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<&'static str>) {
         Err(_) => (STANDARD.encode(bytes), "base64"),
     });
     encoded.unzip()
-}
-
-fn failed(error: &dyn std::error::Error) -> ExitCode {
-    eprintln!("felix-broker: {error}");
-    ExitCode::FAILURE
 }
