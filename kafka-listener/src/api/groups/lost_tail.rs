@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPa
 
 use super::super::{Ctx, leader_epoch, shards};
 use crate::topics::Topic;
-use crate::wire::codes::FENCED_LEADER_EPOCH;
+use crate::wire::codes::{FENCED_LEADER_EPOCH, NONE};
 
 /// Added to an epoch that the listener noted for a client. The sum fits no `i32`, so every release shows it as "no epoch".
 const NOTED: i64 = i64::MIN / 2;
@@ -60,7 +60,9 @@ pub(super) async fn rewind_to_cut(
     }
     let ends = leader_epoch::look(ctx, topic, &asked).await;
     for (position, [cut, probe]) in positions.into_iter().zip(ends.as_chunks::<2>().0) {
-        if probe.error == FENCED_LEADER_EPOCH && (0..position.offset).contains(&cut.end) {
+        if cut.error != NONE {
+            tracing::warn!(topic = %topic.name, partition = position.shard, error = cut.error, "the leader did not say whether a committed offset lies in a lost tail; the consumer resumes there");
+        } else if probe.error == FENCED_LEADER_EPOCH && (0..position.offset).contains(&cut.end) {
             tracing::warn!(topic = %topic.name, partition = position.shard, committed = position.offset, cut = cut.end, "a committed offset lies in a lost tail; the consumer resumes at the cut");
             position.offset = cut.end;
             // A client that sent no epoch gets none, or it might commit that one for ever.
