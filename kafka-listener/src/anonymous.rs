@@ -72,7 +72,7 @@ fn who(
     upstream: &Upstream,
 ) -> Result<(Arc<str>, Arc<Who>), felix_auth::TokenRefused> {
     let token = given.token.token();
-    let keys = names.keys(tenant);
+    let keys = names.lookups.keys(tenant);
     let principal = verify(&token, tenant, Audience::Broker, &keys, now())?;
     let tokens = Tokens {
         broker: Arc::clone(&token),

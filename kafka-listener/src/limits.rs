@@ -105,9 +105,6 @@ pub(crate) const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 /// Logins whose connections to brokers are kept for others with the same token.
 pub(crate) const LOGINS_SHARED_MAX: usize = 8192;
 
-/// Pause before the control plane is asked again, after it failed or a token named an unknown key.
-pub(crate) const CATALOGUE_PAUSE: Duration = Duration::from_secs(1);
-
 /// How long a listener that stops waits for accepted requests to be answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 

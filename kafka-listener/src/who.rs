@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use felix_auth::{Action, Audience, Principal, Resource, verify};
 use felix_client::raw::{Raw, RawStream};
 use felix_client::{CallFailed, ConnectFailed};
+use felix_controlplane_client::TenantAuth;
 use felix_controlplane_client::{Api as ControlPlane, TokenSource};
 use felix_meta::StreamRecord;
 use felix_model::{TenantId, TimeMs};
@@ -15,7 +16,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
 use crate::limits::{LOGINS_SHARED_MAX, STREAMS_KEPT_MAX};
-use crate::names::{Names, TenantAuth};
+use crate::names::Names;
 use crate::topics::{Topic, TopicId};
 use crate::upstream::Upstream;
 
@@ -155,7 +156,7 @@ impl Who {
     /// Whether what his login rests on is still there. Judged again only when keys or revocations of the tenant
     /// changed since it was judged last.
     pub(crate) fn stands(&self, names: &Names, now: TimeMs) -> bool {
-        let Some(tenant_auth) = names.tenant_auth(self.tenant()) else {
+        let Some(tenant_auth) = names.lookups.tenant_auth(self.tenant()) else {
             return false;
         };
         let mut judged = self.judged.lock();

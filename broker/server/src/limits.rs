@@ -85,9 +85,6 @@ pub(crate) const PUBLISH_QUEUE_DEPTH: usize = 512;
 /// A deficit round hands out this many bytes to each waiting tenant.
 pub(crate) const FAIR_QUANTUM_BYTES: u64 = 64 * 1024;
 
-/// The pause before the control plane is asked again about an unknown key, or after it failed to answer.
-pub(crate) const CATALOGUE_PAUSE: Duration = Duration::from_secs(1);
-
 /// Open connections that fit a default file and memory budget, and per remote address.
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 

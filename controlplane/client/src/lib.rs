@@ -20,6 +20,7 @@ mod follower;
 mod held;
 pub mod http;
 pub mod limits;
+mod lookups;
 mod membership;
 mod renew;
 mod route;
@@ -36,6 +37,7 @@ pub use credential::{Credential, CredentialEvent, CredentialFiles, Given, NoCred
 pub use exchange::Exchanger;
 pub use follower::{Follower, FollowerState};
 pub use held::Held;
+pub use lookups::{Lookups, TenantAuth};
 pub use membership::{DiskState, Membership};
 pub use renew::{Renewal, Renewed};
 pub use token::TokenSource;

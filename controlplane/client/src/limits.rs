@@ -18,6 +18,9 @@ pub const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RETRY_PAUSE: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(2000));
 
+/// The pause before the control plane is asked again about an unknown key, or after it failed to answer.
+pub const CATALOGUE_PAUSE: Duration = Duration::from_secs(1);
+
 /// Items asked for per page; the API's default.
 pub const PAGE_ITEMS: usize = 1000;
 

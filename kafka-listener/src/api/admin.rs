@@ -108,7 +108,7 @@ pub(super) async fn create(
         .create_stream(ctx.who.tenant(), &place.namespace, &spec)
         .await
         .map_err(|failed| refusal(&failed))?;
-    ctx.shared.names.refresh().await;
+    ctx.shared.names.lookups.refresh().await;
     if made.created {
         Ok(made.item)
     } else {
@@ -135,7 +135,7 @@ pub(super) async fn delete(ctx: &Ctx, stream: &StreamRecord) -> Result<(), Refus
         .delete_stream(ctx.who.tenant(), &stream.namespace, &stream.stream)
         .await
         .map_err(|failed| refusal(&failed))?;
-    ctx.shared.names.refresh().await;
+    ctx.shared.names.lookups.refresh().await;
     Ok(())
 }
 
@@ -170,7 +170,7 @@ pub(super) async fn update(
         .update_stream(ctx.who.tenant(), &stream.namespace, &stream.stream, patch)
         .await
         .map_err(|failed| refusal(&failed))?;
-    ctx.shared.names.refresh().await;
+    ctx.shared.names.lookups.refresh().await;
     Ok(())
 }
 

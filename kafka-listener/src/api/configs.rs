@@ -43,7 +43,7 @@ pub(super) async fn answer(
         (one.resource_type, one.resource_name.clone())
     });
     // A change may just have been made through another listener.
-    ctx.shared.names.refresh().await;
+    ctx.shared.names.lookups.refresh().await;
     let results = asked.iter().map(|asked| {
         let result = DescribeConfigsResult::default()
             .with_error_message(None)

@@ -26,7 +26,7 @@ pub(super) async fn answer(
     for topic in &request.topics {
         *named.entry(topic.name.as_str()).or_default() += 1;
     }
-    ctx.shared.names.refresh().await;
+    ctx.shared.names.lookups.refresh().await;
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let made = if named

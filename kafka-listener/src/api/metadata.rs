@@ -50,7 +50,7 @@ pub(super) async fn answer(
     let operations = request.include_topic_authorized_operations;
     let topics = match asked {
         None => {
-            ctx.shared.names.refresh().await;
+            ctx.shared.names.lookups.refresh().await;
             all(&ctx, operations).await
         }
         Some(asked) => {

@@ -21,7 +21,7 @@ pub(super) async fn answer(
     _head: Head,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    ctx.shared.names.refresh().await;
+    ctx.shared.names.lookups.refresh().await;
     let mut results = Vec::new();
     for asked in once(request.topics, |topic| topic.name.clone()) {
         let refused = grow(&ctx, &asked, request.validate_only).await.err();

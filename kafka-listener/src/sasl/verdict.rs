@@ -72,12 +72,12 @@ async fn principal(
     token: &str,
 ) -> Result<Principal, LoginRefused> {
     let judge = || {
-        let keys = shared.names.keys(tenant);
+        let keys = shared.names.lookups.keys(tenant);
         verify(token, tenant, Audience::Broker, &keys, now())
     };
     let judged = match judge() {
         // The tenant or its key may be newer than the catalogue held here.
-        Err(TokenRefused::UnknownKey) if shared.names.catch_up().await => judge(),
+        Err(TokenRefused::UnknownKey) if shared.names.lookups.catch_up().await => judge(),
         judged => judged,
     };
     judged.map_err(|refused| LoginRefused(refused.to_string()))

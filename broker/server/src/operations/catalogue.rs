@@ -1,130 +1,51 @@
 //! Looks up names, keys and revocations in the catalogue, and asks the control plane about unknown names.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
 
-use felix_auth::{KeySet, Principal, PublicKey, Revocation, Revocations, RevokedKind};
-use felix_controlplane_client::Follower;
+use felix_auth::{Principal, RevokedKind};
+use felix_controlplane_client::{Follower, Lookups};
 use felix_engine::Overflow;
 use felix_journal::RetentionPolicy;
-use felix_meta::{CacheRecord, Catalogue, StreamRecord, TenantEntry};
-use felix_model::{StreamId, TenantId};
-use parking_lot::Mutex;
+use felix_meta::{CacheRecord, Catalogue, StreamRecord};
+use felix_model::StreamId;
 
-use crate::limits::CATALOGUE_PAUSE;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::logs::sync_mode;
 
 /// Names, through the catalogue this broker follows.
 #[derive(Debug)]
 pub(crate) struct Names {
-    follower: Follower,
-    /// When the control plane last failed to answer.
-    unreachable: Mutex<Option<Instant>>,
-    /// Key sets as they were made from a tenant's entry.
-    keys: Mutex<HashMap<TenantId, MadeKeys>>,
-    /// What was revoked, as it was made from a tenant's entry.
-    revoked: Mutex<HashMap<TenantId, MadeRevocations>>,
-    caught_up: Mutex<Option<Instant>>,
+    pub(crate) lookups: Lookups,
 }
-
-/// A key set, and the entry it was made from.
-type MadeKeys = (Arc<TenantEntry>, Arc<KeySet>);
-
-/// The revocations, and the entry they were made from.
-type MadeRevocations = (Arc<TenantEntry>, Arc<Revocations>);
 
 impl Names {
     pub(crate) fn new(follower: Follower) -> Self {
-        Self {
-            follower,
-            unreachable: Mutex::default(),
-            keys: Mutex::default(),
-            revoked: Mutex::default(),
-            caught_up: Mutex::default(),
-        }
+        let lookups = Lookups::new(follower);
+        Self { lookups }
     }
 
     pub(crate) fn catalogue(&self) -> Arc<Catalogue> {
-        self.follower.current()
+        self.follower().current()
     }
 
     pub(crate) fn follower(&self) -> &Follower {
-        &self.follower
+        self.lookups.follower()
     }
 
-    /// The keys that verify a tenant's tokens; none for a tenant nobody knows.
-    pub(crate) fn keys(&self, tenant: &TenantId) -> Arc<KeySet> {
-        let catalogue = self.catalogue();
-        let Some(entry) = catalogue.tenant(tenant.as_str()) else {
-            return Arc::new(KeySet::default());
-        };
-        let mut known = self.keys.lock();
-        if let Some((made_from, keys)) = known.get(tenant)
-            && (Arc::ptr_eq(made_from, entry) || made_from.keys == entry.keys)
-        {
-            return Arc::clone(keys);
-        }
-        let public: Vec<PublicKey> = entry
-            .keys
-            .iter()
-            .map(|key| PublicKey {
-                kid: key.kid.clone(),
-                x: key.x.clone(),
-            })
-            .collect();
-        let keys = Arc::new(KeySet::new(&public));
-        known.retain(|tenant, _| catalogue.tenant(tenant.as_str()).is_some());
-        known.insert(tenant.clone(), (Arc::clone(entry), Arc::clone(&keys)));
-        keys
-    }
-
-    /// What of that which a token rests on is gone, as the catalogue held here has it.
+    /// Why a login no longer holds, if it does not.
     pub(crate) fn revoked(&self, holder: &Holder) -> Option<Revoked> {
-        let catalogue = self.catalogue();
-        let Some(entry) = catalogue.tenant(holder.principal.tenant.as_str()) else {
+        let (catalogue, tenant) = (self.catalogue(), &holder.principal.tenant);
+        let Some((entry, auth)) = catalogue
+            .tenant(tenant.as_str())
+            .zip(self.lookups.tenant_auth(tenant))
+        else {
             return Some(Revoked::Tenant);
         };
         if !entry.keys.iter().any(|key| *key.kid == *holder.key) {
             return Some(Revoked::Key);
         }
-        let covered = self.revocations(&holder.principal.tenant, entry);
-        let covered = covered.covers(&holder.principal);
+        let covered = auth.revocations.covers(&holder.principal);
         covered.map(|by| Revoked::Named(by.kind))
-    }
-
-    /// What of a tenant was revoked, compiled once for every change of it.
-    fn revocations(&self, tenant: &TenantId, entry: &Arc<TenantEntry>) -> Arc<Revocations> {
-        let mut known = self.revoked.lock();
-        if let Some((made_from, revocations)) = known.get(tenant)
-            && (Arc::ptr_eq(made_from, entry) || made_from.revocations == entry.revocations)
-        {
-            return Arc::clone(revocations);
-        }
-        let records = entry.revocations.iter().map(|record| Revocation {
-            kind: record.kind,
-            id: &record.id,
-            not_before_ms: record.not_before_ms,
-        });
-        let made = Arc::new(Revocations::new(records));
-        let catalogue = self.catalogue();
-        known.retain(|tenant, _| catalogue.tenant(tenant.as_str()).is_some());
-        known.insert(tenant.clone(), (Arc::clone(entry), Arc::clone(&made)));
-        made
-    }
-
-    /// Asks the control plane for what is new, at most once a second however often it is called. `true` when it was
-    /// asked now.
-    pub(crate) async fn catch_up(&self) -> bool {
-        {
-            let mut caught_up = self.caught_up.lock();
-            if caught_up.is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE) {
-                return false;
-            }
-            *caught_up = Some(Instant::now());
-        }
-        self.refresh().await
     }
 
     /// A stream as the catalogue has it, after asking the control plane once if it is not known here.
@@ -152,31 +73,12 @@ impl Names {
             .await
     }
 
-    /// That a name was missing is not remembered, because it may be created the next moment. Lookups share their
-    /// requests, so misspelt names cost the control plane one request at a time.
     async fn find<T>(&self, look: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
         if let Some(found) = look(&self.catalogue()) {
             return Some(found);
         }
-        let is_down = self
-            .unreachable
-            .lock()
-            .is_some_and(|at| at.elapsed() < CATALOGUE_PAUSE);
-        if !is_down && !self.refresh().await {
-            *self.unreachable.lock() = Some(Instant::now());
-        }
+        self.lookups.refresh_after_miss().await;
         look(&self.catalogue())
-    }
-
-    async fn refresh(&self) -> bool {
-        // Apart: a request to the control plane takes room that every stream's task would otherwise hold.
-        match Box::pin(self.follower.refresh()).await {
-            Ok(_) => true,
-            Err(error) => {
-                tracing::warn!(%error, "the control plane could not be asked; the catalogue held here decides");
-                false
-            }
-        }
     }
 }
 

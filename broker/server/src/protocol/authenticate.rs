@@ -74,12 +74,12 @@ pub(crate) async fn judge(
         return Err(refused(&TokenRefused::UnknownKey));
     };
     let judge = || {
-        let keys = conn.shared.names.keys(&tenant);
+        let keys = conn.shared.names.lookups.keys(&tenant);
         verify(token, &tenant, Audience::Broker, &keys, now())
     };
     let judged = match judge() {
         // The tenant or its key may be newer than the catalogue held here.
-        Err(TokenRefused::UnknownKey) if conn.shared.names.catch_up().await => judge(),
+        Err(TokenRefused::UnknownKey) if conn.shared.names.lookups.catch_up().await => judge(),
         judged => judged,
     };
     let principal = judged.map_err(|error| refused(&error))?;

@@ -185,7 +185,7 @@ async fn answer(
     let mut partitions = shares(&ctx.topics(), assigned);
     if partitions.is_none() {
         // The broker may know of a stream before this listener does.
-        ctx.shared.names.refresh().await;
+        ctx.shared.names.lookups.refresh().await;
         partitions = shares(&ctx.topics(), assigned);
     }
     let Some(partitions) = partitions else {
