@@ -105,7 +105,7 @@ def check(cluster, changes, choices):
 
 
 def test_a_few_planned_changes_fail_no_request(start):
-    check(start(brokers=4), [move, change_setting] * 3 + [restart] * 2, random.Random(1))
+    check(start(brokers=4), [move, change_setting, restart] * 2 + [move], random.Random(1))
 
 
 @pytest.mark.long

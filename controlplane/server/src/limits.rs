@@ -233,7 +233,7 @@ pub const MOVE_PAUSE: Duration = Duration::from_millis(50);
 /// How long brokers get to report their assignments to a restored ledger. They look at it at least every two seconds.
 pub const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
-/// How long the brokers must stay as they are before a rebalance starts by itself. A rolling restart causes none.
+/// How long no broker must come or go, and no operator move a shard, before a rebalance starts by itself.
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
 /// Ledger entries by which the audit index grows into the past at a time. One step covers a default page.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_meta::{
-    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Command, Position,
+    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Command, MoveReason,
+    Position,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -111,6 +112,11 @@ impl Timers {
                 due.push(ClusterCommand::MarkLost(broker.id));
             }
         }
+        // A rebalance would undo the moves of an operator who is placing shards by hand.
+        let mut moves = cluster.shards().filter_map(|(_, _, shard)| shard.moving);
+        if moves.any(|step| step.reason == MoveReason::Operator) {
+            self.since_rebalance = Duration::ZERO;
+        }
         let status = cluster.status();
         // The first round does not count, because the recovery may have begun at its very end.
         self.recovering = match (status.recovering, self.recovering.is_zero()) {
@@ -131,7 +137,8 @@ impl Timers {
 
 #[cfg(test)]
 mod tests {
-    use felix_meta::Decision;
+    use felix_meta::{BrokerSpec, Decision, ResourceId};
+    use felix_model::{ShardIndex, StreamId};
 
     use super::*;
 
@@ -156,6 +163,20 @@ mod tests {
             first_due(&catalogue, Duration::ZERO, REPAIR_PAUSE),
             (100, ClusterCommand::Rebalance)
         );
+    }
+
+    #[test]
+    fn no_rebalance_starts_while_an_operator_moves_shards() {
+        let mut catalogue = with_broker();
+        run(&mut catalogue, register('c'));
+        run(&mut catalogue, ClusterCommand::Repair);
+        let groups = ResourceId::Stream(StreamId::kafka_groups());
+        let by_hand = ClusterCommand::Move(groups, ShardIndex(0), "c".parse().unwrap());
+        run(&mut catalogue, by_hand);
+        let mut timers = Timers::default();
+        for _ in 0..1000 {
+            assert_eq!(timers.advance(catalogue.cluster(), REPAIR_PAUSE), []);
+        }
     }
 
     #[test]
@@ -190,15 +211,16 @@ mod tests {
     }
 
     fn with_broker() -> Catalogue {
-        let body = serde_json::json!({
-            "node_id": "b", "client_addr": "b:1", "advertise_addr": "b:2", "disk_id": "d", "fingerprint": "0".repeat(64),
-        });
         let mut catalogue = Catalogue::default();
-        run(
-            &mut catalogue,
-            ClusterCommand::Register(serde_json::from_value(body).unwrap()),
-        );
+        run(&mut catalogue, register('b'));
         catalogue
+    }
+
+    fn register(name: char) -> ClusterCommand {
+        let body = serde_json::json!({
+            "node_id": name, "client_addr": "b:1", "advertise_addr": "b:2", "disk_id": name, "fingerprint": name.to_string().repeat(64),
+        });
+        ClusterCommand::Register(serde_json::from_value::<BrokerSpec>(body).unwrap().into())
     }
 
     fn run(catalogue: &mut Catalogue, command: ClusterCommand) {
