@@ -6,7 +6,8 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 
 /// A token or secret that `Debug` hides.
-#[derive(Clone, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
 pub struct Secret(Arc<str>);
 
 impl Secret {
@@ -28,8 +29,37 @@ impl Secret {
     }
 }
 
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self::new(text)
+    }
+}
+
+impl From<&str> for Secret {
+    fn from(text: &str) -> Self {
+        Self::new(text)
+    }
+}
+
 impl fmt::Debug for Secret {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("(hidden)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_kept_whole_and_never_shown() {
+        let secret = Secret::from("sesame");
+        assert_eq!(
+            format!("{secret:?} {:#?}", Some(&secret)).find("sesame"),
+            None
+        );
+        let kept = serde_json::to_string(&secret).expect("json");
+        let read: Secret = serde_json::from_str(&kept).expect("json");
+        assert_eq!(read.reveal(), "sesame");
     }
 }

@@ -129,9 +129,16 @@ impl Failure {
         self
     }
 
-    /// Adds the close matches of a name that was not found.
+    /// Adds the close matches of a name that was not found. They replace those in the server's message.
     #[must_use]
     pub fn with_matches(mut self, matches: Vec<String>) -> Self {
+        if let Some(at) = self
+            .message
+            .find("; did you mean")
+            .filter(|_| !matches.is_empty())
+        {
+            self.message.truncate(at);
+        }
         self.did_you_mean = matches;
         self
     }

@@ -11,7 +11,7 @@ use super::closed::{self, Jumping, Loops};
 use super::stream::Stream;
 use super::{Machine, connect, shown};
 use crate::cli::CacheBench;
-use crate::commands::{App, client_failure};
+use crate::commands::App;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
 use crate::settings::Settings;
@@ -60,9 +60,7 @@ async fn measure(
     name: &str,
 ) -> Result<Report, Failure> {
     let client = connect(app, settings, args.connections).await?;
-    let cache = client
-        .cache(name)
-        .map_err(|error| client_failure(&error.into()))?;
+    let cache = client.cache(name)?;
     let value = payload(args.common.payload_bytes);
     fill(&cache, args.keys, &value).await?;
     let puts = args.operation == "put";
@@ -77,8 +75,7 @@ async fn measure(
                     cache.put(&key, value.clone()).await.map(drop)
                 } else {
                     cache.get(&key).await.map(drop)
-                }
-                .map_err(|error| client_failure(&error.into()))?;
+                }?;
                 loops.did(began, 1);
             }
             Ok(())
@@ -125,9 +122,7 @@ pub(super) async fn fill(cache: &Cache, keys: u64, value: &Bytes) -> Result<(), 
         });
     }
     while let Some(filled) = filling.join_next().await {
-        filled
-            .map_err(|error| Failure::failed(error.to_string()))?
-            .map_err(|error| client_failure(&error.into()))?;
+        filled.map_err(|error| Failure::failed(error.to_string()))??;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::closed::{self, Jumping, Loops};
 use super::stream::Stream;
 use super::{Machine, connect, shown};
 use crate::cli::CounterBench;
-use crate::commands::{App, client_failure};
+use crate::commands::App;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
 use crate::settings::Settings;
@@ -55,9 +55,7 @@ async fn measure(
     name: &str,
 ) -> Result<Report, Failure> {
     let client = connect(app, settings, args.connections).await?;
-    let counter = client
-        .counter(name)
-        .map_err(|error| client_failure(&error.into()))?;
+    let counter = client.counter(name)?;
     let workers = (0..args.clients * args.in_flight).map(|number| {
         let (counter, keys) = (counter.clone(), args.keys);
         move |loops: Arc<Loops>| async move {
@@ -65,10 +63,7 @@ async fn measure(
             while loops.go_on() {
                 let key = key(drawn.below(keys));
                 let began = Instant::now();
-                counter
-                    .add(&key, 1)
-                    .await
-                    .map_err(|error| client_failure(&error.into()))?;
+                counter.add(&key, 1).await?;
                 loops.did(began, 1);
             }
             Ok(())

@@ -13,7 +13,7 @@ use super::closed::{self, Loops};
 use super::stream::{Kind, Stream};
 use super::{Machine, connect, shown};
 use crate::cli::GroupBench;
-use crate::commands::{App, client_failure};
+use crate::commands::App;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
 use crate::settings::Settings;
@@ -66,9 +66,7 @@ async fn measure(
 ) -> Result<Report, Failure> {
     let client = connect(app, settings, args.connections).await?;
     fill(&client, stream, args).await?;
-    let group = client
-        .group(stream, "bench")
-        .map_err(|error| client_failure(&error.into()))?;
+    let group = client.group(stream, "bench")?;
     let left = Arc::new(AtomicU64::new(args.records));
     let workers = (0..args.workers).map(|_| {
         let work = Work {
@@ -134,11 +132,7 @@ impl Work {
         };
         while loops.go_on() && self.left.load(Ordering::Relaxed) > 0 {
             let began = Instant::now();
-            let records = self
-                .group
-                .poll(0, &options)
-                .await
-                .map_err(|error| client_failure(&error.into()))?;
+            let records = self.group.poll(0, &options).await?;
             if records.is_empty() {
                 continue;
             }
@@ -149,11 +143,7 @@ impl Work {
                     attempts: record.attempts,
                 })
                 .collect();
-            let unsettled = self
-                .group
-                .ack(0, &claims, None)
-                .await
-                .map_err(|error| client_failure(&error.into()))?;
+            let unsettled = self.group.ack(0, &claims, None).await?;
             if !unsettled.is_empty() {
                 return Err(Failure::failed("a claim lapsed during the measurement"));
             }

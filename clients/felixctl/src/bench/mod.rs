@@ -120,10 +120,7 @@ async fn connect(app: &App, settings: &Settings, connections: usize) -> Result<C
     let builder = crate::commands::client_builder(app, settings)
         .await?
         .connections(connections);
-    builder
-        .connect()
-        .await
-        .map_err(|error| crate::commands::client_failure(&error.into()))
+    Ok(builder.connect().await?)
 }
 
 /// What is said when records that were acknowledged did not arrive.

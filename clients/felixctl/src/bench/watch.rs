@@ -9,7 +9,7 @@ use super::cache::{fill, key, payload};
 use super::stream::Stream;
 use super::{Machine, connect, shown};
 use crate::cli::WatchBench;
-use crate::commands::{App, client_failure};
+use crate::commands::App;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
 use crate::settings::Settings;
@@ -41,32 +41,20 @@ async fn measure(
     name: &str,
 ) -> Result<Report, Failure> {
     let client = connect(app, settings, 1).await?;
-    let cache = client
-        .cache(name)
-        .map_err(|error| client_failure(&error.into()))?;
+    let cache = client.cache(name)?;
     let value = payload(args.common.payload_bytes);
     fill(&cache, args.keys, &value).await?;
     let began = Instant::now();
-    let mut watched = cache
-        .watch_prefix("")
-        .retained()
-        .await
-        .map_err(|error| client_failure(&error.into()))?;
+    let mut watched = cache.watch_prefix("").retained().await?;
     let (mut values_ms, mut held) = (0.0, 0);
     let first_change_ms = loop {
-        let signal = watched
-            .next_signal()
-            .await
-            .map_err(|error| client_failure(&error.into()))?;
+        let signal = watched.next_signal().await?;
         match signal {
             Some(WatchSignal::Change(change)) if change.retained => held += 1,
             Some(WatchSignal::Change(_)) => break began.elapsed().as_secs_f64() * 1e3,
             Some(WatchSignal::CaughtUp { values }) if values == args.keys && held == values => {
                 values_ms = began.elapsed().as_secs_f64() * 1e3;
-                cache
-                    .put(&key(0), value.clone())
-                    .await
-                    .map_err(|error| client_failure(&error.into()))?;
+                cache.put(&key(0), value.clone()).await?;
             }
             other => {
                 return Err(Failure::failed(format!(

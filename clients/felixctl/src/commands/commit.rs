@@ -52,7 +52,7 @@ pub(super) async fn run(app: &App, args: &Commit) -> Result<(), Failure> {
     let client = connect(app, &settings).await?;
     let attempt = || async {
         let committed = described(&client, args, &typed, event.clone()).await;
-        committed.map_err(|error| failure(&Error::from(error)))
+        committed.map_err(Failure::from)
     };
     let committed = named(app, &settings, &args.stream, None, attempt).await;
     client.close().await;

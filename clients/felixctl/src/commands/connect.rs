@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use felix_auth::Audience;
 use felix_client::{
-    CacheFailed, Client, CommitFailed, Error, PublishFailed, ReadFailed, ReconnectPolicy, Retry,
+    CacheFailed, Client, CommitFailed, Error, PublishFailed, ReconnectPolicy, Retry,
 };
 use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
@@ -43,7 +43,7 @@ pub(super) async fn connect_with(
 ) -> Result<Client, Failure> {
     let connecting = Box::pin(builder(app, settings).await?.reconnect(policy).connect());
     tokio::select! {
-        connected = connecting => connected.map_err(|error| failure(&error.into())),
+        connected = connecting => Ok(connected?),
         Some(failure) = diagnose(app, settings.brokers()?) => Err(failure),
     }
 }
@@ -203,17 +203,23 @@ fn exit_of(error: &Error) -> Exit {
     }
 }
 
-impl From<PublishFailed> for Failure {
-    fn from(error: PublishFailed) -> Self {
-        failure(&error.into())
-    }
+macro_rules! from_client_errors {
+    ($($error:ident),*) => {$(
+        impl From<felix_client::$error> for Failure {
+            fn from(error: felix_client::$error) -> Self {
+                failure(&error.into())
+            }
+        }
+    )*};
 }
-
-impl From<ReadFailed> for Failure {
-    fn from(error: ReadFailed) -> Self {
-        failure(&error.into())
-    }
-}
+from_client_errors!(
+    ConnectFailed,
+    PublishFailed,
+    ReadFailed,
+    CacheFailed,
+    CommitFailed,
+    CallFailed
+);
 
 /// An offset that does not exist is another matter than a stream that does not.
 pub(super) fn is_unknown_name(failure: &Failure) -> bool {

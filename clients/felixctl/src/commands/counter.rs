@@ -1,10 +1,9 @@
 //! `counter add | get | ls | rm`.
 
-use felix_client::{Counter, Error};
+use felix_client::Counter;
 use serde_json::json;
 
 use super::App;
-use super::connect::failure;
 use super::keys::{list, open, report_removal};
 use crate::cli::{CounterCommand, KeyRange};
 use crate::exit::Failure;
@@ -16,23 +15,21 @@ pub(super) async fn run(app: &App, command: &CounterCommand) -> Result<(), Failu
     | CounterCommand::Rm { cache, .. }
     | CounterCommand::Ls(KeyRange { cache, .. })) = command;
     let open = open(app, cache).await?;
-    let counter = open.client.counter(cache).map_err(failed)?;
+    let counter = open.client.counter(cache)?;
     let result = run_on(app, &counter, command).await;
     open.done(app, result).await
 }
 
 async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Result<(), Failure> {
     match command {
-        CounterCommand::Get { key, .. } => {
-            print_sum(app, key, counter.get(key).await.map_err(failed)?, false)
-        }
+        CounterCommand::Get { key, .. } => print_sum(app, key, counter.get(key).await?, false),
         CounterCommand::Add {
             key,
             delta,
             once: None,
             ..
         } => {
-            let sum = counter.add(key, *delta).await.map_err(failed)?;
+            let sum = counter.add(key, *delta).await?;
             print_sum(app, key, Some(sum), false)
         }
         CounterCommand::Add {
@@ -41,14 +38,11 @@ async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Resul
             once: Some(once),
             ..
         } => {
-            let added = counter
-                .add_once(key, *delta, once.clone())
-                .await
-                .map_err(failed)?;
+            let added = counter.add_once(key, *delta, once.clone()).await?;
             print_sum(app, key, Some(added.value), added.repeated)
         }
         CounterCommand::Rm { key, .. } => {
-            let sum = counter.delete(key).await.map_err(failed)?;
+            let sum = counter.delete(key).await?;
             report_removal(app, "felixctl.counter.rm/1", key, sum.is_some())
         }
         CounterCommand::Ls(range) => {
@@ -82,8 +76,4 @@ fn print_sum(app: &App, key: &str, value: Option<i64>, repeated: bool) -> Result
     Ok(app
         .output
         .text(&format!("{}\n", value.unwrap_or_default()))?)
-}
-
-fn failed(error: impl Into<Error>) -> Failure {
-    failure(&error.into())
 }

@@ -46,9 +46,7 @@ pub(super) struct Open {
 pub(super) async fn open(app: &App, cache: &str) -> Result<Open, Failure> {
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
-    let opened = client
-        .cache(cache)
-        .map_err(|error| failure(&error.into()))?;
+    let opened = client.cache(cache)?;
     Ok(Open {
         settings,
         client,
@@ -59,9 +57,13 @@ pub(super) async fn open(app: &App, cache: &str) -> Result<Open, Failure> {
 
 impl Open {
     /// Closes the connection. A cache that does not exist is told with the names close to it.
-    pub(super) async fn done<T>(self, app: &App, result: Result<T, Failure>) -> Result<T, Failure> {
+    pub(super) async fn done<T>(
+        self,
+        app: &App,
+        result: Result<T, impl Into<Failure>>,
+    ) -> Result<T, Failure> {
         self.client.close().await;
-        match result {
+        match result.map_err(Into::into) {
             Err(failure) if is_unknown_name(&failure) => {
                 let matches =
                     super::collection::matches(app, &self.settings, "cache", &self.name).await;
@@ -75,7 +77,6 @@ impl Open {
 pub(super) async fn get(app: &App, cache: &str, key: &str) -> Result<(), Failure> {
     let open = open(app, cache).await?;
     let got = open.cache.get(key).await;
-    let got = got.map_err(|error| failure(&error.into()));
     let entry = open.done(app, got).await?.ok_or_else(|| absent(key))?;
     if app.output.is_json() {
         let entry = object(key, &entry);
@@ -134,7 +135,6 @@ pub(super) async fn put(app: &App, args: &CachePut) -> Result<(), Failure> {
         (None, Some(ttl)) => open.cache.put_with_ttl(key, value, ttl).await,
         (None, None) => open.cache.put(key, value).await,
     };
-    let stored = stored.map_err(|error| failure(&error.into()));
     let version = open.done(app, stored).await?;
     let report = json!({"key": key, "version": version});
     if args.ttl.is_some_and(|ttl| ttl.is_zero()) {
@@ -193,7 +193,6 @@ pub(super) async fn remove(
             .await
             .map(|removed| removed.is_some()),
     };
-    let removed = removed.map_err(|error| failure(&error.into()));
     let removed = open.done(app, removed).await?;
     report_removal(app, "felixctl.cache.rm/1", key, removed)
 }

@@ -40,7 +40,7 @@ mod version;
 mod whoami;
 
 pub(crate) use collection::Collection;
-pub(crate) use connect::{builder as client_builder, failure as client_failure};
+pub(crate) use connect::builder as client_builder;
 pub(crate) use reading::seen;
 
 use std::path::PathBuf;

@@ -224,7 +224,7 @@ pub(super) async fn named<T, F: Future<Output = Result<T, Failure>>>(
     match waiting(wait, &format!("stream {stream}"), attempt).await {
         Err(failure) if is_unknown_name(&failure) => {
             let matches = super::collection::matches(app, settings, "stream", stream).await;
-            Err(super::stream::with_matches(failure, matches))
+            Err(failure.with_matches(matches))
         }
         answer => answer,
     }

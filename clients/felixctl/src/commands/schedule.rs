@@ -6,7 +6,7 @@ use felix_client::{Record, Recurrence, ScheduledRecord, Waiting};
 use serde_json::{Value, json};
 
 use super::App;
-use super::connect::{connect, failure};
+use super::connect::connect;
 use super::reading::named;
 use crate::cli::{Pub, ScheduleCommand};
 use crate::exit::{Exit, Failure};
@@ -78,8 +78,7 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
         | ScheduleCommand::Cancel { stream, .. } => stream,
     };
     let attempt = || async {
-        let schedule = client.schedule(stream);
-        let schedule = schedule.map_err(|error| failure(&error.into()))?;
+        let schedule = client.schedule(stream)?;
         match command {
             ScheduleCommand::Add {
                 id,
@@ -97,22 +96,13 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                     record = record.key(key.clone());
                 }
                 let added = schedule.add_recurring(id, &recurrence, record).await;
-                added
-                    .map(Done::Added)
-                    .map_err(|error| failure(&error.into()))
+                Ok(Done::Added(added?))
             }
             ScheduleCommand::Ls { limit, .. } => {
                 let waiting = schedule.list(limit.saturating_add(1)).await;
-                waiting
-                    .map(|waiting| Done::Listed(waiting, *limit))
-                    .map_err(|error| failure(&error.into()))
+                Ok(Done::Listed(waiting?, *limit))
             }
-            ScheduleCommand::Cancel { id, .. } => {
-                let existed = schedule.cancel(id).await;
-                existed
-                    .map(Done::Cancelled)
-                    .map_err(|error| failure(&error.into()))
-            }
+            ScheduleCommand::Cancel { id, .. } => Ok(Done::Cancelled(schedule.cancel(id).await?)),
         }
     };
     let done = named(app, &settings, stream, None, attempt).await;

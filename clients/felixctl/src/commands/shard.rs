@@ -63,24 +63,28 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             } else {
                 assignments(app, &settings).await.unwrap_or_default()
             };
-            if assigned.is_empty() {
-                let logs = logs(app, &settings).await?;
-                Report::list(
+            let (schema, fields, mut rows) = match (assigned.is_empty(), app.output.is_json()) {
+                (true, _) => (
                     "felixctl.shard.ls/1",
                     LOG_FIELDS,
-                    logs.into_iter().filter(wanted),
-                )
-            } else {
-                Report::list(
+                    logs(app, &settings).await?,
+                ),
+                (false, is_json) => (
                     "felixctl.shard.assignments/1",
-                    if app.output.is_json() {
+                    if is_json {
                         ASSIGNMENT_FIELDS
                     } else {
                         TABLE_FIELDS
                     },
-                    assigned.iter().map(row).filter(wanted),
-                )
+                    assigned.iter().map(row).collect(),
+                ),
+            };
+            rows.retain(wanted);
+            if let Some(name) = stream.as_ref().filter(|_| rows.is_empty()) {
+                app.output
+                    .warn(&format!("no shard of a stream or cache {name:?} was found"));
             }
+            Report::list(schema, fields, rows)
         }
         ShardCommand::Info(shard) => info(app, &settings, &shard).await?,
         ShardCommand::Move { shard, to, wait } => {
@@ -92,10 +96,10 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
                 let leader = text(&moved, "leader");
                 if leader != to {
                     return Err(Failure::failed(format!(
-                        "{leader} leads the shard: the move to {to} was cancelled or rolled back, or {to} gave the shard up"
+                        "{leader} leads the shard: the move to {to} was cancelled or rolled back, {to} gave the shard up, or a rebalance moved it on"
                     ))
                     .with_hint(format!(
-                        "`felixctl broker ls` shows whether a broker went down, and the log of {to} why it gave up"
+                        "`felixctl broker ls` shows whether a broker went down, and the log of {to} why it gave up; `felixctl shard pause` stops rebalancing"
                     )));
                 }
             }

@@ -73,18 +73,6 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
     }
 }
 
-/// Adds the close matches to a failure, in the place of those that the broker put into its sentence.
-pub(super) fn with_matches(failure: Failure, matches: Vec<String>) -> Failure {
-    if matches.is_empty() {
-        return failure;
-    }
-    let message = match failure.message.split_once("; did you mean") {
-        Some((message, _)) => message.to_owned(),
-        None => failure.message.clone(),
-    };
-    Failure { message, ..failure }.with_matches(matches)
-}
-
 struct Streams<'a> {
     all: Collection,
     app: &'a App,

@@ -39,7 +39,7 @@ impl Chosen {
             )
             .with_hint("an ID token needs the scope openid")
         })?;
-        let token = Secret::from(token.reveal());
+        let token = token.clone();
         let claims = Claimed::of(&token).map_err(|_| {
             Failure::new(
                 Exit::Refused,
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn an_access_token_that_is_no_jwt_cannot_be_exchanged() {
         let tokens = Tokens {
-            access_token: felix_login::Secret::new("opaque"),
+            access_token: Secret::new("opaque"),
             refresh_token: None,
             user: None,
         };

@@ -73,6 +73,9 @@ fn a_misspelt_stream_exits_with_3_and_names_the_right_one() {
             "{args:?}: {stderr}"
         );
     }
+    let (_, stderr) = node.fails(&["cache", "get", "confg", "key"]);
+    assert_eq!(stderr.matches("did you mean").count(), 1, "{stderr}");
+    node.sh("shard ls ordrs").says(0, &["no shard of"]);
     let (exit, stderr) = node.fails(&["stream", "info", "ordrs", "--json"]);
     let error: Value = serde_json::from_str(&stderr).expect("json");
     assert_eq!((exit, &error["did_you_mean"][0]), (3, &json!("orders")));

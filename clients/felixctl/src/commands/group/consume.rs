@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::exec::{self, Outcome, Signals};
 use super::print::{self, note};
-use super::{Open, capped_delay, capped_visibility, failed, now_ms};
+use super::{Open, capped_delay, capped_visibility, now_ms};
 use crate::cli::{AckMode, GroupConsume};
 use crate::commands::App;
 use crate::commands::reading::named;
@@ -49,7 +49,7 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
             .visibility(visibility)
             .key_order(order)
             .await
-            .map_err(failed)
+            .map_err(Failure::from)
     };
     let mut worker = named(app, &open.settings, &args.stream, None, join).await?;
     if !worker.is_shared() {
@@ -83,7 +83,7 @@ async fn claim(worker: &mut Worker, signals: &mut Signals, max: u64) -> Result<V
     tokio::select! {
         biased;
         () = signals.stopping() => Ok(Vec::new()),
-        jobs = worker.next_batch(max as usize) => jobs.map_err(failed),
+        jobs = worker.next_batch(max as usize) => jobs.map_err(Failure::from),
     }
 }
 
@@ -162,7 +162,7 @@ async fn print_jobs(
 /// A lost claim is reported, and the worker goes on.
 fn check(settled: Result<(), SettleFailed>) -> Result<(), Failure> {
     match settled {
-        Err(SettleFailed::Call(error)) => return Err(failed(error)),
+        Err(SettleFailed::Call(error)) => return Err(Failure::from(error)),
         Err(stale) => note(&stale.to_string()),
         Ok(()) => {}
     }

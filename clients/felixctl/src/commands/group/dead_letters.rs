@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Open, failed};
+use super::Open;
 use crate::cli::{DeadLettersCommand, GroupOf};
 use crate::commands::App;
 use crate::confirm;
@@ -48,8 +48,7 @@ async fn list(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
     for shard in open.shards(app, &args.stream, args.shard).await? {
         let letters = group
             .dead_letters(shard, None, limit.saturating_add(1))
-            .await
-            .map_err(failed)?;
+            .await?;
         more |= letters.len() > limit;
         for letter in letters.into_iter().take(limit) {
             let (key, key_encoding) = json_text(letter.key.as_deref());
@@ -107,8 +106,7 @@ async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Resul
         let moved = match how {
             Action::Redrive => group.redrive(shard, chosen).await,
             Action::Discard => group.discard(shard, chosen).await,
-        }
-        .map_err(failed)?;
+        }?;
         rows.push(json!({"shard": shard, "count": moved.count, "missing": moved.missing}));
         missing.extend(moved.missing);
     }

@@ -10,14 +10,13 @@ mod workers;
 use std::time::Duration;
 
 use felix_client::{
-    CallFailed, Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled,
-    WorkerOptions,
+    Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled, WorkerOptions,
 };
 use felix_model::close_matches;
 use serde_json::{Value, json};
 
 use super::App;
-use super::connect::{connect, failure};
+use super::connect::connect;
 use super::reading::{client_start, named};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
@@ -92,7 +91,7 @@ impl Open {
     }
 
     fn group(&self, stream: &str, group: &str) -> Result<Group, Failure> {
-        self.client.group(stream, group).map_err(failed)
+        self.client.group(stream, group).map_err(Failure::from)
     }
 
     /// The shards a command is about.
@@ -105,7 +104,12 @@ impl Open {
         if let Some(shard) = shard {
             return Ok(vec![shard]);
         }
-        let ask = || async { self.client.stream_shards(stream).await.map_err(failed) };
+        let ask = || async {
+            self.client
+                .stream_shards(stream)
+                .await
+                .map_err(Failure::from)
+        };
         let width = named(app, &self.settings, stream, None, ask).await?;
         Ok((0..width.shards).collect())
     }
@@ -172,10 +176,6 @@ fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     time.min(limit)
 }
 
-pub(super) fn failed(error: CallFailed) -> Failure {
-    failure(&error.into())
-}
-
 fn standing(group: &str, shard: u32, standing: &GroupStanding) -> Value {
     json!({
         "group": group,
@@ -193,7 +193,7 @@ async fn ls(app: &App, stream: &str, shard: Option<u32>) -> Result<(), Failure> 
     let open = Open::new(app).await?;
     let mut rows = Vec::new();
     for shard in open.shards(app, stream, shard).await? {
-        let groups = open.client.groups(stream, shard).await.map_err(failed)?;
+        let groups = open.client.groups(stream, shard).await?;
         rows.extend(
             groups
                 .iter()
@@ -213,7 +213,7 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     let group = open.group(&args.stream, &args.group)?;
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
-        let found = group.describe(shard).await.map_err(failed)?;
+        let found = group.describe(shard).await?;
         rows.push(standing(&args.group, shard, &found));
     }
     open.client.close().await;
@@ -235,8 +235,7 @@ async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Result<(), Fai
         let position = match how {
             "create" => group.create(shard, to).await,
             _ => group.seek(shard, to).await,
-        }
-        .map_err(failed)?;
+        }?;
         rows.push(json!({
             "shard": shard,
             "offset": position.offset,
@@ -259,7 +258,7 @@ async fn delete(app: &App, args: &GroupOf, yes: bool) -> Result<(), Failure> {
     let group = open.group(&args.stream, &args.group)?;
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
-        let existed = group.delete(shard).await.map_err(failed)?;
+        let existed = group.delete(shard).await?;
         rows.push(json!({"shard": shard, "existed": existed}));
     }
     open.client.close().await;
@@ -286,7 +285,12 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
         consumer: args.consumer.clone(),
         reclaim: false,
     };
-    let ask = || async { group.poll(args.shard, &options).await.map_err(failed) };
+    let ask = || async {
+        group
+            .poll(args.shard, &options)
+            .await
+            .map_err(Failure::from)
+    };
     let records = named(app, &open.settings, &args.stream, None, ask).await?;
     let mut text = Vec::new();
     for record in &records {
@@ -301,16 +305,13 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
         .collect();
     let consumer = args.consumer.as_deref();
     if let Err(error) = print::write(&text) {
-        group
-            .release(args.shard, &claims, consumer)
-            .await
-            .map_err(failed)?;
+        group.release(args.shard, &claims, consumer).await?;
         return Err(print::failure(&error));
     }
     let unsettled = match args.ack && !claims.is_empty() {
         true => {
             let acked = group.ack(args.shard, &claims, consumer).await;
-            acked.map_err(failed)?
+            acked?
         }
         false => Vec::new(),
     };
@@ -355,7 +356,7 @@ async fn settle(app: &App, args: &GroupClaims, how: Settle) -> Result<(), Failur
         }
     };
     open.client.close().await;
-    let unsettled = unsettled.map_err(failed)?;
+    let unsettled = unsettled?;
     all_settled(&unsettled)?;
     let settled = claims.len();
     if app.output.is_json() {

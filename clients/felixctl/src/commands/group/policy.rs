@@ -5,7 +5,7 @@ use std::time::Duration;
 use felix_client::RetryPolicy;
 use serde_json::json;
 
-use super::{Open, failed};
+use super::Open;
 use crate::cli::GroupPolicy;
 use crate::commands::App;
 use crate::exit::Failure;
@@ -19,7 +19,7 @@ pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
     let shards = open.shards(app, &args.stream, None).await?;
-    let mut policy = group.retry_policy(0).await.map_err(failed)?;
+    let mut policy = group.retry_policy(0).await?;
     let changed = changed(policy.unwrap_or_default(), args)?;
     if changed.is_none()
         && let Some(unknown) = open.unknown_group(app, &args.stream, &args.group).await?
@@ -33,12 +33,12 @@ pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
                 .set_retry_policy(shard, policy)
                 .await
                 .map_err(|error| match shard {
-                    0 => failed(error),
-                    _ => failed(error).with_hint(format!(
+                    0 => Failure::from(error),
+                    _ => Failure::from(error).with_hint(format!(
                         "shards below {shard} have the new policy; run the command again"
                     )),
                 })?;
-        } else if group.retry_policy(shard).await.map_err(failed)? != policy {
+        } else if group.retry_policy(shard).await? != policy {
             app.output.warn(&format!(
                 "shard {shard} has a different policy; set the policy again"
             ));

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Open, failed};
+use super::Open;
 use crate::cli::GroupSettingsArgs;
 use crate::commands::App;
 use crate::exit::Failure;
@@ -19,7 +19,7 @@ pub(super) async fn settings(app: &App, args: &GroupSettingsArgs) -> Result<(), 
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
     let shards = open.shards(app, &args.stream, None).await?.len() as u32;
-    let mut settings = group.settings().await.map_err(failed)?;
+    let mut settings = group.settings().await?;
     if args.no_limits || args.shared.is_some() || args.max_running.is_some() || args.rate.is_some()
     {
         if args.no_limits {
@@ -31,7 +31,7 @@ pub(super) async fn settings(app: &App, args: &GroupSettingsArgs) -> Result<(), 
         settings
             .check(shards)
             .map_err(|bad| Failure::usage(bad.to_string()).with_code("bad_group_settings"))?;
-        group.set_settings(settings).await.map_err(failed)?;
+        group.set_settings(settings).await?;
     } else if let Some(unknown) = open.unknown_group(app, &args.stream, &args.group).await? {
         return Err(unknown);
     }
@@ -55,7 +55,7 @@ pub(super) async fn members(app: &App, stream: &str, group: &str) -> Result<(), 
     ];
     let open = Open::new(app).await?;
     let unknown = open.unknown_group(app, stream, group).await?;
-    let members = open.group(stream, group)?.members().await.map_err(failed)?;
+    let members = open.group(stream, group)?.members().await?;
     open.client.close().await;
     if let Some(unknown) = unknown.filter(|_| members.is_empty()) {
         return Err(unknown);

@@ -110,7 +110,7 @@ async fn layout(
         client.stream_shards(&args.stream),
         stream_stats::record_bytes_max(client, settings.namespace(), &args.stream),
     );
-    router.width = Some(width.map_err(|error| failure(&error.into()))?);
+    router.width = Some(width?);
     // If the broker does not tell its limit, every record is sent alone.
     Ok((router, limit.unwrap_or(0)))
 }
