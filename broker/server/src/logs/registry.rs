@@ -1,6 +1,7 @@
 //! Opens, reopens and closes the shards of streams and caches.
 //!
-//! A shard opens on first use. Each shard has one lock for opening and closing, so its log is never open twice.
+//! A replicated shard opens when this broker takes the lead, and any other on first use.
+//! Each shard has one lock for opening and closing, so its log is never open twice.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
