@@ -20,6 +20,7 @@ mod builder;
 mod calls;
 mod candidates;
 mod client;
+mod clock;
 mod config;
 mod error;
 mod flight;

@@ -1,18 +1,16 @@
 //! Dead letters: listing them, and making them owed again or dropping them.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use felix_model::Offset;
 
 use super::core::{Core, Reading};
 use super::group::Group;
-use super::io::{Found, LogKind, Want};
+use super::io::{LogKind, Want};
 use super::limits;
 use super::log::Change;
 use super::ranges::Run;
 use super::request::{Answer, DeadLetterView, Ticket, Which};
-use super::serve::carried_bytes;
 
 impl Group {
     pub(super) fn list_dead_letters(
@@ -134,45 +132,5 @@ impl Group {
             }
         }
         (runs, missing)
-    }
-}
-
-/// A page of dead letters with the records that were read for it. Those for which there was no room go onto the next
-/// page.
-pub(super) fn page(
-    letters: Vec<(DeadLetterView, Want)>,
-    found: Vec<(Want, Found)>,
-    mut more: bool,
-) -> Answer {
-    let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
-    let mut page = Vec::with_capacity(letters.len());
-    let mut bytes = 0;
-    for (mut view, want) in letters {
-        if want.at.0 != u64::MAX {
-            match found.remove(&want) {
-                Some(Found::Record(record)) => {
-                    let size = carried_bytes(&record);
-                    if bytes > 0 && bytes + size > limits::READ_BYTES {
-                        more = true;
-                        break;
-                    }
-                    if size <= limits::LISTED_BYTES_MAX {
-                        bytes += size;
-                        view.record = Some(record);
-                    }
-                }
-                Some(Found::Nothing | Found::Unreadable) => {}
-                None if page.is_empty() => {}
-                None => {
-                    more = true;
-                    break;
-                }
-            }
-        }
-        page.push(view);
-    }
-    Answer::Letters {
-        letters: page,
-        more,
     }
 }

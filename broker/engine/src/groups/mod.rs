@@ -27,6 +27,7 @@ mod io;
 mod key_order;
 pub mod limits;
 mod log;
+mod page;
 mod ranges;
 mod replay;
 mod request;
@@ -639,16 +640,21 @@ impl Groups {
                 letters,
                 more,
             }) => {
-                let page = dead_letters::page(letters, found, more);
-                self.core.answer(ticket, page);
+                let (letters, is_cut) =
+                    page::fill(letters, found, |it, record| it.record = Some(record));
+                let more = more || is_cut;
+                self.core.answer(ticket, Answer::Letters { letters, more });
             }
             Some(Reading::Schedules {
                 ticket,
                 schedules,
                 more,
             }) => {
-                let page = schedule::page(schedules, found, more);
-                self.core.answer(ticket, page);
+                let (schedules, is_cut) =
+                    page::fill(schedules, found, |it, record| it.record = Some(record));
+                let more = more || is_cut;
+                self.core
+                    .answer(ticket, Answer::Schedules { schedules, more });
             }
             Some(Reading::Schedule(id)) => {
                 let found = found.into_iter().next().map(|(_, found)| found);

@@ -21,7 +21,6 @@ use super::io::{Effect, Found, LogKind, Want};
 use super::limits;
 use super::log::{Fields, Planned, Writer, kind};
 use super::request::{Answer, GroupRefused, ScheduleId, ScheduleView, Ticket};
-use super::serve::carried_bytes;
 use crate::options::CommitWhen;
 use crate::refused::AppendRefused;
 
@@ -518,43 +517,6 @@ impl Schedules {
         };
         self.insert(id, schedule);
         Some(())
-    }
-}
-
-/// A page of scheduled records with what was read for it. Those for which there was no room go onto the next page.
-pub(super) fn page(
-    schedules: Vec<(ScheduleView, Want)>,
-    found: Vec<(Want, Found)>,
-    mut more: bool,
-) -> Answer {
-    let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
-    let mut page = Vec::with_capacity(schedules.len());
-    let mut bytes = 0;
-    for (mut view, want) in schedules {
-        match found.remove(&want) {
-            Some(Found::Record(record)) => {
-                let size = carried_bytes(&record);
-                if bytes > 0 && bytes + size > limits::READ_BYTES {
-                    more = true;
-                    break;
-                }
-                if size <= limits::LISTED_BYTES_MAX {
-                    bytes += size;
-                    view.record = Some(record);
-                }
-            }
-            Some(Found::Nothing | Found::Unreadable) => {}
-            None if page.is_empty() => {}
-            None => {
-                more = true;
-                break;
-            }
-        }
-        page.push(view);
-    }
-    Answer::Schedules {
-        schedules: page,
-        more,
     }
 }
 

@@ -130,15 +130,11 @@ impl Shared {
         };
         let catalogue = self.names.catalogue();
         let close = catalogue.close_streams(tenant, namespace, id.stream.as_str(), visible);
-        let mut message = match catalogue.find_stream(tenant, namespace, id.stream.as_str()) {
+        let message = match catalogue.find_stream(tenant, namespace, id.stream.as_str()) {
             Err(missing) => missing.to_string(),
             Ok(_) => format!("no stream `{}`", id.stream),
         };
-        if !close.is_empty() {
-            let names: Vec<String> = close.iter().map(|name| format!("`{name}`")).collect();
-            message = format!("{message}; did you mean {}?", names.join(" or "));
-        }
-        Failure::new(Code::NotFound, message)
+        not_found(message, &close)
     }
 
     /// A cache in service.
@@ -173,15 +169,11 @@ impl Shared {
         };
         let catalogue = self.names.catalogue();
         let close = catalogue.close_caches(tenant, namespace, cache, visible);
-        let mut message = match catalogue.find_cache(tenant, namespace, cache) {
+        let message = match catalogue.find_cache(tenant, namespace, cache) {
             Err(missing) => missing.to_string(),
             Ok(_) => format!("no cache `{cache}`"),
         };
-        if !close.is_empty() {
-            let names: Vec<String> = close.iter().map(|name| format!("`{name}`")).collect();
-            message = format!("{message}; did you mean {}?", names.join(" or "));
-        }
-        Failure::new(Code::NotFound, message)
+        not_found(message, &close)
     }
 
     /// The state of the streams' and caches' shards that this broker leads.
@@ -280,4 +272,11 @@ fn group_totals(shared: &Shared) -> Totals {
         }
     }
     sum
+}
+
+fn not_found(mut message: String, close_matches: &[String]) -> Failure {
+    if !close_matches.is_empty() {
+        message += &format!("; did you mean `{}`?", close_matches.join("` or `"));
+    }
+    Failure::new(Code::NotFound, message)
 }

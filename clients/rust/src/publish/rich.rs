@@ -1,20 +1,19 @@
 //! Records with headers and times: the `records` extension, which carries whole record batches.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use felix_model::{BatchBuilder, BatchOptions};
 use felix_wire::extension::{Answer, Extension, ExtensionFrame, Extensions};
 use felix_wire::message::RefusedReason;
 
 use super::answer::{NotPublished, Outcome};
+use crate::clock::now_ms;
 use crate::error::PublishFailed;
 use crate::record::Record;
 
 /// A record batch of these records. Those without a time of their own get the time of now.
 pub(crate) fn batch(records: &[Record]) -> Result<Bytes, PublishFailed> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    let now_ms = now_ms();
+    let now_ms = i64::try_from(now_ms()).unwrap_or(i64::MAX);
     for record in records {
         let headers: Vec<(&[u8], Option<&[u8]>)> = record
             .headers
@@ -41,13 +40,6 @@ fn refused(why: impl std::fmt::Display) -> PublishFailed {
         what: "batch",
         why: why.to_string(),
     }
-}
-
-fn now_ms() -> i64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// The answer in a frame of ours. The error says why the frame is none.

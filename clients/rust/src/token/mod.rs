@@ -11,12 +11,12 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use self::policy::{Policy, Wanted};
+use crate::clock::now_ms;
 use crate::flight::{Finally, Flight};
 use crate::limits::TOKEN_TIMEOUT;
 
@@ -191,13 +191,6 @@ enum Joined {
         flight: Flight<Fetched>,
         fallback: Option<Arc<str>>,
     },
-}
-
-fn now_ms() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -106,18 +106,10 @@ fn keep_unnamed(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) 
     if spec.display_name.is_none() {
         wanted.display_name.clone_from(&held.display_name);
     }
-    if spec.durable.is_none() {
-        wanted.durable = held.durable;
-    }
-    if spec.sync.is_none() {
-        wanted.sync = held.sync;
-    }
-    if spec.memory_bytes.is_none() {
-        wanted.memory_bytes = held.memory_bytes;
-    }
-    if spec.max_record_bytes.is_none() {
-        wanted.max_record_bytes = held.max_record_bytes;
-    }
+    wanted.durable = spec.durable.unwrap_or(held.durable);
+    wanted.sync = spec.sync.unwrap_or(held.sync);
+    wanted.memory_bytes = spec.memory_bytes.unwrap_or(held.memory_bytes);
+    wanted.max_record_bytes = spec.max_record_bytes.unwrap_or(held.max_record_bytes);
 }
 
 /// Whether an existing stream is what a create asks for. Settings of later versions count only when the request names
@@ -125,24 +117,12 @@ fn keep_unnamed(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) 
 fn is_as_asked(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) -> bool {
     let mut wanted = wanted.clone();
     wanted.incarnation = held.incarnation;
-    if spec.routing.is_none() {
-        wanted.routing = held.routing;
-    }
-    if spec.sync.is_none() {
-        wanted.sync = held.sync;
-    }
-    if spec.overflow.is_none() {
-        wanted.overflow = held.overflow;
-    }
-    if spec.cleanup.is_none() {
-        wanted.cleanup = held.cleanup;
-    }
-    if spec.timestamps.is_none() {
-        wanted.timestamps = held.timestamps;
-    }
-    if spec.max_record_bytes.is_none() {
-        wanted.max_record_bytes = held.max_record_bytes;
-    }
+    wanted.routing = spec.routing.unwrap_or(held.routing);
+    wanted.sync = spec.sync.unwrap_or(held.sync);
+    wanted.overflow = spec.overflow.unwrap_or(held.overflow);
+    wanted.cleanup = spec.cleanup.unwrap_or(held.cleanup);
+    wanted.timestamps = spec.timestamps.unwrap_or(held.timestamps);
+    wanted.max_record_bytes = spec.max_record_bytes.unwrap_or(held.max_record_bytes);
     if spec.kafka_configs.is_empty() {
         wanted.kafka_configs.clone_from(&held.kafka_configs);
     }

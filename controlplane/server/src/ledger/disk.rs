@@ -11,9 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_journal::{
-    AppendFailed, DataDir, Disk, DiskError, Log, LogOptions, OpenRefused, durable,
-};
+use felix_journal::{AppendFailed, DataDir, Disk, DiskError, Log, LogOptions, OpenRefused};
 use felix_meta::Revision;
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
@@ -21,7 +19,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::archive::Archive;
-use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, NotWhole, ReadFailed, whole};
+use super::{
+    AppendRefused, ConfirmFailed, Ledger, LedgerStatus, NotWhole, ReadFailed, snapshot_file, whole,
+};
 
 /// The directory of the log.
 const LEDGER: &str = "ledger";
@@ -168,15 +168,8 @@ impl Ledger for DiskLedger {
     }
 
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed> {
-        let kept = self.snapshot().ok().flatten();
-        // One from beyond the end belongs to records that are not there.
-        if kept.is_some_and(|(kept, _)| kept > at && kept <= self.revision()) {
-            return Ok(());
-        }
-        let mut bytes = format!("{at}\n").into_bytes();
-        bytes.extend_from_slice(state);
-        durable::replace(&*self.disk, &self.snapshot_file, &bytes)
-            .map_err(|error| ReadFailed(error.to_string()))
+        let (disk, file) = (&*self.disk, &self.snapshot_file);
+        snapshot_file::write(disk, file, (at, state), self.revision())
     }
 
     fn trim(&self) -> Result<(), ReadFailed> {
@@ -218,23 +211,7 @@ impl Ledger for DiskLedger {
     }
 
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {
-        let found = durable::read(&*self.disk, &self.snapshot_file)
-            .map_err(|error| ReadFailed(error.to_string()))?;
-        let Some(bytes) = found else { return Ok(None) };
-        let malformed = || ReadFailed(format!("{} is no snapshot", self.snapshot_file.display()));
-        let end = bytes
-            .iter()
-            .position(|byte| *byte == b'\n')
-            .ok_or_else(malformed)?;
-        let (head, state) = bytes.split_at_checked(end).ok_or_else(malformed)?;
-        let revision = str::from_utf8(head)
-            .ok()
-            .and_then(|text| text.parse().ok())
-            .ok_or_else(malformed)?;
-        Ok(Some((
-            Revision(revision),
-            state.get(1..).unwrap_or_default().to_vec(),
-        )))
+        snapshot_file::read(&*self.disk, &self.snapshot_file)
     }
 }
 

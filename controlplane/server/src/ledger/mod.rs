@@ -20,6 +20,7 @@ mod disk;
 mod memory;
 mod postgres;
 pub mod raft;
+mod snapshot_file;
 mod whole;
 
 pub use disk::{DiskLedger, OpenFailed};

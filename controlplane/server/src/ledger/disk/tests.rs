@@ -92,7 +92,7 @@ fn an_end_that_rotted_is_missed_at_every_start_until_somebody_decides() {
         assert!(refused.contains("Restore a backup"), "{refused}");
         assert!(refused.contains("ledger.lost"), "{refused}");
     }
-    durable::unlink(&*disk, &dir.join("ledger.lost")).unwrap();
+    felix_journal::durable::unlink(&*disk, &dir.join("ledger.lost")).unwrap();
     assert_eq!(read_all(&start().unwrap(), 0), ["a"]);
 }
 

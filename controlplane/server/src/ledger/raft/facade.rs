@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_journal::{DataDir, Disk, durable};
+use felix_journal::{DataDir, Disk};
 use felix_meta::{BrokerId, Revision};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRe
 use super::transport::Transport;
 use crate::ledger::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    PooledReport, ReadFailed, ReportExchange,
+    PooledReport, ReadFailed, ReportExchange, snapshot_file,
 };
 
 /// Threads of a member's runtime: its log, its records and its calls each may wait for something else.
@@ -258,15 +258,8 @@ impl Ledger for RaftLedger {
     }
 
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed> {
-        let kept = self.snapshot().ok().flatten();
-        // One that cannot be read, or is from beyond the end, is of no use to anybody.
-        if kept.is_some_and(|(kept, _)| kept > at && kept <= self.revision()) {
-            return Ok(());
-        }
-        let mut bytes = format!("{at}\n").into_bytes();
-        bytes.extend_from_slice(state);
-        durable::replace(&*self.disk, &self.snapshot_file, &bytes)
-            .map_err(|error| ReadFailed(error.to_string()))
+        let (disk, file) = (&*self.disk, &self.snapshot_file);
+        snapshot_file::write(disk, file, (at, state), self.revision())
     }
 
     fn trim(&self) -> Result<(), ReadFailed> {
@@ -274,24 +267,7 @@ impl Ledger for RaftLedger {
     }
 
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {
-        let found = durable::read(&*self.disk, &self.snapshot_file)
-            .map_err(|error| ReadFailed(error.to_string()))?;
-        let Some(bytes) = found else { return Ok(None) };
-        let parsed = bytes
-            .iter()
-            .position(|byte| *byte == b'\n')
-            .and_then(|end| bytes.split_at_checked(end))
-            .and_then(|(head, state)| {
-                let revision = str::from_utf8(head).ok()?.parse().ok()?;
-                Some((Revision(revision), state.get(1..)?.to_vec()))
-            });
-        match parsed {
-            Some(snapshot) => Ok(Some(snapshot)),
-            None => Err(ReadFailed(format!(
-                "{} is no snapshot",
-                self.snapshot_file.display()
-            ))),
-        }
+        snapshot_file::read(&*self.disk, &self.snapshot_file)
     }
 
     fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {

@@ -16,6 +16,7 @@ use felix_wire::publish::Names;
 use super::shards::{Shard, answer, signed};
 use crate::errors::check_generation;
 use crate::logs::position::kept_by_takeover;
+use crate::logs::stream::StreamHandle;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::extensions::calls::Caller;
@@ -30,34 +31,22 @@ mod place {
 }
 
 pub(super) async fn offsets(state: &StreamState, names: &Names, ask: &RawOffsets, caller: Caller) {
-    let Some((shards, caller)) = shards(
-        state,
-        names,
-        ask.asks.iter().map(|ask| (ask.shard, ask)),
-        caller,
-    )
-    .await
-    else {
-        return;
+    let handle = match stream(state, names).await {
+        Ok(handle) => handle,
+        Err(failure) => return caller.fail(failure),
     };
-    let shared = Arc::clone(&state.conn.shared);
+    let (shared, asks) = (Arc::clone(&state.conn.shared), ask.asks.clone());
     state.conn.tasks.spawn(async move {
-        let mut found = Vec::with_capacity(shards.len());
-        for (shard, ask) in shards {
-            found.push(match offset(&shared, &shard, &ask).await {
-                Ok(found) => found,
-                Err(error) => OffsetFound {
-                    error: error.number(),
-                    offset: -1,
-                    timestamp_ms: -1,
-                    generation: -1,
-                },
-            });
+        let mut found = Vec::new();
+        for ask in asks.iter() {
+            let looked = offset(&shared, &shard(&handle, ask.shard), &ask).await;
+            found.push(looked.unwrap_or_else(|error| OffsetFound {
+                error: error.number(),
+                ..NO_OFFSET
+            }));
         }
-        answer(
-            caller,
-            list(found, |found| Reply::RawOffsets(RawOffsetsFound { found })),
-        );
+        let reply = list(found, |found| Reply::RawOffsets(RawOffsetsFound { found }));
+        answer(caller, reply);
     });
 }
 
@@ -67,32 +56,22 @@ pub(super) async fn epoch_end(
     ask: &RawEpochEnd,
     caller: Caller,
 ) {
-    let Some((shards, caller)) = shards(
-        state,
-        names,
-        ask.asks.iter().map(|ask| (ask.shard, ask)),
-        caller,
-    )
-    .await
-    else {
-        return;
+    let handle = match stream(state, names).await {
+        Ok(handle) => handle,
+        Err(failure) => return caller.fail(failure),
     };
-    let shared = Arc::clone(&state.conn.shared);
+    let (shared, asks) = (Arc::clone(&state.conn.shared), ask.asks.clone());
     state.conn.tasks.spawn(async move {
-        let mut ends = Vec::with_capacity(shards.len());
-        for (shard, ask) in shards {
-            ends.push(match end(&shared, &shard, &ask).await {
-                Ok(end) => end,
-                Err(error) => EpochEnd {
-                    error: error.number(),
-                    ..NO_END
-                },
-            });
+        let mut ends = Vec::new();
+        for ask in asks.iter() {
+            let looked = end(&shared, &shard(&handle, ask.shard), &ask).await;
+            ends.push(looked.unwrap_or_else(|error| EpochEnd {
+                error: error.number(),
+                ..NO_END
+            }));
         }
-        answer(
-            caller,
-            list(ends, |ends| Reply::RawEpochEnd(RawEpochEnded { ends })),
-        );
+        let reply = list(ends, |ends| Reply::RawEpochEnd(RawEpochEnded { ends }));
+        answer(caller, reply);
     });
 }
 
@@ -105,35 +84,19 @@ pub(super) fn list<T: felix_wire::extension::requests::Item>(
         .map_err(|error| Failure::new(felix_wire::Code::LimitExceeded, error.to_string()))
 }
 
-/// The shards that a call names, once the caller may read the stream. A call that goes wrong as a whole is answered.
-async fn shards<T>(
-    state: &StreamState,
-    names: &Names,
-    asks: impl Iterator<Item = (u32, T)>,
-    caller: Caller,
-) -> Option<(Vec<(Shard, T)>, Caller)> {
-    let routed = match state.client.check_tenant(names.tenant()) {
-        Ok(()) => {
-            state
-                .client
-                .stream_to_fetch(names.namespace(), names.stream())
-                .await
-        }
-        Err(failure) => Err(failure),
-    };
-    match routed {
-        Ok(handle) => {
-            let shard = |shard| Shard {
-                handle: Arc::clone(&handle),
-                index: ShardIndex(shard),
-            };
-            let shards = asks.map(|(index, ask)| (shard(index), ask)).collect();
-            Some((shards, caller))
-        }
-        Err(failure) => {
-            caller.fail(failure);
-            None
-        }
+/// The stream that a call names, if the caller may read it.
+async fn stream(state: &StreamState, names: &Names) -> Result<Arc<StreamHandle>, Failure> {
+    let client = &state.client;
+    client.check_tenant(names.tenant())?;
+    client
+        .stream_to_fetch(names.namespace(), names.stream())
+        .await
+}
+
+fn shard(handle: &Arc<StreamHandle>, index: u32) -> Shard {
+    Shard {
+        handle: Arc::clone(handle),
+        index: ShardIndex(index),
     }
 }
 
@@ -172,12 +135,6 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
         timestamp_ms: -1,
         generation: i64::from(actor.generation().0),
     };
-    let none = OffsetFound {
-        error: 0,
-        offset: -1,
-        timestamp_ms: -1,
-        generation: -1,
-    };
     let reader = actor.log().map(|log| log.reader());
     match (ask.at, reader) {
         (place::LATEST, _) => Ok(at(marks.visible)),
@@ -192,13 +149,13 @@ async fn offset(shared: &Shared, shard: &Shard, ask: &OffsetAsk) -> Result<Offse
         }
         (place::MAX_TIMESTAMP, Some(reader)) => {
             let found = newest(reader, marks.start, marks.committed).await?;
-            Ok(found.unwrap_or(none))
+            Ok(found.unwrap_or(NO_OFFSET))
         }
         (time @ 0.., Some(reader)) => Ok(by_time(reader, time, marks.start, marks.committed)
             .await?
-            .unwrap_or(none)),
+            .unwrap_or(NO_OFFSET)),
         // In memory there are no times, and nothing was moved elsewhere.
-        _ => Ok(none),
+        _ => Ok(NO_OFFSET),
     }
 }
 
@@ -301,6 +258,13 @@ fn generation_at(
     let header = header_at(reader, offset, end)?;
     Ok(header.and_then(|header| header.generation().map(|generation| generation.0)))
 }
+
+const NO_OFFSET: OffsetFound = OffsetFound {
+    error: 0,
+    offset: -1,
+    timestamp_ms: -1,
+    generation: -1,
+};
 
 const NO_END: EpochEnd = EpochEnd {
     error: 0,

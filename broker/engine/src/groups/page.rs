@@ -1,0 +1,38 @@
+//! Fills a page of dead letters or schedules with the records that were read for it.
+
+use std::collections::BTreeMap;
+
+use felix_model::Record;
+
+use super::io::{Found, Want};
+use super::limits;
+use super::serve::carried_bytes;
+
+/// Returns the items that fit, and whether any are left for the next page. An item without a record wants offset `u64::MAX`.
+pub(super) fn fill<Item>(
+    items: Vec<(Item, Want)>,
+    found: Vec<(Want, Found)>,
+    set_record: fn(&mut Item, Record),
+) -> (Vec<Item>, bool) {
+    let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
+    let (mut page, mut bytes) = (Vec::with_capacity(items.len()), 0);
+    for (mut item, want) in items {
+        match found.remove(&want) {
+            Some(Found::Record(record)) => {
+                let size = carried_bytes(&record);
+                if bytes > 0 && bytes + size > limits::READ_BYTES {
+                    return (page, true);
+                }
+                if size <= limits::LISTED_BYTES_MAX {
+                    bytes += size;
+                    set_record(&mut item, record);
+                }
+            }
+            Some(Found::Nothing | Found::Unreadable) => {}
+            None if page.is_empty() || want.at.0 == u64::MAX => {}
+            None => return (page, true),
+        }
+        page.push(item);
+    }
+    (page, false)
+}
