@@ -39,7 +39,6 @@ impl Chosen {
             )
             .with_hint("an ID token needs the scope openid")
         })?;
-        let token = token.clone();
         let claims = Claimed::of(&token).map_err(|_| {
             Failure::new(
                 Exit::Refused,
