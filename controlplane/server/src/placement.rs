@@ -169,7 +169,6 @@ mod tests {
     fn no_rebalance_starts_while_an_operator_moves_shards() {
         let mut catalogue = with_broker();
         run(&mut catalogue, register('c'));
-        run(&mut catalogue, ClusterCommand::Repair);
         let groups = ResourceId::Stream(StreamId::kafka_groups());
         let by_hand = ClusterCommand::Move(groups, ShardIndex(0), "c".parse().unwrap());
         run(&mut catalogue, by_hand);
