@@ -108,6 +108,23 @@ def test_a_few_planned_changes_fail_no_request(start):
     check(start(brokers=4), [move, change_setting, restart] * 2 + [move], random.Random(1))
 
 
+@pytest.mark.parametrize("copies", ["1", "3"])
+def test_a_change_of_the_sync_mode_fails_no_plain_publish(cluster, copies):
+    cluster.run("stream", "create", STREAM, "--replication", copies)
+    publisher = cluster.spawn("pub", ["pub", STREAM, "--timeout", f"{PATIENCE_SECONDS}s"])
+    sent = []
+    for mode in SETTINGS["--sync"] * 4:
+        change = cluster.spawn("set", ["stream", "set", STREAM, "--sync", mode])
+        while change.poll() is None and publisher.poll() is None:
+            sent.append(str(len(sent)))
+            publisher.stdin.write(f"{sent[-1]}\n".encode())
+        assert publisher.poll() is None, cluster.log("pub")
+        assert change.returncode == 0
+    publisher.communicate(timeout=PATIENCE_SECONDS)
+    assert publisher.returncode == 0, cluster.log("pub")
+    assert cluster.read(STREAM) == sent
+
+
 @pytest.mark.long
 def test_a_thousand_planned_changes_on_a_busy_machine_fail_no_request(start):
     cluster, choices = start(brokers=4), random.Random(int(os.environ.get("FELIX_SEED", 1)))

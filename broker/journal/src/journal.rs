@@ -249,6 +249,12 @@ impl LogHandle {
         }
     }
 
+    /// The mode that the log was opened with.
+    #[must_use]
+    pub fn sync_mode(&self) -> SyncMode {
+        self.owner.queued_log.sync
+    }
+
     /// A reader, for any thread that may block.
     #[must_use]
     pub fn reader(&self) -> LogReader {

@@ -24,7 +24,7 @@ use crate::log::{
 pub(super) struct QueuedLog {
     inbox: Mutex<Inbox>,
     writer: Mutex<Writer>,
-    sync: SyncMode,
+    pub(super) sync: SyncMode,
     flush_planned: AtomicBool,
     rest_planned: AtomicBool,
     /// Whether the log is closed. Held for reading by whoever works on its files without holding the log, so that a

@@ -100,10 +100,11 @@ impl<S: Spec> Registry<S> {
         if is_member && newer.is_none() {
             remember(cluster, &key, &assignment).await;
         }
-        // The shard finishes its writes before the replicas hear of the next generation, which would fail them.
+        // The shard finishes its writes before the replicas hear of a new generation or sync mode, which would fail them.
         if let Some(actor) = handle.open_actor(shard) {
             let opened_as = actor.log().map_or(Role::Alone, |log| log.role());
-            if cluster.role(&key).ok() != Some(opened_as) {
+            let is_outdated = opened_as != Role::Alone && spec.outdates(&actor);
+            if is_outdated || cluster.role(&key).ok() != Some(opened_as) {
                 self.close(handle, shard, CloseReason::Moved).await;
             }
         }

@@ -359,6 +359,10 @@ impl Log {
         self.handle.reader()
     }
 
+    pub(crate) fn sync_mode(&self) -> SyncMode {
+        self.handle.sync_mode()
+    }
+
     pub(crate) fn tombstone_floor(&self) -> Offset {
         self.handle.tombstone_floor()
     }

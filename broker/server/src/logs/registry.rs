@@ -81,8 +81,10 @@ impl<S: Spec> Registry<S> {
                     .for_each(|shard| self.reconcile(handle, shard));
                 if reopen {
                     for (shard, actor) in handle.open_actors() {
-                        drop(actor.close(CloseReason::Reopening));
-                        self.reopen_if(handle, shard, move |open| Arc::ptr_eq(open, &actor));
+                        // `reconcile` closes a replicated shard, because it must do so before it tells the replicas.
+                        if !actor.leadership().is_replicated() {
+                            self.reopen_if(handle, shard, move |open| Arc::ptr_eq(open, &actor));
+                        }
                     }
                 }
                 return Arc::clone(handle);
@@ -310,7 +312,8 @@ impl<S: Spec> Registry<S> {
             return true;
         };
         S::open_gauge(&self.metrics).decrement(1.0);
-        if reason == CloseReason::Moved {
+        // A planned change fails no request.
+        if reason == CloseReason::Moved || handle.spec().outdates(&actor) {
             let _ = tokio::time::timeout(ADMITTED_WAIT, handle.admitted(shard)).await;
             // Stopping the groups refuses the requests that wait for their log. New records make such requests.
             if let (Some(data), Some(groups)) = (actor.log(), actor.group_log()) {

@@ -52,6 +52,10 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
     fn shards(&self) -> u32;
     /// `None` when the data is in memory only.
     fn sync(&self) -> Option<SyncMode>;
+    /// Whether a shard was opened with another sync mode.
+    fn outdates(&self, actor: &Actor<Self>) -> bool {
+        actor.log().map(|log| log.sync_mode()) != self.sync()
+    }
     fn segment_bytes(&self) -> u64;
     fn directory(&self, root: &Path, shard: ShardIndex) -> PathBuf;
     /// The name in listings and messages.
