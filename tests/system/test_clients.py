@@ -73,6 +73,13 @@ def test_a_lookup_by_time_skips_the_records_that_start_a_generation(cluster):
     assert ledger.list_offsets(0)["offset"] == offsets[2]
 
 
+def test_the_lag_of_a_new_group_is_the_number_of_records(cluster):
+    cluster.run("stream", "create", "ledger", "--replication", "3")
+    cluster.run("group", "create", "ledger", "workers")
+    cluster.publish("ledger", ["first", "second"])
+    assert [group["lag"] for group in cluster.json("group", "describe", "ledger", "workers")["items"]] == [2]
+
+
 def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(cluster):
     ledger = topic(cluster, "ledger")
     assert ledger.list_offsets(LATEST)["offset"] == 0

@@ -145,7 +145,7 @@ pub(super) struct Core {
     pub(super) crowded: bool,
     /// The disk has no room for dead letters, which are copies of records.
     pub(super) are_dead_letters_paused: bool,
-    /// Offsets of the stream that were skipped after an accepted loss.
+    /// Offsets of the stream that are known to hold no record.
     pub(super) skipped: Vec<Range<Offset>>,
     /// The group that got something last.
     pub(super) last: GroupId,

@@ -181,7 +181,7 @@ impl Groups {
         self.core.are_dead_letters_paused = is_paused;
     }
 
-    /// Names the offsets that the stream skipped after accepted losses, so that lags leave them out.
+    /// Names offsets of the stream that hold no record, so that lags leave them out.
     pub fn set_skipped(&mut self, skipped: Vec<Range<Offset>>) {
         self.core.skipped = skipped;
     }

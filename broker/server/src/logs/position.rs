@@ -82,8 +82,16 @@ pub(crate) fn kept_by_takeover(
     })
 }
 
-/// The offsets that a log skipped after accepted losses. A log of under a billion offsets is not read. Blocking.
+/// The offsets of the start records that a log begins with, and those that it skipped after accepted losses. Blocking.
 pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
+    let start_record_at = |offset| {
+        let page = log.read(Offset(offset), 1, log.end()).ok()?;
+        let batch = page.batches.first()?;
+        let header = BatchHeader::parse(batch).ok()?;
+        StartRecord::parse(batch).filter(|_| header.offsets() == 1)?;
+        (header.base().0 == offset).then(|| header.base()..header.next_offset())
+    };
+    let leading = (log.start().0..log.end().0).map_while(start_record_at);
     // Each skip is one batch of this many offsets, so exactly one probe lands in it.
     let step = OFFSETS_SKIPPED as usize;
     let probes = (log.start().0..log.end().0).skip(step - 1).step_by(step);
@@ -93,7 +101,7 @@ pub(super) fn skipped_offsets(log: &LogReader) -> Vec<Range<Offset>> {
         let offsets = header.base()..header.next_offset();
         (header.is_control() && offsets.contains(&Offset(probe))).then_some(offsets)
     };
-    probes.filter_map(skip_at).collect()
+    leading.chain(probes.filter_map(skip_at)).collect()
 }
 
 /// Where the log was cut, if it lost any of what it held below `offset` in `generation`. Blocking.
