@@ -4,6 +4,7 @@
 //! that arrived meanwhile. There is one rule: decide under the lock, and answer after releasing it. Under the lock, a machine
 //! may only fill queues: its log's, a reader's, or another driver's inbox.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use felix_model::Incarnation;
@@ -23,6 +24,8 @@ pub(crate) trait StateMachine: Send + Sized + 'static {
     type Answer: Send;
     /// Whether the core can go on after the disk was full. Any other failure needs recovery.
     const SURVIVES_FULL_DISK: bool = true;
+    /// Whether an input that arrives during a turn is left to that turn's thread, so that long turns block no other thread.
+    const LEAVES_INPUTS: bool = false;
 
     fn handle(&mut self, input: Input<Self::Request>, io: &mut Io<Self>);
     /// Ends a turn. A machine that batches its inputs decides them here.
@@ -123,6 +126,8 @@ impl<M: StateMachine> Io<M> {
 /// A state machine in service.
 pub(crate) struct Driver<M: StateMachine> {
     inbox: Mutex<Vec<Input<M::Request>>>,
+    /// Whether a turn is running that will look at the inbox again. It is read and cleared under the inbox's lock.
+    is_inbox_watched: AtomicBool,
     state: Mutex<State<M>>,
     log: Option<Log>,
     /// Replaces the incarnation in the positions of a shard that has no log.
@@ -144,6 +149,7 @@ impl<M: StateMachine> Driver<M> {
         let runtime = Handle::current();
         let driver = Arc::new_cyclic(|driver| Self {
             inbox: Mutex::default(),
+            is_inbox_watched: AtomicBool::new(false),
             state: Mutex::new(State {
                 machine,
                 io: Io {
@@ -163,7 +169,7 @@ impl<M: StateMachine> Driver<M> {
         if let Some(log) = &driver.log {
             log.report_to(&driver);
         }
-        driver.with(|_, _| {});
+        driver.catch_up();
         driver
     }
 
@@ -176,7 +182,7 @@ impl<M: StateMachine> Driver<M> {
         self.log.as_ref().map(Log::leadership).unwrap_or_default()
     }
 
-    /// Has the machine handle a request before this returns.
+    /// Has the machine handle a request before this returns, unless it [leaves inputs](StateMachine::LEAVES_INPUTS).
     pub(super) fn request(self: &Arc<Self>, request: M::Request) {
         self.input(Input::Request(request));
     }
@@ -186,7 +192,16 @@ impl<M: StateMachine> Driver<M> {
             return self.with(|machine, io| machine.handle(input, io));
         }
         // The next thread that gets the lock handles the inputs of all who wait for it, as one batch.
-        self.inbox.lock().push(input);
+        let mut inbox = self.inbox.lock();
+        inbox.push(input);
+        if !self.is_inbox_watched.load(Ordering::Relaxed) {
+            drop(inbox);
+            self.catch_up();
+        }
+    }
+
+    /// Handles every input that has arrived.
+    pub(super) fn catch_up(self: &Arc<Self>) {
         self.with(|_, _| {});
     }
 
@@ -212,6 +227,9 @@ impl<M: StateMachine> Driver<M> {
     ) -> T {
         let mut state = self.state.lock();
         let State { machine, io, due } = &mut *state;
+        if M::LEAVES_INPUTS {
+            self.is_inbox_watched.store(true, Ordering::Relaxed);
+        }
         let mut has_timed_out = false;
         let inputs = std::mem::take(&mut *self.inbox.lock());
         for input in inputs {
@@ -227,6 +245,13 @@ impl<M: StateMachine> Driver<M> {
             self.timers.set(&driver, std::mem::replace(due, next), next);
         }
         let answers = std::mem::take(&mut io.answers);
+        if M::LEAVES_INPUTS {
+            let inbox = self.inbox.lock();
+            self.is_inbox_watched.store(false, Ordering::Relaxed);
+            if !inbox.is_empty() {
+                woken.push(Arc::clone(self) as _);
+            }
+        }
         woken.append(&mut io.woken);
         drop(state);
         if !answers.is_empty() {
@@ -245,7 +270,7 @@ impl<M: StateMachine> Run for Driver<M> {
 impl<M: StateMachine> Timeout for Driver<M> {
     fn timeout(self: Arc<Self>) {
         self.inbox.lock().push(Input::Timeout);
-        self.with(|_, _| {});
+        self.catch_up();
     }
 }
 

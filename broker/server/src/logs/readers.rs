@@ -20,7 +20,7 @@ pub(crate) trait Readable: StateMachine {
     fn readers(&mut self) -> &mut Readers;
     /// Passes an input to the shard, and its effects to [`Readers::perform`].
     fn handle_log(&mut self, input: Input, io: &mut Io<Self>);
-    /// The log of the shard's consumer groups, while they are open.
+    /// The log of the shard's consumer groups, while they are open. It has the writes of every request so far.
     fn group_log(_driver: &Driver<Self>) -> Option<Log> {
         None
     }

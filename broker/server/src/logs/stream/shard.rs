@@ -181,7 +181,9 @@ impl Readable for Stream {
     }
 
     fn group_log(driver: &StreamActor) -> Option<Log> {
-        driver.groups().map(|groups| groups.own_log())
+        let groups = driver.groups()?;
+        groups.catch_up();
+        Some(groups.own_log())
     }
 
     fn stop_groups(driver: &StreamActor) -> Option<Log> {

@@ -43,6 +43,7 @@ impl StateMachine for WorkQueue {
     type Request = (Input, Option<Reply>);
     type Answer = (Reply, Answer);
     const SURVIVES_FULL_DISK: bool = false;
+    const LEAVES_INPUTS: bool = true;
 
     fn handle(&mut self, input: driver::Input<Self::Request>, _: &mut Io<Self>) {
         self.inputs.push(match input {
@@ -209,8 +210,14 @@ impl QueueActor {
 
     /// Refuses all requests from now on. Closing the returned log writes what is queued for it.
     pub(in crate::logs) fn stop(self: &Arc<Self>) -> Log {
-        self.request((Input::Close, None));
+        self.request_now(Input::Close);
         self.own_log()
+    }
+
+    /// Handles an input after all earlier ones, before this returns.
+    fn request_now(self: &Arc<Self>, input: Input) {
+        self.catch_up();
+        self.with(|queue, _| queue.inputs.push(input));
     }
 
     /// The group log.
@@ -240,7 +247,7 @@ impl QueueActor {
 
     /// Writes a checkpoint, and returns which records of the group log are still needed.
     pub(crate) fn checkpoint(self: &Arc<Self>) -> Keeping {
-        self.request((Input::Checkpoint, None));
+        self.request_now(Input::Checkpoint);
         self.lock().core.keeping()
     }
 }
