@@ -78,7 +78,7 @@ impl ClusterCommand {
 pub enum ClusterConflict {
     /// The broker is needed. The second field names the shards.
     #[error(
-        "without broker `{0}` these shards would have no majority: {1}. Start or add brokers first. If their data is gone for good, see `felixctl shard promote`"
+        "without broker `{0}` these shards would have no majority: {1}. Start or add brokers first, or undo a drain with `felixctl broker restore`. If their data is gone for good, see `felixctl shard promote`"
     )]
     NoMajority(NodeId, String),
     /// The broker holds the only copies, which can still be moved.

@@ -389,7 +389,7 @@ fn all_settled(unsettled: &[Unsettled]) -> Result<(), Failure> {
     let message = format!("not settled: {}", offsets.join(", "));
     Err(Failure::new(Exit::Conflict, message)
         .with_code(first.code.clone())
-        .with_hint("the claim has lapsed or was settled; the record may be handed out again"))
+        .with_hint("the claim has lapsed, was settled, or ended with a move or restart; until the record is handed out again, you can ack it as OFFSET:ATTEMPT"))
 }
 
 /// Whether records are printed as JSON.
