@@ -292,11 +292,11 @@ impl Log {
                 AppendFailed::Io(error)
             }
         };
-        let path = self.active.path(&self.shared);
         let mut live = self.active.live();
         if live.file.is_some() && live.index.is_some() && self.mark_file.is_some() {
             return Ok(());
         }
+        let path = self.active.path(&self.shared);
         if live.file.is_none() {
             let file = self
                 .shared
