@@ -214,15 +214,18 @@ class Remote(Logins):
         self.resumes()
 
     def survives_a_crash(self) -> None:
-        topic, count = self.node.create_stream(), len(rows.VALUES)
+        self.read_through_a_crash(self.node.create_stream(), rows.fresh("group")).leave()
+
+    def read_through_a_crash(self, topic: str, group: str) -> Member:
+        count = len(rows.VALUES)
         self.produce(topic)
-        member = self.join(topic, rows.fresh("group"))
+        member = self.join(topic, group)
         rows.until(lambda: member.taken() == count)
         member.commit(topic, rows.end(self.node, topic))
         self.machine.cut_power()
         self.produce(topic, idempotent=True)
         rows.until(lambda: member.taken() == 2 * count)
-        member.leave()
+        return member
 
     def resumes(self, **settings):
         topic, group = self.node.create_stream(), rows.fresh("group")

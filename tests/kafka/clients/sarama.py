@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from clients import rows
 from clients.remote import Remote, home
 
 TITLE = "sarama"
@@ -12,3 +13,16 @@ class Client(Remote):
     PROGRAM = [f"{HOME}/sarama"]
     # It has no KIP-848.
     LACKS = frozenset({"consumes_with_the_consumer_protocol"})
+
+    def survives_a_crash(self) -> None:
+        topic, group = self.node.create_stream(), rows.fresh("group")
+        member = self.read_through_a_crash(topic, group)
+        end = rows.end(self.node, topic)
+
+        def has_committed() -> bool:
+            member.commit(topic, end)
+            return self.ask("committed", group=group, topic=topic, partition=0) == end
+
+        # Sarama tries to leave only once, and its connection to the coordinator may still be the one that broke.
+        rows.until(has_committed)
+        member.leave()
