@@ -113,6 +113,10 @@ class Dev:
     def stream(self, *options):
         return self.create("stream", *options)
 
+    def resting_stream(self):
+        """A stream whose leaders stay where they are, even if others move all the time."""
+        return self.stream("--replication", 1) if LEADERS_MOVE else self.stream()
+
     def cache(self, *options):
         return self.create("cache", *options)
 

@@ -178,7 +178,8 @@ async def cancelled(call):
 
 
 async def test_a_cancelled_read_or_poll_loses_no_record(dev):
-    stream = dev.stream()
+    # A move would end the waiting poll before it is cancelled.
+    stream = dev.resting_stream()
     async with await felix.connect_async() as client, await client.subscribe(stream) as events:
         group = client.group(stream, "g")
         await cancelled(events.next_event())

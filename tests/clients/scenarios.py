@@ -8,7 +8,7 @@ import subprocess
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
-from harness import LEADERS_MOVE, PATIENCE, eventually
+from harness import PATIENCE, eventually
 
 
 class Driver:
@@ -169,8 +169,8 @@ def test_a_long_job_keeps_its_claim_and_sigterm_waits_for_the_running_one(dev, s
 
 
 def test_the_job_of_a_killed_worker_runs_again(dev, start):
-    # Each new leader waits 15 s for the dead worker to renew its claim. A single copy is not moved.
-    stream = dev.stream("--replication", 1) if LEADERS_MOVE else dev.stream()
+    # Each new leader waits 15 s for the dead worker to renew its claim.
+    stream = dev.resting_stream()
     with start() as client, start() as successor:
         client("publish", name=stream, values="job:600000")
         client.work(stream, visibility=1000)
