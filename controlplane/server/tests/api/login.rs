@@ -135,7 +135,11 @@ pub(crate) async fn seen(world: &World, ask: &Ask<'_>, tenant: &str) -> Seen {
     if let Some(body) = answer.body.as_object_mut() {
         body.remove("request_id");
     }
-    let body = answer.body.to_string().replace(tenant, "{tenant_id}");
+    let mut body = answer.body.to_string().replace(tenant, "{tenant_id}");
+    // A second may pass between two answers that say how long ago a token expired.
+    if body.contains(" s ago") {
+        body.retain(|letter| !letter.is_ascii_digit());
+    }
     Seen {
         status: answer.status,
         body,
