@@ -129,7 +129,12 @@ test('a search covers all shards, continues where it stopped, and names a shard 
   await visit(page, 'default/streams/events?q=event');
   await shows(/Stopped at \d+ matches/);
   const first = await column('.records .preview');
-  assert.deepEqual([...first, ...(await turn('Continue'))].sort(), [...VALUES].sort());
+  const slowly = Promise.withResolvers();
+  await page.route('**/streams/events', (route) => slowly.promise.then(() => route.continue()), { times: 1 });
+  const rest = turn('Continue');
+  await page.getByText(/Stopped at/).waitFor({ state: 'hidden' });
+  slowly.resolve();
+  assert.deepEqual([...first, ...(await rest)].sort(), [...VALUES].sort());
   await shows('Reached the end of the stream.');
   const json = { code: 'shard_unavailable', message: 'its leader is down', retry: 'later' };
   await page.route('**/search?shard=1*', (route) => route.fulfill({ status: 503, json }));

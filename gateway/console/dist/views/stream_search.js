@@ -11,6 +11,7 @@ const PIECE = 5_000;
 export async function search(part, look, { say, list, reload, moved }) {
     const { space, stream, signal } = part;
     const route = ["ns", space, "streams", stream.stream];
+    fill(say);
     fill(list, skeleton(3));
     const { shards } = await get(route, {}, signal);
     const cursors = new Map(shards.filter(({ shard }) => look.shard === "all" || look.shard === shard).map(({ shard, start, end }) => [shard, { from: look.from === "newest" ? Math.max(start, end - look.window) : startOf(look.from, shard), scanned: 0, atEnd: false }]));

@@ -26,6 +26,7 @@ interface Cursor {
 export async function search(part: Part, look: Look, { say, list, reload, moved }: Place): Promise<void> {
   const { space, stream, signal } = part;
   const route = ["ns", space, "streams", stream.stream];
+  fill(say);
   fill(list, skeleton(3));
   // The stream may have grown since the page opened.
   const { shards } = await get<StreamFull>(route, {}, signal);
