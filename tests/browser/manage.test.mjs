@@ -129,11 +129,12 @@ test('a search covers all shards, continues where it stopped, and names a shard 
   await visit(page, 'default/streams/events?q=event');
   await shows(/Stopped at \d+ matches/);
   const first = await column('.records .preview');
-  const slowly = Promise.withResolvers();
-  await page.route('**/streams/events', (route) => slowly.promise.then(() => route.continue()), { times: 1 });
+  let answer;
+  const held = new Promise((resolve) => (answer = resolve));
+  await page.route('**/streams/events', (route) => held.then(() => route.continue()), { times: 1 });
   const rest = turn('Continue');
   await page.getByText(/Stopped at/).waitFor({ state: 'hidden' });
-  slowly.resolve();
+  answer();
   assert.deepEqual([...first, ...(await rest)].sort(), [...VALUES].sort());
   await shows('Reached the end of the stream.');
   const json = { code: 'shard_unavailable', message: 'its leader is down', retry: 'later' };
