@@ -9,7 +9,9 @@ use std::sync::Arc;
 use felix_meta::health::BrokerReport;
 use felix_meta::http::{DiskSpace, Heartbeat, Registered, ShardRequests};
 use felix_meta::limits::SHARD_REQUESTS_MAX;
-use felix_meta::{BrokerId, BrokerSpec, BrokerState, Registration, Revision, ShardRequest};
+use felix_meta::{
+    BrokerId, BrokerSpec, BrokerState, Position, Registration, Revision, ShardRequest,
+};
 use felix_model::NodeId;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -37,6 +39,7 @@ pub struct DiskState {
 pub struct Membership {
     api: Api,
     node_id: NodeId,
+    disk_id: String,
     registered: Registered,
     _heartbeats: Arc<oneshot::Sender<()>>,
 }
@@ -103,6 +106,7 @@ impl Membership {
             }
         };
         let node_id = registration.spec.node_id.clone();
+        let disk_id = registration.spec.disk_id.clone();
         registration.broker_id = Some(registered.broker_id);
         let heartbeats = spawn_heartbeats(&api, registration, follower, disk).await;
         let heartbeats = heartbeats.map_err(|error| CallFailed::Unreachable {
@@ -112,6 +116,7 @@ impl Membership {
         Ok(Self {
             api,
             node_id,
+            disk_id,
             registered,
             _heartbeats: Arc::new(heartbeats),
         })
@@ -142,6 +147,28 @@ impl Membership {
     pub async fn report(&self, report: &BrokerReport) -> Result<(), CallFailed> {
         let route = routes::report_shards(&self.node_id, report);
         self.api.caller.send_only(route).await
+    }
+
+    /// Tells a control plane that knows of no restore that this broker has seen a later state of its ledger.
+    ///
+    /// # Errors
+    /// [`CallFailed`]. Repeating a call is safe.
+    pub async fn report_restore(&self) -> Result<(), CallFailed> {
+        // Ahead of every position of the first epoch, and of none after it.
+        let seen = Position {
+            epoch: 0,
+            revision: Revision(u64::MAX),
+        };
+        let beat = Heartbeat {
+            disk_id: self.disk_id.clone(),
+            seen: Some(seen),
+            disk: None,
+            progress: 0,
+        };
+        self.api
+            .caller
+            .send_only(routes::heartbeat(&self.node_id, &beat))
+            .await
     }
 
     /// Asks for changes to shards that this broker leads. The catalogue shows the outcome from the returned revision

@@ -279,7 +279,7 @@ impl Cluster {
     }
 
     /// The sets that this broker remembers, if the assignment is older.
-    pub(super) fn newer_sets(&self, key: &ShardKey, assignment: &Assignment) -> Option<Sets> {
+    pub(crate) fn newer_sets(&self, key: &ShardKey, assignment: &Assignment) -> Option<Sets> {
         let known = self.replicas.sets(&key.log("data"));
         known.filter(|known| known.supersedes(&sets_of(assignment)))
     }

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use felix_controlplane_client::Membership;
-use felix_meta::{ShardChange, ShardRequest};
+use felix_controlplane_client::{CallFailed, Membership};
+use felix_meta::{ClusterConflict, ShardChange, ShardRequest};
 use felix_replication::Sets;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -70,12 +70,16 @@ fn key_of(request: &ShardRequest) -> ShardKey {
     }
 }
 
-/// The current sets of a request's shard, if the request is for a generation or a seating that is still needed.
+/// The current sets of a request's shard, if the request is for a generation, a seating or a recall that is still needed.
 ///
 /// Resignations are not repeated, because that would undo their pacing.
 fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
     let catalogue = cluster.catalogue.current();
-    let shard = key_of(request).assignment(&catalogue)?;
+    let key = key_of(request);
+    let shard = key.assignment(&catalogue)?;
+    if matches!(request.change, ShardChange::Recall { .. }) {
+        return cluster.newer_sets(&key, shard).map(|_| sets_of(shard));
+    }
     let is_needed = matches!(request.change, ShardChange::NewGeneration { .. })
         || (request.change == ShardChange::Seated && !shard.joining.is_empty());
     let is_current = (shard.generation, shard.leader) == (request.generation, cluster.me);
@@ -85,6 +89,11 @@ fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
 async fn send(membership: &Membership, batch: &[ShardRequest]) {
     let mut warned = false;
     while let Err(error) = membership.change_shards(batch).await {
+        // A broker that has restarted since a restore of the control plane notices it only by its shards' sets.
+        if matches!(&error, CallFailed::Refused { code, .. } if code == ClusterConflict::NotRestored.code())
+        {
+            let _ = membership.report_restore().await;
+        }
         if !std::mem::replace(&mut warned, true) {
             tracing::warn!(%error, shards = batch.len(), "shards are waiting for the control plane");
         }

@@ -197,7 +197,8 @@ pub enum ShardChange {
         /// The next leader.
         to: BrokerId,
     },
-    /// The assignment that a broker saw in `generation`, which a restored ledger has forgotten.
+    /// The assignment that a broker saw in `generation`, which a restored ledger has forgotten. It is refused unless the
+    /// ledger was restored, and ignored unless the broker held the shard.
     Recall {
         /// The leader.
         leader: BrokerId,

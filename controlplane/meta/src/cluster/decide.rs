@@ -119,6 +119,11 @@ pub enum ClusterConflict {
         "the control plane was restored and is learning assignments from the brokers; try again in ten seconds"
     )]
     Recovering,
+    /// A broker recalls an assignment that the ledger cannot have forgotten.
+    #[error(
+        "the control plane was not restored from a backup, so it takes no assignments from brokers"
+    )]
+    NotRestored,
     /// The feature is not enabled.
     #[error(
         "feature `{0}` is not enabled; upgrade every broker, then run `felixctl cluster finalize`"
@@ -144,6 +149,7 @@ impl ClusterConflict {
             Self::LeaderUnavailable => "leader_unavailable",
             Self::NotMoving => "not_moving",
             Self::Recovering => "recovering",
+            Self::NotRestored => "not_restored",
             Self::NotFinalized(_) => "feature_not_enabled",
             Self::BrokerTooOld(_) => "feature_missing",
         }
@@ -192,7 +198,7 @@ impl Catalogue {
                     0,
                     SHARD_REQUESTS_MAX as u64,
                 )?;
-                listing(cluster.grant_all(*broker, requests))
+                listing(cluster.grant_all(*broker, requests)?)
             }
             ClusterCommand::Promote(resource, shard) => Some(cluster.promote(resource, *shard)?),
             ClusterCommand::Repair => listing(plan(cluster, self.demands(cluster))),

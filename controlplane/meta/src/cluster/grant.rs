@@ -2,11 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{Assigned, Assignment, BrokerId, Cluster, ShardChange, ShardRequest};
+use super::{
+    Assigned, Assignment, BrokerId, BrokerMode, BrokerState, Cluster, ClusterConflict, ShardChange,
+    ShardRequest,
+};
 use crate::limits::REPLICATION_FACTOR_MAX;
 
 impl Cluster {
-    pub(super) fn grant_all(&self, broker: BrokerId, requests: &[ShardRequest]) -> Vec<Assigned> {
+    pub(super) fn grant_all(
+        &self,
+        broker: BrokerId,
+        requests: &[ShardRequest],
+    ) -> Result<Vec<Assigned>, ClusterConflict> {
         let mut granted = BTreeMap::<_, BTreeMap<_, Assignment>>::new();
         for request in requests {
             let placement = self.placement(&request.resource);
@@ -23,13 +30,13 @@ impl Cluster {
             // A request sees what the earlier ones for its shard have changed.
             let current = shards.get(&request.shard).unwrap_or(stored);
             if let Some(next) = self
-                .grant(broker, request, current)
+                .grant(broker, request, current)?
                 .filter(|next| next != current)
             {
                 shards.insert(request.shard, next);
             }
         }
-        granted
+        Ok(granted
             .into_iter()
             .filter(|(_, shards)| !shards.is_empty())
             .map(|((resource, incarnation), shards)| Assigned {
@@ -37,10 +44,41 @@ impl Cluster {
                 incarnation,
                 shards: shards.into_iter().collect(),
             })
-            .collect()
+            .collect())
     }
 
     fn grant(
+        &self,
+        broker: BrokerId,
+        request: &ShardRequest,
+        current: &Assignment,
+    ) -> Result<Option<Assignment>, ClusterConflict> {
+        let Some(next) = self.changed(broker, request, current) else {
+            return Ok(None);
+        };
+        if !matches!(request.change, ShardChange::Recall { .. }) {
+            return Ok(Some(next));
+        }
+        if self.epoch == 0 {
+            return Err(ClusterConflict::NotRestored);
+        }
+        Ok(self.may_recall(broker, current, &next).then_some(next))
+    }
+
+    /// A shard is recalled by a broker that the ledger lists for it. After several forgotten moves, each holder names the
+    /// next. Only when all listed brokers are gone for good may a later holder name itself.
+    fn may_recall(&self, broker: BrokerId, current: &Assignment, recalled: &Assignment) -> bool {
+        let may_return = |id| {
+            self.broker(id).is_some_and(|it| {
+                it.is_live() || (it.state == BrokerState::Down && it.mode != BrokerMode::Removed)
+            })
+        };
+        let lists_sender = |shard: &Assignment| shard.members().any(|id| id == broker);
+        lists_sender(current) || (lists_sender(recalled) && !current.members().any(may_return))
+    }
+
+    /// The assignment that a request asks for, unless the request is outdated or malformed.
+    fn changed(
         &self,
         broker: BrokerId,
         request: &ShardRequest,

@@ -1,6 +1,6 @@
 //! A ledger that is restored from a backup, under brokers that know more.
 
-use felix_meta::{Position, Registration};
+use felix_meta::{ClusterConflict, Position, Registration};
 
 use super::*;
 
@@ -34,6 +34,45 @@ fn brokers_bring_back_the_newest_assignment_in_any_order() {
             (Generation(8), BrokerId(3))
         );
     }
+}
+
+#[test]
+fn a_recall_is_refused_by_a_ledger_that_was_not_restored() {
+    let mut world = backup();
+    let request = ShardRequest {
+        resource: resource("s"),
+        incarnation: world.0.stream("t", "ns", "s").unwrap().incarnation,
+        shard: ShardIndex(0),
+        generation: Generation(9),
+        change: recalling(&assignment(9, 3, &[3], &[])),
+    };
+    let outcome = world.cluster(ClusterCommand::ChangeShards(BrokerId(3), vec![request]));
+    assert_eq!(outcome, Err(ClusterConflict::NotRestored.into()));
+}
+
+#[test]
+fn a_broker_cannot_recall_a_shard_while_its_holders_may_return() {
+    let mut world = restored();
+    world.register(broker(4)).unwrap();
+    let outsider = world.0.cluster().broker_named("b4").unwrap().id.0;
+    let (before, claim) = (world.shard(), assignment(9, outsider, &[outsider], &[]));
+    assert_eq!(world.ask(outsider, 9, recalling(&claim)), before);
+    (1..=3).for_each(|holder| world.down(holder));
+    for holder in 1..=3 {
+        assert_eq!(world.ask(outsider, 9, recalling(&claim)), before);
+        world
+            .cluster(ClusterCommand::MarkLost(BrokerId(holder)))
+            .unwrap();
+    }
+    assert_eq!(world.ask(outsider, 9, recalling(&claim)), claim);
+}
+
+#[test]
+fn each_holder_names_the_next_after_several_forgotten_moves() {
+    let mut world = restored();
+    let (second, third) = (assignment(5, 4, &[4], &[]), assignment(9, 5, &[5], &[]));
+    recall(&mut world, &second);
+    assert_eq!(world.ask(4, 9, recalling(&third)), third);
 }
 
 #[test]
@@ -113,10 +152,13 @@ fn restored() -> World {
 }
 
 fn recall(world: &mut World, known: &Assignment) {
-    let change = ShardChange::Recall {
+    world.ask(3, known.generation.0, recalling(known));
+}
+
+fn recalling(known: &Assignment) -> ShardChange {
+    ShardChange::Recall {
         leader: known.leader,
         replicas: known.replicas.clone(),
         joining: known.joining.clone(),
-    };
-    world.ask(3, known.generation.0, change);
+    }
 }

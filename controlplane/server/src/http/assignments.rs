@@ -94,7 +94,8 @@ pub(crate) async fn list(
     }))
 }
 
-/// Carries out a leader's requests about its own shards and ignores outdated ones. Needs `node.manage` over that broker.
+/// Carries out a leader's requests about its own shards and ignores outdated ones. A `recall` gets 409 unless the
+/// control plane was restored, and is ignored unless the broker held the shard. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/shards", tag = "nodes", params(("node_id" = String, Path)),
     request_body = ShardRequests, responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn change(
