@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use felix_engine::replica::Phase;
+use felix_engine::replica::{MemberId, Phase};
 use felix_journal::{LogReader, ReadRefused};
 use felix_model::{BatchHeader, Generation, Offset};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,7 +21,7 @@ pub(crate) type Request = (LogId, (Generation, Offset));
 
 /// What a replica says about one page of its log.
 pub(crate) enum Checksums {
-    /// It does not serve or follow in that generation, or cannot read the page now.
+    /// It does not serve or follow in that generation, cannot read the page now, or the caller does not hold the log.
     Unknown,
     /// The page is damaged, and could not be mended yet.
     Damaged,
@@ -90,11 +90,11 @@ pub(crate) async fn ask(follower: &mut Tunnel, request: &Request) -> io::Result<
 }
 
 /// Answers a leader's requests until it closes the connection.
-pub(crate) async fn answer(mut leader: Tunnel, logs: &dyn Inbox) -> io::Result<()> {
+pub(crate) async fn answer(mut leader: Tunnel, id: MemberId, logs: &dyn Inbox) -> io::Result<()> {
     loop {
         let request: Request = timeout(COMPARE_EVERY, receive(&mut leader)).await??;
         let (log, (generation, from)) = request;
-        let checksums = match logs.mailbox(&log) {
+        let checksums = match logs.mailbox(id, &log) {
             Some(replica) => read(&replica, generation, from).await,
             None => Checksums::Unknown,
         };

@@ -39,3 +39,4 @@ pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY, PROTOCOL};
 pub use options::{LogId, Options, Peer, Sets, Snapshots, Storage};
 pub use peers::{Traffic, Tunnel};
 pub use replicas::{Replicas, StartFailed};
+pub use tls::SERVICES;

@@ -35,11 +35,11 @@ use crate::tls::{self, Identity};
 /// An authenticated connection between two brokers, for the broker's own use.
 pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
-/// Takes what arrives from peers. It must not block.
+/// Takes what arrives from peers. It must not block. A peer reaches only the logs that it is assigned.
 pub(crate) trait Inbox: fmt::Debug + Send + Sync {
     fn received(&self, from: MemberId, log: &str, message: Message);
-    fn mailbox(&self, log: &str) -> Option<Mailbox>;
-    fn repairs(&self, log: &str) -> Option<Arc<Repairs>>;
+    fn mailbox(&self, from: MemberId, log: &str) -> Option<Mailbox>;
+    fn repairs(&self, from: MemberId, log: &str) -> Option<Arc<Repairs>>;
     fn connected(&self, peer: MemberId);
     /// This broker's disk turned out to be an older copy.
     fn restored(&self);
@@ -380,11 +380,15 @@ impl Peers {
         let link = link.ok_or(io::ErrorKind::PermissionDenied)?;
         let stop = link.stop.child_token();
         if stream.get_ref().1.alpn_protocol() == Some(tls::CHECKSUMS) {
-            let answering = Box::pin(checksums::answer(stream.into(), self.inbox.as_ref()));
+            let answering = Box::pin(checksums::answer(
+                stream.into(),
+                link.id,
+                self.inbox.as_ref(),
+            ));
             return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
         }
         if stream.get_ref().1.alpn_protocol() == Some(tls::SALVAGE) {
-            let answering = Box::pin(salvage::answer(stream.into(), self.inbox.as_ref()));
+            let answering = Box::pin(salvage::answer(stream.into(), link.id, self.inbox.as_ref()));
             return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
         }
         *link.inbound.lock() = Some(stop.clone().drop_guard());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use felix_engine::replica::{
@@ -187,6 +188,12 @@ impl Replicas {
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.context.peers.traffic()
+    }
+
+    /// How many messages and requests were refused because their sender is not assigned the log.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.logs.refused.load(Ordering::Relaxed)
     }
 
     /// Opens a new connection to a peer, which receives it from [`Replicas::accept_tunnel`].
@@ -419,7 +426,10 @@ fn open_directory(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Promises, Identity
 
 /// Routes commands to the task of each log.
 #[derive(Debug, Default)]
-struct Logs(RwLock<HashMap<LogId, Running>>);
+struct Logs {
+    running: RwLock<HashMap<LogId, Running>>,
+    refused: AtomicU64,
+}
 
 impl Logs {
     fn post(&self, log: &str, command: Command) {
@@ -428,26 +438,50 @@ impl Logs {
         }
     }
 
+    fn mailbox(&self, log: &str) -> Option<Mailbox> {
+        self.read().get(log).map(|running| running.mailbox.clone())
+    }
+
+    /// Calls `serve` with a log whose newest assignment lists `peer`. A newcomer that is early repeats its messages.
+    fn for_holder<T>(
+        &self,
+        peer: MemberId,
+        log: &str,
+        serve: impl FnOnce(&Running) -> T,
+    ) -> Option<T> {
+        let logs = self.read();
+        let running = logs.get(log)?;
+        let assignment = running.repairs.assignment.lock();
+        let is_holder = assignment.replicas.contains(&peer) || assignment.joining.contains(&peer);
+        drop(assignment);
+        if !is_holder {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        Some(serve(running))
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, HashMap<LogId, Running>> {
-        self.0.read()
+        self.running.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, HashMap<LogId, Running>> {
-        self.0.write()
+        self.running.write()
     }
 }
 
 impl Inbox for Logs {
     fn received(&self, from: MemberId, log: &str, message: Message) {
-        self.post(log, Command::Input(Input::Message(from, message)));
+        let command = Command::Input(Input::Message(from, message));
+        self.for_holder(from, log, |running| running.mailbox.post(command));
     }
 
-    fn mailbox(&self, log: &str) -> Option<Mailbox> {
-        self.read().get(log).map(|running| running.mailbox.clone())
+    fn mailbox(&self, from: MemberId, log: &str) -> Option<Mailbox> {
+        self.for_holder(from, log, |running| running.mailbox.clone())
     }
 
-    fn repairs(&self, log: &str) -> Option<Arc<Repairs>> {
-        Some(Arc::clone(&self.read().get(log)?.repairs))
+    fn repairs(&self, from: MemberId, log: &str) -> Option<Arc<Repairs>> {
+        self.for_holder(from, log, |running| Arc::clone(&running.repairs))
     }
 
     fn connected(&self, peer: MemberId) {

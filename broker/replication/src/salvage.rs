@@ -5,7 +5,7 @@
 use std::io;
 
 use bytes::Bytes;
-use felix_engine::replica::History;
+use felix_engine::replica::{History, MemberId};
 use felix_journal::replica::Salvaged;
 use felix_model::Offset;
 use rustls::AlertDescription;
@@ -43,9 +43,9 @@ fn is_older_release(error: &io::Error) -> bool {
 }
 
 /// Answers one request.
-pub(crate) async fn answer(mut peer: Tunnel, logs: &dyn Inbox) -> io::Result<()> {
+pub(crate) async fn answer(mut peer: Tunnel, id: MemberId, logs: &dyn Inbox) -> io::Result<()> {
     let (log, (from, history)): Request = timeout(SILENCE, receive(&mut peer)).await??;
-    let salvaged = match logs.repairs(&log) {
+    let salvaged = match logs.repairs(id, &log) {
         Some(repairs) => blocking(move || repairs.salvage(from, &history)).await,
         None => Salvaged::Unreadable,
     };

@@ -31,6 +31,8 @@ const REPLICATION: &str = "felix-replication/";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
 pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
 pub(crate) const SALVAGE: &[u8] = b"felix-salvage/1";
+/// The ALPN names on the peer port, other than those of replication.
+pub const SERVICES: [&[u8]; 3] = [TUNNEL, CHECKSUMS, SALVAGE];
 
 /// The names of all versions of replication up to `newest`, the preferred one first.
 pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {
@@ -136,9 +138,7 @@ impl Identity {
             .with_client_cert_verifier(self.verifier(pins))
             .with_cert_resolver(Arc::clone(&self.key) as _);
         config.alpn_protocols = replication_names(newest);
-        config.alpn_protocols.push(TUNNEL.to_vec());
-        config.alpn_protocols.push(CHECKSUMS.to_vec());
-        config.alpn_protocols.push(SALVAGE.to_vec());
+        config.alpn_protocols.extend(SERVICES.map(<[u8]>::to_vec));
         config.send_tls13_tickets = 0;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
         let certificate = stream

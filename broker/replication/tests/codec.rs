@@ -66,7 +66,7 @@ fn the_state_of_a_disk_keeps_its_bytes_and_waits_until_it_is_whole() {
     assert!(input.is_empty());
 }
 
-fn messages() -> Vec<Message> {
+pub(crate) fn messages() -> Vec<Message> {
     let (generation, end, bytes) = (Generation(3), Offset(9), Bytes::from("abc"));
     let down = [
         Downstream::Fence,

@@ -1,6 +1,7 @@
 //! The crate's integration tests, linked as one program.
 #![cfg(test)]
 
+mod access;
 mod catch_up;
 mod cluster;
 mod codec;
