@@ -1,18 +1,23 @@
 //! Members that know each other by certificates: three that have them keep a ledger, and whoever has none, or another
 //! authority's, or another member's, is no member.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test that cannot go on has failed"
+)]
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::support::cluster::Cluster;
-use crate::support::{http, made, names, tenant_with_operator};
+use crate::support::{http, made, names, pause, settled, tenant_with_operator};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
+use serde_json::{Value, json};
 
 /// Who signs the certificates of members.
 struct Authority {
@@ -162,4 +167,117 @@ async fn a_member_with_another_authoritys_certificate_takes_no_part_until_it_has
     cluster.start(3);
     let held = names(&http, &cluster.process(3).api, &token).await;
     assert_eq!(held, ["without"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_message_is_answered_only_for_current_members() {
+    let (http, authority) = (http(), Authority::new());
+    let cluster = Cluster::prepared(|member, home| authority.equip(member, home));
+    let mut cluster = cluster.formed(&http).await;
+    let token = tenant_with_operator(&http, cluster.process(1)).await;
+    let members = format!("http://{}/v1/controlplane/members", cluster.process(1).api);
+    settled(|| http.delete(format!("{members}/3")).bearer_auth(&token)).await;
+    made(&http, &cluster.process(1).api, &token, "after").await;
+    cluster.kill(3);
+    let to: SocketAddr = cluster.binds[0].parse().unwrap();
+    let with = |certificate: Option<Certificate>| caller(&authority, certificate.as_ref(), to);
+    let member = with(Some(authority.issue(2)));
+    // The caller, the member that it claims to be, and whether it is a member and has a valid certificate.
+    let credentials = [
+        ("a member", member.clone(), 2, true, true),
+        (
+            "a removed member",
+            with(Some(authority.issue(3))),
+            3,
+            false,
+            true,
+        ),
+        (
+            "a member that never joined",
+            with(Some(authority.issue(4))),
+            4,
+            false,
+            true,
+        ),
+        (
+            "a member posing as another",
+            with(Some(authority.issue(3))),
+            2,
+            false,
+            false,
+        ),
+        (
+            "a stranger",
+            with(Some(Authority::new().issue(2))),
+            2,
+            false,
+            false,
+        ),
+        ("no certificate", with(None), 2, false, false),
+    ];
+    let mut call = json!({ "cluster": "unknown", "from": 2, "to": 1, "ask": "hello" });
+    call["cluster"] = ask(&member, to, &call).await.unwrap()["refused"]["here"].take();
+    call["storage"] = ask(&member, to, &call).await.unwrap()["here"]["storage"].take();
+
+    call["ask"] = json!("unknown");
+    let unknown = ask(&member, to, &call).await.unwrap().to_string();
+    let known = unknown.split('`').skip(3).step_by(2);
+    assert!(known.clone().count() > 1, "{unknown}");
+    for name in known {
+        call["ask"] = example(name);
+        for (who, client, from, is_member, is_certified) in &credentials {
+            call["from"] = json!(from);
+            let is_allowed = *is_member || (*is_certified && name == "hello");
+            // During an election, a member takes the protocol's messages from members that it does not know yet.
+            let mut tries = 0..100;
+            loop {
+                let answer = ask(client, to, &call).await;
+                let is_answered = answer
+                    .as_ref()
+                    .is_some_and(|it| it["refused"]["code"] != "not_a_member");
+                let is_malformed = answer
+                    .as_ref()
+                    .is_some_and(|it| it.to_string().contains("a message"));
+                if is_answered == is_allowed && !is_malformed {
+                    break;
+                }
+                assert!(tries.next().is_some(), "{name} from {who}: {answer:?}");
+                pause().await;
+            }
+        }
+    }
+}
+
+/// A message of each kind that changes nothing. A kind without a row fails the test.
+fn example(name: &str) -> Value {
+    let vote = json!({ "leader_id": { "term": 0, "node_id": 2 }, "committed": true });
+    let fields = match name {
+        "append" | "vote" => json!({ "vote": vote }),
+        "snapshot_begin" => json!({ "vote": vote, "id": "a" }),
+        "snapshot_chunk" => json!({ "id": "a", "after": 0, "sum": 0 }),
+        "snapshot_end" => {
+            let membership = json!({ "membership": { "configs": [], "nodes": {} } });
+            let meta = json!({ "last_membership": membership, "snapshot_id": "a" });
+            json!({ "vote": vote, "meta": meta, "revision": 0, "sum": "" })
+        }
+        "propose" => json!({ "wait_ms": 0 }),
+        "read_index" | "hello" => Value::Null,
+        "change" => json!({ "change": "remove", "member": 9 }),
+        "heartbeats" => json!([]),
+        "disks" => json!({}),
+        "reports" => json!({ "new": [], "known": [] }),
+        _ => panic!("`{name}` has no row"),
+    };
+    json!({ name: fields })
+}
+
+/// Member 1's answer to a call, or `None` if its listener refuses the caller.
+async fn ask(caller: &reqwest::Client, to: SocketAddr, call: &Value) -> Option<Value> {
+    let head = call.to_string();
+    let request = caller
+        .post(format!("https://{}:{}/raft/v1/message", name(1), to.port()))
+        .header("x-felix-member", call["from"].to_string())
+        .body([&(head.len() as u32).to_be_bytes(), head.as_bytes()].concat());
+    let answer = request.send().await.ok()?.error_for_status().ok()?;
+    Some(serde_json::from_slice(&answer.bytes().await.unwrap()[4..]).unwrap())
 }

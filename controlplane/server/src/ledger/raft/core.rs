@@ -163,6 +163,8 @@ pub struct Core {
     pub(crate) reports: Mutex<Vec<crate::ledger::PooledReport>>,
     /// When openraft last answered. One that waits for its disk answers nothing, and what it said before is no news.
     pulse: Mutex<Instant>,
+    /// When this member last took a leader's heartbeat or entries.
+    pub(crate) followed_at: Mutex<Option<Instant>>,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -221,6 +223,7 @@ impl Core {
             disks: Mutex::default(),
             reports: Mutex::default(),
             pulse: Mutex::new(Instant::now()),
+            followed_at: Mutex::default(),
             stopping: CancellationToken::new(),
         });
         core.begin().await?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::error::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use tokio::time::Instant;
 
 use super::codec;
 use super::core::Core;
@@ -54,7 +55,7 @@ impl Core {
         if caller.is_some_and(|caller| caller != call.from) {
             return Err(Refused::not(
                 "foreign",
-                "the caller is not who he says he is",
+                "the caller's certificate names another member",
             ));
         }
         if call.storage.is_none() && is_protocol(&call.ask) {
@@ -73,7 +74,35 @@ impl Core {
         if self.stopping.is_cancelled() {
             return Err(Refused::not("stopping", "this member is stopping"));
         }
+        if !self.may_ask(call) {
+            let detail = format!(
+                "member {} does not belong to this control plane; `felixctl controlplane members ls` lists those that do",
+                call.from
+            );
+            return Err(Refused::not("not_a_member", detail));
+        }
         Ok(())
+    }
+
+    /// A removed member keeps its certificate and the cluster's token, so the membership decides.
+    fn may_ask(&self, call: &Call) -> bool {
+        let metrics = self.metrics();
+        let is_member = metrics
+            .membership_config
+            .membership()
+            .get_node(&call.from)
+            .is_some();
+        if is_member || matches!(call.ask, Ask::Hello) {
+            return true;
+        }
+        let lease = self.options.timing.election_max;
+        let has_leader = self.leads_by(&metrics)
+            || self
+                .followed_at
+                .lock()
+                .is_some_and(|at| at.elapsed() <= lease);
+        // A leader commits its own removal. A member without a leader may have missed the next one's joining.
+        is_protocol(&call.ask) && (metrics.current_leader == Some(call.from) || !has_leader)
     }
 
     async fn do_as_asked(self: &Arc<Self>, ask: Ask, body: Bytes) -> Result<Said, Refused> {
@@ -144,7 +173,11 @@ impl Core {
             entries,
             leader_commit: commit,
         };
-        match self.raft.append_entries(request).await {
+        let response = self.raft.append_entries(request).await;
+        if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
+            *self.followed_at.lock() = Some(Instant::now());
+        }
+        match response {
             Ok(AppendEntriesResponse::Success) => Ok(Said::Appended),
             Ok(AppendEntriesResponse::PartialSuccess(upto)) => Ok(Said::PartlyAppended(upto)),
             Ok(AppendEntriesResponse::Conflict) => Ok(Said::Conflict),
