@@ -198,6 +198,12 @@ impl Config {
         felix_process::to_toml(self)
     }
 
+    /// The variables that this program reads.
+    pub fn variables() -> Vec<String> {
+        let keys = ENVIRONMENT.iter().map(|(name, _)| *name);
+        keys.chain([CONFIG]).map(String::from).collect()
+    }
+
     /// `GATEWAY_*` variables that no part of the gateway reads.
     pub fn unknown_variables(set: impl Iterator<Item = String>) -> Vec<String> {
         let known = |name: &String| ENVIRONMENT.iter().any(|(known, _)| known == name);

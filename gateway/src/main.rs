@@ -32,9 +32,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     log_to_stderr();
-    for variable in Config::unknown_variables(std::env::vars().map(|(name, _)| name)) {
-        tracing::warn!(variable, "an unknown variable is ignored");
-    }
+    felix_process::variables::warn_of_unknown(&Config::variables());
     let starting = start(config, Embedding::default());
     serve(PROGRAM, starting, async |running| {
         let drained = running.shutdown().await;

@@ -7,3 +7,13 @@
 mod broker;
 
 pub use broker::{Broker, BrokerFailed};
+
+/// The variables that a broker and a control plane in one process read.
+#[must_use]
+pub fn server_variables() -> Vec<String> {
+    [
+        felix_broker::Config::variables(),
+        felix_controlplane::Config::variables(),
+    ]
+    .concat()
+}

@@ -16,10 +16,13 @@ pub mod text;
 mod time;
 pub mod tls;
 pub mod units;
+pub mod variables;
 
 pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
-pub use lifecycle::{LogFormat, fail, log_to_stderr, log_to_stderr_as, serve, stop_signal};
+pub use lifecycle::{
+    LogFormat, fail, log_filter, log_to_stderr, log_to_stderr_as, serve, stop_signal,
+};
 pub use private_file::write_private;
 pub use settings::{LoadRefused, defaults_and_file, flag, list, load, parse_toml, to_toml};
 pub use size::{BadSize, show_size, size};

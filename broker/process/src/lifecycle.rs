@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
 
 /// Starts a server and runs it until a [`stop_signal`]. `stop` shuts it down, and returns whether that went cleanly.
 pub fn serve<Server, Refused: Display>(
@@ -79,14 +80,24 @@ pub fn log_to_stderr() {
 /// As [`log_to_stderr`], in the given format.
 pub fn log_to_stderr_as(format: LogFormat) {
     use std::io::IsTerminal;
-    use tracing_subscriber::EnvFilter;
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_env_filter(log_filter("info"))
         .with_writer(std::io::stderr);
     if format == LogFormat::Text || (format == LogFormat::Auto && std::io::stderr().is_terminal()) {
         builder.init();
     } else {
         builder.json().init();
     }
+}
+
+/// The filter that `RUST_LOG` names, or else everything up to `level`.
+///
+/// openraft logs routine steps as warnings and each unanswered heartbeat as an error, so it is silent unless `RUST_LOG`
+/// names it. The control plane logs changes of its leader and members itself.
+#[must_use]
+pub fn log_filter(level: &str) -> EnvFilter {
+    let asked =
+        EnvFilter::try_from_default_env().map_or_else(|_| level.to_owned(), |it| it.to_string());
+    let asked = if asked.is_empty() { level } else { &asked };
+    EnvFilter::new(format!("openraft=off,{asked}"))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use felix_meta::SyncMode;
 use felix_process::units::{bytes, millis};
 use felix_process::{LoadRefused, flag};
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,31 @@ pub struct Config {
     /// Bytes that may be accepted and not yet answered, over all tenants. Publishers wait when it is spent.
     #[serde(deserialize_with = "bytes")]
     pub inflight_bytes: u64,
+    /// The least `sync` of every log on this broker: `on_commit`, `periodic` or `none`. A stream or cache that asks for more gets it.
+    pub durable_fsync_mode: SyncMode,
+    /// Publishes of one tenant that may wait when `inflight_bytes` is spent. More are refused with `publish_queue_full`.
+    pub pub_queue_depth: usize,
+    /// Milliseconds that a publish waits there before it is refused.
+    #[serde(deserialize_with = "millis")]
+    pub publish_queue_wait_timeout_ms: u64,
+    /// Bytes that one subscriber of an in-memory stream may fall behind, up to 64 MiB. Under `drop_new`, up to 32 MiB.
+    #[serde(deserialize_with = "bytes")]
+    pub subscriber_queue_max_bytes: u64,
+    /// Bytes that may be on their way to one client connection.
+    #[serde(deserialize_with = "bytes")]
+    pub subscriber_egress_max_bytes: u64,
+    /// [Not needed](#settings-of-other-felix-brokers).
+    pub subscriber_queue_capacity: Option<u64>,
+    /// [Not needed](#settings-of-other-felix-brokers).
+    pub subscriber_writer_lanes: Option<u64>,
+    /// [Not needed](#settings-of-other-felix-brokers).
+    pub subscriber_lane_shard: Option<String>,
+    /// [Not needed](#settings-of-other-felix-brokers).
+    pub pub_workers_per_conn: Option<u64>,
+    /// [Not needed](#settings-of-other-felix-brokers).
+    pub pub_ingress_wait: Option<bool>,
+    /// [Not needed](#settings-of-other-felix-brokers).
+    pub quorum_reads: Option<String>,
     /// Client connections in total; more are refused in the handshake.
     pub connections: usize,
     /// Client connections of one remote address. Raise it when many clients sit behind one NAT.
@@ -127,6 +153,17 @@ impl Default for Config {
             ack_on_commit: true,
             publish_quota: PublishQuota::default(),
             inflight_bytes: 64 * 1024 * 1024,
+            durable_fsync_mode: SyncMode::None,
+            pub_queue_depth: crate::limits::PUBLISH_QUEUE_DEPTH,
+            publish_queue_wait_timeout_ms: 2_000,
+            subscriber_queue_max_bytes: 64 * 1024 * 1024,
+            subscriber_egress_max_bytes: 32 * 1024 * 1024,
+            subscriber_queue_capacity: None,
+            subscriber_writer_lanes: None,
+            subscriber_lane_shard: None,
+            pub_workers_per_conn: None,
+            pub_ingress_wait: None,
+            quorum_reads: None,
             connections: crate::limits::CONNECTIONS_MAX,
             connections_per_ip: crate::limits::CONNECTIONS_PER_IP_MAX,
         }
@@ -168,6 +205,8 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
         "publish_quota.messages_per_second",
     ),
     ("FELIX_BROKER_PUBLISH_INFLIGHT_BYTES", "inflight_bytes"),
+    ("FELIX_DURABLE_FSYNC_MODE", "durable_fsync_mode"),
+    ("FELIX_QUORUM_READS", "quorum_reads"),
     ("FELIX_MAX_CLIENT_CONNECTIONS", "connections"),
     ("FELIX_MAX_CONNECTIONS_PER_IP", "connections_per_ip"),
 ];
@@ -234,6 +273,11 @@ impl Config {
                 "inflight_bytes, connections and connections_per_ip must be at least 1",
             ));
         }
+        if self.subscriber_queue_max_bytes == 0 || self.subscriber_egress_max_bytes == 0 {
+            return Err(ConfigRefused::Conflict(
+                "subscriber_queue_max_bytes and subscriber_egress_max_bytes must be at least 1",
+            ));
+        }
         if let Some(peer_listen) = self.peer_listen {
             if self.data_dir.is_none() {
                 return Err(ConfigRefused::Conflict(
@@ -266,15 +310,69 @@ impl Config {
         felix_process::to_toml(self)
     }
 
+    /// Logs a warning for each key that is set and has no effect.
+    pub(crate) fn warn_of_unneeded(&self) {
+        let lanes = "each subscription has its own task, so there are no lanes";
+        let keys = [
+            (
+                "subscriber_queue_capacity",
+                self.subscriber_queue_capacity.is_some(),
+                "subscribers of durable streams read the log, and subscriber_queue_max_bytes bounds the others",
+            ),
+            (
+                "subscriber_writer_lanes",
+                self.subscriber_writer_lanes.is_some(),
+                lanes,
+            ),
+            (
+                "subscriber_lane_shard",
+                self.subscriber_lane_shard.is_some(),
+                lanes,
+            ),
+            (
+                "pub_workers_per_conn",
+                self.pub_workers_per_conn.is_some(),
+                "each stream of a connection has its own task",
+            ),
+            (
+                "pub_ingress_wait",
+                self.pub_ingress_wait.is_some(),
+                "every publish waits for room, up to publish_queue_wait_timeout_ms",
+            ),
+            (
+                "quorum_reads",
+                self.quorum_reads.is_some(),
+                "a majority confirms every linearizable read, so none relies on a lease",
+            ),
+        ];
+        for (key, _, why) in keys.into_iter().filter(|(_, is_set, _)| *is_set) {
+            tracing::warn!(key, "this setting is not needed and has no effect: {why}");
+        }
+    }
+
+    /// The `sync` of a log whose stream or cache asks for `asked`.
+    pub(crate) fn sync_of(&self, asked: SyncMode) -> SyncMode {
+        match (asked, self.durable_fsync_mode) {
+            (SyncMode::OnCommit, _) | (_, SyncMode::None) => asked,
+            (_, floor) => floor,
+        }
+    }
+
+    /// The variables that a broker reads.
+    pub fn variables() -> Vec<String> {
+        Self::variable_names().map(String::from).collect()
+    }
+
+    fn variable_names() -> impl Iterator<Item = &'static str> {
+        let keys = ENVIRONMENT.iter().map(|(name, _)| *name);
+        keys.chain([QUOTAS_VARIABLE, TOKEN_VARIABLE, "FELIX_BROKER_CONFIG"])
+    }
+
     /// `FELIX_*` variables that no part of the broker reads, each with the closest known name.
     pub fn unknown_variables(
         set: impl Iterator<Item = String>,
     ) -> Vec<(String, Option<&'static str>)> {
-        let known: Vec<&'static str> = ENVIRONMENT
-            .iter()
-            .map(|(name, _)| *name)
-            .chain([QUOTAS_VARIABLE, TOKEN_VARIABLE])
-            .collect();
+        let known: Vec<&'static str> = Self::variable_names().collect();
         set.filter(|name| name.starts_with("FELIX_") && !known.contains(&name.as_str()))
             .map(|name| {
                 let best = felix_model::close_matches(&name, known.iter().copied());

@@ -31,9 +31,6 @@ pub(crate) const CLIENT_UNI_STREAMS_FIRST: u32 = 2;
 /// Receive windows: at least one frame of the largest size.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// What may be sent to one connection and not be acknowledged by its transport yet.
-pub(crate) const SEND_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
-
 /// The connection dies when nothing is heard for this long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_millis(6_000);
 
@@ -76,10 +73,7 @@ pub(crate) const COMPACTION_RETRY: Duration = Duration::from_secs(60);
 /// On a full disk, logs of positions and compacted streams are compacted for this little.
 pub(crate) const COMPACT_WHEN_FULL_BYTES: u64 = 64 * 1024;
 
-/// How long a publish may wait for its turn in the tenant's queue.
-pub(crate) const PUBLISH_QUEUE_WAIT: Duration = Duration::from_millis(2_000);
-
-/// Publishes of one tenant that may wait for their turn.
+/// Publishes of one tenant that may wait for their turn, by default.
 pub(crate) const PUBLISH_QUEUE_DEPTH: usize = 512;
 
 /// A deficit round hands out this many bytes to each waiting tenant.

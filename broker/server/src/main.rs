@@ -68,13 +68,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     log_to_stderr();
-    for (name, close) in Config::unknown_variables(std::env::vars().map(|(name, _)| name)) {
-        tracing::warn!(
-            variable = name,
-            did_you_mean = close,
-            "an unknown variable is ignored"
-        );
-    }
+    felix_process::variables::warn_of_unknown(&Config::variables());
     let embedding = || Embedding {
         token: Config::node_token().map(|token| Held::new(&token)),
         ..Embedding::default()

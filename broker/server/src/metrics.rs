@@ -1,6 +1,6 @@
 //! What a broker counts. The handles live here; the hot path holds clones and pays one atomic add.
 //!
-//! Labels are bounded: only the groups that lag most are named. Details are in listings.
+//! Labels are bounded: only the groups that lag most and the tenants with a full queue are named. Details are in listings.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -51,8 +51,8 @@ felix_process::metrics! {
         "Renewals of this node's credential that failed or were refused. What is known of the catalogue is served on.";
     quota_refused = "counter" "felix_quota_refused_total"
         "Writes, subscriptions, watches and connections refused because a quota of the catalogue was used up.";
-    queue_full = "counter" "felix_tenant_publish_queue_full_total"
-        "Publishes refused because a tenant's queue was full.";
+    _queue_full = "counter" "felix_tenant_publish_queue_full_total"
+        "Publishes that found their tenant's queue full, by tenant and action: refused, or dropped if no answer was asked for.";
     acked_dropped = "counter" "felix_broker_acked_publishes_dropped_total"
         "Publishes acknowledged on acceptance whose write failed later.";
     publish_seconds = "histogram" "felix_broker_publish_seconds"
@@ -143,6 +143,8 @@ felix_process::metrics! {
         "Bytes of replication sent to other brokers.";
     received_bytes = "counter" "felix_broker_replication_received_bytes_total"
         "Bytes of replication received from other brokers.";
+    peer_refused = "counter" "felix_broker_replication_refused_total"
+        "Messages of other brokers about logs that they are not assigned. A few are normal while shards move.";
     groups = "gauge" "felix_groups"
         "Consumer groups of the open shards; a group counts once for each shard.";
     group_lag = "gauge" "felix_group_lag_records"
@@ -169,6 +171,14 @@ impl Metrics {
             CredentialEvent::Renewed => self.credential_renewals.increment(1),
             CredentialEvent::Failed => self.credential_failures.increment(1),
         }
+    }
+
+    /// Counts a publish that found no room. Only tenants to which that happens get a series.
+    pub(crate) fn queue_full(&self, tenant: &str, action: &str) {
+        let labels = [("tenant", tenant), ("action", action)];
+        self.export
+            .counter_with("felix_tenant_publish_queue_full_total", &labels)
+            .increment(1);
     }
 
     /// The text of `/metrics`. The lags by stream and group bypass the recorder, which never forgets a series.

@@ -73,6 +73,9 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     };
     let output = output::Output::to_stdout(shape, no_color);
     logging::start(&cli.command, cli.global.verbose);
+    if !output.is_json() {
+        logging::warn_of_unknown_variables(&cli.command);
+    }
     let app = commands::App {
         global: cli.global,
         given,

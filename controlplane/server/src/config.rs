@@ -324,6 +324,14 @@ impl Config {
         Self::load_with(file, Figment::from(Serialized::globals(flags)))
     }
 
+    /// The variables that a control plane reads. An unknown one with its own prefix stops the start.
+    pub fn variables() -> Vec<String> {
+        let short = KNOWN
+            .iter()
+            .map(|key| ["FELIX_", &key.to_uppercase()].concat());
+        short.chain(["FELIX_CONTROLPLANE_".to_owned()]).collect()
+    }
+
     /// Not generic, so that it is compiled only once.
     fn load_with(file: Option<&Path>, flags: Figment) -> Result<Self, ConfigRefused> {
         let figment = felix_process::defaults_and_file::<Self>(file).map_err(|refused| {

@@ -74,6 +74,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     log_to_stderr_as(config.log_format);
+    felix_process::variables::warn_of_unknown(&Config::variables());
     if let Some(task) = &flags.task {
         return carry_out(task, &config);
     }

@@ -162,6 +162,7 @@ impl Cluster {
         metrics
             .handovers
             .absolute(self.handovers.load(Ordering::Relaxed));
+        metrics.peer_refused.absolute(self.replicas.refused());
         let traffic = self.replicas.traffic();
         metrics.sent_bytes.absolute(traffic.sent);
         metrics.received_bytes.absolute(traffic.received);

@@ -22,7 +22,7 @@ impl<S: Spec> Registry<S> {
         self: &Arc<Self>,
         handles: impl IntoIterator<Item = Arc<Handle<S>>>,
         (before, after): (&Catalogue, &Catalogue),
-        find: fn(&Catalogue, &S::Id) -> Option<S>,
+        find: impl Fn(&Catalogue, &S::Id) -> Option<S>,
     ) {
         for handle in handles {
             let known = handle.spec();
@@ -114,7 +114,7 @@ impl<S: Spec> Registry<S> {
     pub(crate) async fn verify_all(
         self: &Arc<Self>,
         catalogue: &Catalogue,
-        find: fn(&Catalogue, &S::Id) -> Option<S>,
+        find: impl Fn(&Catalogue, &S::Id) -> Option<S>,
         resource: fn(S::Id) -> ResourceId,
     ) -> u32 {
         let Some(store) = self.store.clone() else {

@@ -9,6 +9,7 @@ use felix_journal::RetentionPolicy;
 use felix_meta::{CacheRecord, Catalogue, StreamRecord};
 use felix_model::StreamId;
 
+use crate::config::Config;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::logs::sync_mode;
 
@@ -49,7 +50,7 @@ impl Names {
     }
 
     /// A stream as the catalogue has it, after asking the control plane once if it is not known here.
-    pub(crate) async fn stream(&self, id: &StreamId) -> Option<StreamSpec> {
+    pub(crate) async fn stream(&self, id: &StreamId, config: &Config) -> Option<StreamSpec> {
         self.find(|catalogue| {
             catalogue
                 .stream(
@@ -57,7 +58,7 @@ impl Names {
                     id.namespace.as_str(),
                     id.stream.as_str(),
                 )
-                .map(|record| spec(record, catalogue))
+                .map(|record| spec(record, catalogue, config))
         })
         .await
     }
@@ -83,7 +84,7 @@ impl Names {
 }
 
 /// What serving a stream needs to know of it.
-pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue) -> StreamSpec {
+pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config) -> StreamSpec {
     let (tenant, namespace) = (record.tenant_id.as_str(), record.namespace.as_str());
     let quota = catalogue.effective(tenant, Some(namespace), None);
     let max_bytes = [
@@ -92,7 +93,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue) -> StreamSpec {
     ];
     let kind = if record.durable {
         Kind::Durable {
-            sync: sync_mode(record.sync),
+            sync: sync_mode(config.sync_of(record.sync)),
             retention: RetentionPolicy {
                 max_bytes: max_bytes.into_iter().flatten().min(),
                 max_age_ms: record
@@ -104,6 +105,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue) -> StreamSpec {
         }
     } else {
         Kind::Memory {
+            reader_bytes: config.subscriber_queue_max_bytes,
             overflow: match record.overflow {
                 felix_meta::Overflow::DropNew => Overflow::DropNew,
                 felix_meta::Overflow::DropOld => Overflow::DropOld,

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use super::client::Client;
 use super::fair_queue::Grant;
 use super::permissions::check_stream;
-use super::publish::reserve;
+use super::publish::{Ack, reserve};
 use super::shared::Shared;
 use super::submit::{Request, Target, submit};
 use crate::errors::{NotPublished, closed, not_appended};
@@ -272,7 +272,7 @@ async fn prepare(
 ) -> Result<Grant, Failure> {
     let (shared, spec) = (&to.client.shared, to.handle.spec());
     to.client.charge(spec.id.namespace.as_str(), bytes, 1)?;
-    let grant = reserve(shared, &spec.id.tenant, bytes).await?;
+    let grant = reserve(shared, &spec.id.tenant, bytes, Ack::Committed).await?;
     shared
         .shards
         .mark(to.handle, to.shard, Marker::Commits)

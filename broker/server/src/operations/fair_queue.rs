@@ -14,7 +14,7 @@ use felix_model::TenantId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use crate::limits::{FAIR_QUANTUM_BYTES, PUBLISH_QUEUE_DEPTH, PUBLISH_QUEUE_WAIT};
+use crate::limits::FAIR_QUANTUM_BYTES;
 
 /// Why a publish did not get a share. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,6 +27,8 @@ pub(crate) struct QueueFull {
 #[derive(Debug)]
 struct Scheduler {
     capacity: u64,
+    /// Publishes of one tenant that may wait.
+    depth: usize,
     in_use: u64,
     tenants: BTreeMap<TenantId, Share>,
     /// Tenants that have something waiting, in turn order.
@@ -49,9 +51,10 @@ enum Offered {
 }
 
 impl Scheduler {
-    fn new(capacity: u64) -> Self {
+    fn new(capacity: u64, depth: usize) -> Self {
         Self {
             capacity,
+            depth,
             in_use: 0,
             tenants: BTreeMap::new(),
             round: VecDeque::new(),
@@ -86,7 +89,7 @@ impl Scheduler {
             self.take(tenant, bytes);
             return Offered::Granted;
         }
-        if queued >= PUBLISH_QUEUE_DEPTH {
+        if queued >= self.depth {
             return Offered::Full;
         }
         let ticket = self.next_ticket;
@@ -200,6 +203,7 @@ pub(crate) struct FairQueue {
     inner: Mutex<Inner>,
     /// Told whenever the last share was given back.
     emptied: Notify,
+    wait: Duration,
 }
 
 #[derive(Debug)]
@@ -223,14 +227,15 @@ impl Drop for Grant {
 }
 
 impl FairQueue {
-    /// A queue over a budget of `capacity` bytes.
-    pub(crate) fn new(capacity: u64) -> Arc<Self> {
+    /// A queue over a budget of `capacity` bytes, in which `depth` publishes of each tenant may `wait`.
+    pub(crate) fn new(capacity: u64, depth: usize, wait: Duration) -> Arc<Self> {
         Arc::new(Self {
             inner: Mutex::new(Inner {
-                scheduler: Scheduler::new(capacity.max(1)),
+                scheduler: Scheduler::new(capacity.max(1), depth),
                 waiting: BTreeMap::new(),
             }),
             emptied: Notify::new(),
+            wait,
         })
     }
 
@@ -258,9 +263,7 @@ impl FairQueue {
             match inner.scheduler.offer(tenant, bytes) {
                 Offered::Granted => return Ok(self.grant(tenant, bytes)),
                 Offered::Full => {
-                    return Err(QueueFull {
-                        retry_after_ms: retry_hint(),
-                    });
+                    return Err(self.full());
                 }
                 Offered::Waiting(ticket) => {
                     let (sender, receiver) = oneshot::channel();
@@ -276,7 +279,7 @@ impl FairQueue {
             bytes,
             settled: false,
         };
-        if tokio::time::timeout(PUBLISH_QUEUE_WAIT, turn)
+        if tokio::time::timeout(self.wait, turn)
             .await
             .is_ok_and(|turn| turn.is_ok())
         {
@@ -284,9 +287,14 @@ impl FairQueue {
             return Ok(self.grant(tenant, bytes));
         }
         drop(place);
-        Err(QueueFull {
-            retry_after_ms: retry_hint(),
-        })
+        Err(self.full())
+    }
+
+    /// A refused publisher should stay away for half the longest wait.
+    fn full(&self) -> QueueFull {
+        QueueFull {
+            retry_after_ms: (self.wait.as_millis() as u64 / 2).max(1),
+        }
     }
 
     /// Resolves when nothing holds a share. Cancel-safe.
@@ -351,11 +359,6 @@ impl Drop for WaitGuard<'_> {
             self.queue.release(self.tenant, self.bytes);
         }
     }
-}
-
-/// How long a refused publisher should stay away: half the longest wait.
-fn retry_hint() -> u64 {
-    u64::try_from((PUBLISH_QUEUE_WAIT / 2).as_millis()).unwrap_or(1_000)
 }
 
 /// A token bucket for messages and bytes (0 = no limit). It may be overdrawn once, so that a batch larger than
@@ -428,6 +431,7 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::PUBLISH_QUEUE_DEPTH;
 
     fn tenant(name: &str) -> TenantId {
         name.parse().unwrap()
@@ -435,7 +439,7 @@ mod tests {
 
     #[test]
     fn nothing_waits_while_the_budget_lasts() {
-        let mut scheduler = Scheduler::new(1000);
+        let mut scheduler = Scheduler::new(1000, PUBLISH_QUEUE_DEPTH);
         assert_eq!(scheduler.offer(&tenant("a"), 400), Offered::Granted);
         assert_eq!(scheduler.offer(&tenant("a"), 300), Offered::Granted);
         assert!(matches!(
@@ -446,7 +450,7 @@ mod tests {
 
     #[test]
     fn a_batch_larger_than_the_budget_goes_alone() {
-        let mut scheduler = Scheduler::new(1000);
+        let mut scheduler = Scheduler::new(1000, PUBLISH_QUEUE_DEPTH);
         assert_eq!(scheduler.offer(&tenant("a"), 5000), Offered::Granted);
         assert!(matches!(
             scheduler.offer(&tenant("b"), 1),
@@ -459,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_tenant_below_its_share_does_not_wait_for_a_flood() {
-        let mut scheduler = Scheduler::new(1000);
+        let mut scheduler = Scheduler::new(1000, PUBLISH_QUEUE_DEPTH);
         assert_eq!(scheduler.offer(&tenant("flood"), 750), Offered::Granted);
         assert!(matches!(
             scheduler.offer(&tenant("flood"), 100),
@@ -470,7 +474,7 @@ mod tests {
 
     #[test]
     fn what_is_released_is_shared_in_turns() {
-        let mut scheduler = Scheduler::new(400);
+        let mut scheduler = Scheduler::new(400, PUBLISH_QUEUE_DEPTH);
         assert_eq!(scheduler.offer(&tenant("a"), 400), Offered::Granted);
         let a: Vec<Offered> = (0..100)
             .map(|_| scheduler.offer(&tenant("a"), 100))
@@ -491,7 +495,7 @@ mod tests {
 
     #[test]
     fn a_flood_is_refused_once_its_queue_is_full_and_others_are_not() {
-        let mut scheduler = Scheduler::new(400);
+        let mut scheduler = Scheduler::new(400, PUBLISH_QUEUE_DEPTH);
         assert_eq!(scheduler.offer(&tenant("a"), 400), Offered::Granted);
         for _ in 0..PUBLISH_QUEUE_DEPTH {
             assert!(matches!(
@@ -508,7 +512,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cancelled_wait_gives_its_place_back() {
-        let queue = FairQueue::new(100);
+        let queue = FairQueue::new(100, PUBLISH_QUEUE_DEPTH, Duration::from_secs(2));
         let held = queue.acquire(&tenant("a"), 100).await.unwrap();
         let waiting = tokio::spawn({
             let queue = Arc::clone(&queue);

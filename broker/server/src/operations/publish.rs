@@ -204,6 +204,7 @@ impl Body {
         self,
         to: Target<'_, StreamSpec>,
         actor: &StreamActor,
+        ack: Ack,
     ) -> Result<Prepared, Failure> {
         let (shared, spec, bytes) = (&to.client.shared, to.handle.spec(), self.size().bytes);
         let (draft, expected, producer, is_idempotent) = match self {
@@ -232,7 +233,7 @@ impl Body {
         };
         let mut grant = None;
         if matches!(spec.kind, Kind::Durable { .. }) {
-            grant = Some(reserve(shared, &spec.id.tenant, bytes).await?);
+            grant = Some(reserve(shared, &spec.id.tenant, bytes, ack).await?);
             if is_idempotent {
                 shared
                     .shards
@@ -274,7 +275,7 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
         let is_early = ack == Ack::Queued
             && (matches!(self.body, Body::Kafka(_))
                 || actor.log().is_some_and(|log| !log.is_replicated()));
-        let mut batch = match self.body.prepare(to, actor).await {
+        let mut batch = match self.body.prepare(to, actor, ack).await {
             Ok(batch) => batch,
             Err(failure) => return reply(failed(to.client, failure)),
         };
@@ -352,9 +353,15 @@ pub(super) async fn reserve(
     shared: &Shared,
     tenant: &TenantId,
     bytes: u64,
+    ack: Ack,
 ) -> Result<Grant, Failure> {
     shared.queue.acquire(tenant, bytes).await.map_err(|full| {
-        shared.metrics.queue_full.increment(1);
+        let action = if ack == Ack::Never {
+            "dropped"
+        } else {
+            "refused"
+        };
+        shared.metrics.queue_full(tenant.as_str(), action);
         Failure::new(Code::Overloaded, full.to_string())
             .with_reason("publish_queue_full")
             .with_retry_after_ms(full.retry_after_ms)

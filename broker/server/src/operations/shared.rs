@@ -99,7 +99,10 @@ impl Shared {
 
     /// A stream in service, or `None` when the catalogue does not have it.
     pub(crate) async fn find(&self, id: &StreamId) -> Option<Arc<StreamHandle>> {
-        Some(self.shards.handle(self.names.stream(id).await?))
+        Some(
+            self.shards
+                .handle(self.names.stream(id, &self.config).await?),
+        )
     }
 
     /// A stream in service.
@@ -148,7 +151,7 @@ impl Shared {
     ) -> Result<Arc<CacheHandle>, Failure> {
         let names = (id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
         match self.names.cache(names.0, names.1, names.2).await {
-            Some(record) => Ok(self.caches.handle(CacheSpec::of(&record))),
+            Some(record) => Ok(self.caches.handle(CacheSpec::of(&record, &self.config))),
             None => Err(self.missing_cache(names, principal)),
         }
     }

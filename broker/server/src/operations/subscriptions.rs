@@ -89,12 +89,15 @@ impl Listing {
                 Kind::Durable { .. }
                 | Kind::Memory {
                     overflow: Overflow::Block,
+                    ..
                 } => "block",
                 Kind::Memory {
                     overflow: Overflow::DropNew,
+                    ..
                 } => "drop_new",
                 Kind::Memory {
                     overflow: Overflow::DropOld,
+                    ..
                 } => "drop_old",
             },
             since: Instant::now(),

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::follow::{cache_spec, stream_spec};
 use super::shard_copy::{Copied, CopyFailed, copy_shard};
+use crate::config::Config;
 use crate::logs::log::Store;
 use crate::logs::spec::Spec;
 use crate::operations::shared::Shared;
@@ -91,14 +92,14 @@ fn prepare(store: &Store, to: &Path) -> Result<(), BackupRefused> {
 /// Copies the `wanted` shards of one kind that are on disk and in the catalogue. `find` looks a name up.
 async fn copy_all<S: Spec>(
     shared: &Shared,
-    find: fn(&Catalogue, &S::Id) -> Option<S>,
+    find: fn(&Catalogue, &S::Id, &Config) -> Option<S>,
     wanted: impl Fn(&ResourceId) -> bool,
     to: &Path,
 ) -> Result<Vec<Copied>, BackupRefused> {
     let mut copies = Vec::new();
     for log in on_disk(shared, |store| S::on_disk(store).map_err(directory)).await? {
         let current = || {
-            let spec = find(&shared.names.catalogue(), &log.id)?;
+            let spec = find(&shared.names.catalogue(), &log.id, &shared.config)?;
             (spec.incarnation() == log.incarnation && spec.sync().is_some()).then_some(spec)
         };
         let Some(spec) = current().filter(|spec| wanted(&spec.resource())) else {

@@ -91,17 +91,17 @@ fn apply_settings(
     states: (&Catalogue, &Catalogue),
 ) {
     let (streams, caches) = (&shared.shards, &shared.caches);
+    let stream = |catalogue: &Catalogue, id: &StreamId| stream_spec(catalogue, id, &shared.config);
+    let cache = |catalogue: &Catalogue, id: &CacheId| cache_spec(catalogue, id, &shared.config);
     let Some(changed) = changed else {
-        streams.follow_catalogue(streams.handles(), states, stream_spec);
-        caches.follow_catalogue(caches.handles(), states, cache_spec);
+        streams.follow_catalogue(streams.handles(), states, stream);
+        caches.follow_catalogue(caches.handles(), states, cache);
         return;
     };
     for resource in changed {
         match resource {
-            ResourceId::Stream(id) => {
-                streams.follow_catalogue(streams.get(id), states, stream_spec)
-            }
-            ResourceId::Cache(id) => caches.follow_catalogue(caches.get(id), states, cache_spec),
+            ResourceId::Stream(id) => streams.follow_catalogue(streams.get(id), states, stream),
+            ResourceId::Cache(id) => caches.follow_catalogue(caches.get(id), states, cache),
         }
     }
 }
@@ -128,22 +128,30 @@ impl Shared {
         let catalogue = self.names.catalogue();
         let orphans = self
             .shards
-            .verify_all(&catalogue, stream_spec, ResourceId::Stream)
+            .verify_all(
+                &catalogue,
+                |it, id| stream_spec(it, id, &self.config),
+                ResourceId::Stream,
+            )
             .await;
         self.metrics.shards_orphaned.set(f64::from(orphans));
         self.caches
-            .verify_all(&catalogue, cache_spec, ResourceId::Cache)
+            .verify_all(
+                &catalogue,
+                |it, id| cache_spec(it, id, &self.config),
+                ResourceId::Cache,
+            )
             .await;
         let known = self.shards.store.as_ref().map(|it| it.single_copies());
         for (log, key) in known.unwrap_or_default() {
             let catalogue = self.names.catalogue();
             match &key.resource {
                 ResourceId::Stream(id) => {
-                    let spec = stream_spec(&catalogue, id);
+                    let spec = stream_spec(&catalogue, id, &self.config);
                     self.shards.open_single_copy((&log, &key), spec).await;
                 }
                 ResourceId::Cache(id) => {
-                    let spec = cache_spec(&catalogue, id);
+                    let spec = cache_spec(&catalogue, id, &self.config);
                     self.caches.open_single_copy((&log, &key), spec).await;
                 }
             }
@@ -169,8 +177,16 @@ fn apply_assignments(shared: &Shared, before: &Catalogue, after: &Catalogue) {
         let shards = placement.changed_since(old.placement(resource).map(Arc::as_ref));
         match resource {
             _ if shards.is_empty() => {}
-            ResourceId::Stream(id) => reconcile(&shared.shards, stream_spec(after, id), shards),
-            ResourceId::Cache(id) => reconcile(&shared.caches, cache_spec(after, id), shards),
+            ResourceId::Stream(id) => reconcile(
+                &shared.shards,
+                stream_spec(after, id, &shared.config),
+                shards,
+            ),
+            ResourceId::Cache(id) => reconcile(
+                &shared.caches,
+                cache_spec(after, id, &shared.config),
+                shards,
+            ),
         }
     }
 }
@@ -183,7 +199,11 @@ fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>, shards: Vec<
     }
 }
 
-pub(super) fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<StreamSpec> {
+pub(super) fn stream_spec(
+    catalogue: &Catalogue,
+    id: &StreamId,
+    config: &Config,
+) -> Option<StreamSpec> {
     if *id == StreamId::kafka_groups() {
         return Some(crate::logs::coordinator::spec());
     }
@@ -192,10 +212,14 @@ pub(super) fn stream_spec(catalogue: &Catalogue, id: &StreamId) -> Option<Stream
         id.namespace.as_str(),
         id.stream.as_str(),
     );
-    record.map(|record| spec(record, catalogue))
+    record.map(|record| spec(record, catalogue, config))
 }
 
-pub(super) fn cache_spec(catalogue: &Catalogue, id: &CacheId) -> Option<CacheSpec> {
+pub(super) fn cache_spec(
+    catalogue: &Catalogue,
+    id: &CacheId,
+    config: &Config,
+) -> Option<CacheSpec> {
     let record = catalogue.cache(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
-    record.map(|record| CacheSpec::of(record))
+    record.map(|record| CacheSpec::of(record, config))
 }

@@ -123,6 +123,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let configs = Arc::new(server_configs(&config, embedding.identity)?);
     let metrics = Arc::new(Metrics::new());
     let (api, follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
+    config.warn_of_unneeded();
     let names = Names::new(follower);
     let bad_name = |_| ConfigRefused::Conflict("node_id and the cluster's name must be names");
     let node: NodeId = config.node_id.parse().map_err(bad_name)?;
@@ -169,7 +170,11 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         coordinators: Coordinators::default(),
         caches: Caches::new(store, Arc::clone(&metrics)),
         shards,
-        queue: FairQueue::new(inflight_bytes),
+        queue: FairQueue::new(
+            inflight_bytes,
+            config.pub_queue_depth,
+            Duration::from_millis(config.publish_queue_wait_timeout_ms),
+        ),
         subscriptions: Subscriptions::default(),
         paths: Arc::default(),
         quotas: Quotas::new(config.publish_quota.clone()),
@@ -219,14 +224,15 @@ fn server_configs(config: &Config, given: Option<Identity>) -> Result<ServerConf
     let clients = config.tls_client_ca.as_deref();
     let clients = clients.map(|file| ClientRoots::read(file, config.tls_require_cert));
     let clients = clients.transpose()?;
+    let window = config.subscriber_egress_max_bytes;
     match (given, &config.tls_cert, &config.tls_key) {
-        (Some(identity), _, _) => ServerConfigs::new(&identity, clients),
-        (None, Some(cert), Some(key)) => ServerConfigs::from_files(cert, key, clients),
+        (Some(identity), _, _) => ServerConfigs::new(&identity, clients, window),
+        (None, Some(cert), Some(key)) => ServerConfigs::from_files(cert, key, clients, window),
         (None, _, _) => {
             tracing::warn!(
                 "no certificate is configured; clients must trust one made for this run"
             );
-            ServerConfigs::new(&Identity::self_signed()?, clients)
+            ServerConfigs::new(&Identity::self_signed()?, clients, window)
         }
     }
 }

@@ -77,8 +77,12 @@ pub(super) async fn copy_shard(
     let catalogue = shared.names.catalogue();
     let copying = match resource {
         ResourceId::Stream(id) => {
-            let (handle, _, actor) =
-                lead(&shared.shards, stream_spec(&catalogue, id), shard).await?;
+            let (handle, _, actor) = lead(
+                &shared.shards,
+                stream_spec(&catalogue, id, &shared.config),
+                shard,
+            )
+            .await?;
             let (spec, Some(log)) = (handle.spec(), actor.log()) else {
                 return Ok(None);
             };
@@ -100,8 +104,12 @@ pub(super) async fn copy_shard(
             })
         }
         ResourceId::Cache(id) => {
-            let (handle, _, actor) =
-                lead(&shared.caches, cache_spec(&catalogue, id), shard).await?;
+            let (handle, _, actor) = lead(
+                &shared.caches,
+                cache_spec(&catalogue, id, &shared.config),
+                shard,
+            )
+            .await?;
             let (spec, Some(log)) = (handle.spec(), actor.log()) else {
                 return Ok(None);
             };

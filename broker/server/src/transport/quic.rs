@@ -111,7 +111,7 @@ mod tests {
             std::fs::write(file.path(), roots).unwrap();
             let clients = ClientRoots::read(file.path(), required).unwrap();
             let server = Identity::self_signed().unwrap();
-            let configs = ServerConfigs::new(&server, Some(clients)).unwrap();
+            let configs = ServerConfigs::new(&server, Some(clients), 1 << 20).unwrap();
             let local = SocketAddr::from(([127, 0, 0, 1], 0));
             let endpoint = Endpoint::server(configs.default_config(), local).unwrap();
             let address = endpoint.local_addr().unwrap();

@@ -12,7 +12,6 @@ use quinn_proto::{EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportCon
 use super::alpn::{CLIENT_PROTOCOL, EitherAlpn};
 use crate::limits::{
     CLIENT_STREAMS_FIRST, CLIENT_UNI_STREAMS_FIRST, IDLE_TIMEOUT, KEEP_ALIVE, RECEIVE_WINDOW_BYTES,
-    SEND_WINDOW_BYTES,
 };
 
 /// The authorities whose certificates clients may, or must, present.
@@ -45,9 +44,13 @@ impl ServerConfigs {
     pub(crate) fn new(
         identity: &Identity,
         clients: Option<ClientRoots>,
+        send_window: u64,
     ) -> Result<Self, TlsRefused> {
         let identity = identity.clone();
-        Reloading::new(Vec::new(), move || Pair::new(&identity, clients.as_ref())).map(Self)
+        Reloading::new(Vec::new(), move || {
+            Pair::new(&identity, clients.as_ref(), send_window)
+        })
+        .map(Self)
     }
 
     /// Presents the identity in these files, and picks up a renewed one.
@@ -55,10 +58,11 @@ impl ServerConfigs {
         cert: &Path,
         key: &Path,
         clients: Option<ClientRoots>,
+        send_window: u64,
     ) -> Result<Self, TlsRefused> {
         let (cert, key) = (cert.to_owned(), key.to_owned());
         let files = vec![cert.clone(), key.clone()];
-        let build = move || Pair::new(&Identity::read(&cert, &key)?, clients.as_ref());
+        let build = move || Pair::new(&Identity::read(&cert, &key)?, clients.as_ref(), send_window);
         Reloading::new(files, build).map(Self)
     }
 
@@ -77,14 +81,18 @@ impl ServerConfigs {
 }
 
 impl Pair {
-    fn new(identity: &Identity, clients: Option<&ClientRoots>) -> Result<Self, TlsRefused> {
+    fn new(
+        identity: &Identity,
+        clients: Option<&ClientRoots>,
+        send_window: u64,
+    ) -> Result<Self, TlsRefused> {
         let crypto = Arc::new(EitherAlpn {
             without: Arc::new(quic_crypto(identity, clients, &[])?),
             with: Arc::new(quic_crypto(identity, clients, &[CLIENT_PROTOCOL])?),
         });
         let build = |loopback: bool| {
             let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);
-            config.transport_config(Arc::new(transport(loopback)));
+            config.transport_config(Arc::new(transport(loopback, send_window)));
             Arc::new(config)
         };
         Ok(Self {
@@ -107,14 +115,14 @@ fn quic_crypto(
 /// Largest datagram on loopback: ten of them fit the 64 KiB of one segmented send, which quinn fixes at ten.
 const LOOPBACK_MTU: u16 = 4096;
 
-fn transport(loopback: bool) -> TransportConfig {
+fn transport(loopback: bool, send_window: u64) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(CLIENT_STREAMS_FIRST))
         .max_concurrent_uni_streams(VarInt::from_u32(CLIENT_UNI_STREAMS_FIRST))
         .receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES * 2))
         .stream_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES))
-        .send_window(SEND_WINDOW_BYTES)
+        .send_window(send_window)
         .keep_alive_interval(Some(KEEP_ALIVE))
         .max_idle_timeout(IDLE_TIMEOUT.try_into().ok())
         .datagram_receive_buffer_size(None);
@@ -151,7 +159,7 @@ mod tests {
         let [old, new] = [(); 2].map(|()| Identity::self_signed().unwrap());
         std::fs::write(&cert, &old.chain[0]).unwrap();
         std::fs::write(&key, old.key.secret_der()).unwrap();
-        let configs = ServerConfigs::from_files(&cert, &key, None).unwrap();
+        let configs = ServerConfigs::from_files(&cert, &key, None, 1 << 20).unwrap();
         let peer = IpAddr::from([127, 0, 0, 1]);
         let before = configs.for_peer(peer);
         std::fs::write(&cert, &new.chain[0]).unwrap();

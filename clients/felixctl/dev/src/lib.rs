@@ -23,6 +23,7 @@ pub use browsers::TemplateFailed;
 pub use certificate::{CertificateFailed, Files, prepare as certificates};
 pub use cluster::run_broker;
 pub use failure::{Failure, FailureKind};
+pub use felix_host::server_variables;
 pub use home::Home;
 pub use node::Node;
 pub use ports::{NoRoom, Ports};

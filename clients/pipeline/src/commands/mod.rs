@@ -95,6 +95,12 @@ pub fn main() -> ! {
     if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
         felix_process::log_to_stderr();
     }
+    // A pipeline file may use any variable, so only near misses are reported.
+    for variable in felix_process::variables::unknown(&[]) {
+        if variable.nearest.is_some() {
+            tracing::warn!("{variable}");
+        }
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_stack_size(crate::limits::TASK_STACK_BYTES)
         .enable_all()

@@ -88,6 +88,18 @@ fn main() -> ExitCode {
     }
 }
 
+/// Logs to standard error from here on, beginning with the variables that a host ignores.
+fn start_logging() {
+    felix_process::log_to_stderr();
+    let own = ["FELIX_HOST_", "FELIX_JOIN_"].map(String::from).to_vec();
+    let known = [
+        own,
+        felix_host::server_variables(),
+        felix_kafka::Config::variables(),
+    ];
+    felix_process::variables::warn_of_unknown(&known.concat());
+}
+
 async fn execute(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Command::Run(files) => Box::pin(run::host(Home::open(&cli.dir)?, &files)).await,

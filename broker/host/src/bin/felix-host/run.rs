@@ -11,7 +11,7 @@ use felix_controlplane::{ControlPlane, RaftState, StorageBackend};
 use felix_controlplane_client::{Exchanger, Held, wait_for_control_plane};
 use felix_host::Broker;
 use felix_meta::http::{ExchangeSpec, Page, TokenAnswer};
-use felix_process::{log_to_stderr, stop_signal};
+use felix_process::stop_signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -53,7 +53,7 @@ impl ConfigFiles {
 /// Runs a broker and its Kafka listener as they are configured. The listener uses the broker's credential.
 pub(crate) async fn broker_only(files: &ConfigFiles) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal());
-    log_to_stderr();
+    crate::start_logging();
     let (broker, mut kafka) = files.load()?;
     kafka.controlplane_url.clone_from(&broker.controlplane_url);
     kafka.node_token_file.clone_from(&broker.node_token_file);
@@ -72,7 +72,7 @@ pub(crate) async fn broker_only(files: &ConfigFiles) -> Result<(), Failure> {
 
 pub(crate) async fn host(home: Home, files: &ConfigFiles) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal());
-    log_to_stderr();
+    crate::start_logging();
     let _running = lock(&home, home::RUNNING_LOCK).await?;
     let mut servers = Servers::default();
     let started = tokio::select! {

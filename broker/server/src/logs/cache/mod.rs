@@ -25,6 +25,7 @@ use super::registry::Registry;
 use super::spec::{OnDisk, Spec};
 use super::standby::{Followed, Standby};
 use super::sync_mode;
+use crate::config::Config;
 use crate::metrics::Metrics;
 
 /// What the catalogue says about a cache, as far as serving it goes.
@@ -51,10 +52,10 @@ pub(crate) enum Kind {
 
 impl CacheSpec {
     /// What serving a cache needs to know of it.
-    pub(crate) fn of(record: &CacheRecord) -> Self {
+    pub(crate) fn of(record: &CacheRecord, config: &Config) -> Self {
         let kind = if record.durable {
             Kind::Durable {
-                sync: sync_mode(record.sync),
+                sync: sync_mode(config.sync_of(record.sync)),
             }
         } else {
             Kind::Memory {

@@ -48,6 +48,8 @@ pub(crate) enum Kind {
     },
     Memory {
         overflow: Overflow,
+        /// How far one reader may fall behind.
+        reader_bytes: u64,
     },
 }
 

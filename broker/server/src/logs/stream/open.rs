@@ -15,9 +15,6 @@ use crate::logs::spec::Spec;
 /// Bound of what an in-memory stream holds per shard.
 const MEMORY_RING_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Bound of what one slow reader of an in-memory stream is owed.
-const MEMORY_READER_BYTES: u64 = 64 * 1024 * 1024;
-
 impl Streams {
     pub(super) fn recover(
         self: &Arc<Self>,
@@ -25,8 +22,12 @@ impl Streams {
         shard: ShardIndex,
     ) -> Result<Arc<StreamActor>, RecoveryError> {
         let spec = handle.spec();
-        if let Kind::Memory { overflow } = spec.kind {
-            return Ok(self.open_memory(overflow));
+        if let Kind::Memory {
+            overflow,
+            reader_bytes,
+        } = spec.kind
+        {
+            return Ok(self.open_memory(overflow, reader_bytes));
         }
         let store = self.store()?;
         let directory = spec.directory(&store.root, shard);
@@ -67,8 +68,8 @@ impl Streams {
         Ok(actor)
     }
 
-    fn open_memory(&self, overflow: Overflow) -> Arc<StreamActor> {
-        let options = ShardOptions::memory(MEMORY_RING_BYTES, MEMORY_READER_BYTES, overflow);
+    fn open_memory(&self, overflow: Overflow, reader_bytes: u64) -> Arc<StreamActor> {
+        let options = ShardOptions::memory(MEMORY_RING_BYTES, reader_bytes, overflow);
         let producers = ProducerTable::new(options.limits.producers_max);
         let core = Shard::new(options, producers);
         StreamActor::start(Stream::new(core, None), None, &self.timers)

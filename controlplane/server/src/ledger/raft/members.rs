@@ -55,10 +55,18 @@ struct Heard {
     learners: BTreeMap<u64, u64>,
 }
 
+/// The state of a member as its log last described it.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Logged {
+    leader: Option<u64>,
+    voters: Vec<u64>,
+    failure: Option<String>,
+}
+
 impl Core {
     /// Looks after the members until this one stops.
     pub(crate) async fn keep(self: Arc<Self>) {
-        let mut heard = Heard::default();
+        let (mut heard, mut logged) = (Heard::default(), Logged::default());
         let every = self.options.timing.heartbeat * 2;
         loop {
             tokio::select! {
@@ -66,6 +74,7 @@ impl Core {
                 () = self.stopping.cancelled() => return,
                 () = sleep(every) => {}
             }
+            self.log_changes(&mut logged);
             self.write_down_in_time().await;
             if self.voters().is_empty() {
                 self.form().await;
@@ -80,6 +89,30 @@ impl Core {
                 tracing::warn!(%error, "the members could not be changed; it is tried again");
             }
         }
+    }
+
+    fn log_changes(&self, logged: &mut Logged) {
+        let (leader, voters, failure) = (self.leader(), self.voters(), self.has_stopped());
+        let now = Logged {
+            leader,
+            voters,
+            failure,
+        };
+        match (&now.failure, logged.leader, leader) {
+            _ if now == *logged => return,
+            (Some(error), ..) => tracing::error!(
+                error,
+                "the raft member has stopped; mend the cause and restart it"
+            ),
+            (None, Some(_), None) => {
+                tracing::warn!("the control plane has lost its leader and is electing one")
+            }
+            (None, _, Some(leader)) => {
+                tracing::info!(leader, voters = ?now.voters, "the control plane has a leader")
+            }
+            (None, None, None) => {}
+        }
+        *logged = now;
     }
 
     /// Has it written down how far the records go when much was added, however few entries that were. After a crash

@@ -115,7 +115,9 @@ fn visible(state: &StreamState) -> Vec<(Name, Result<StreamSpec, RawError>)> {
         .values()
         .flat_map(|namespace| namespace.streams.values());
     streams
-        .map(|record| crate::operations::catalogue::spec(record, &catalogue))
+        .map(|record| {
+            crate::operations::catalogue::spec(record, &catalogue, &state.conn.shared.config)
+        })
         .filter(|spec| is_visible(&state.client.principal, &spec.id))
         .take(DESCRIBED_MAX)
         .map(|spec| {
