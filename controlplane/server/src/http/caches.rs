@@ -10,7 +10,7 @@ use super::error::Refusal;
 use super::page::Paging;
 use super::streams_and_caches::{Call, Kind, Record};
 
-/// The caches that the caller manages.
+/// The caches on which the caller has any right.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/caches", tag = "caches",
     params(("tenant_id" = String, Path), ("namespace" = String, Path),
         ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),

@@ -6,8 +6,8 @@ use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use felix_auth::{
-    Action, Audience, KeySet, Object, Permissions, Principal, PublicKey, Resource, RevokedBy,
-    TokenRefused, claimed_tenant, verify,
+    Action, Audience, KeySet, Permissions, Principal, PublicKey, Resource, RevokedBy, TokenRefused,
+    claimed_tenant, verify,
 };
 use felix_meta::TenantEntry;
 use felix_model::TenantId;
@@ -101,15 +101,6 @@ impl Caller {
     /// Whether the caller may do this to that.
     pub(crate) fn may(&self, action: Action, resource: &Resource<'_>) -> bool {
         self.principal.allows(action, resource)
-    }
-
-    /// Refuses unless the caller may do this to something of a kind, whichever it is.
-    pub(crate) fn must_to_some(&self, action: Action, kind: &Object) -> Result<(), Refusal> {
-        let mut grants = self.principal.permissions.grants().iter();
-        if grants.any(|one| one.action == action && one.object.intersect(kind).is_some()) {
-            return Ok(());
-        }
-        Err(Refusal::forbidden(format!("this needs `{action}`")))
     }
 
     /// Who the caller is.

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use felix_auth::{Action, Resource};
+use felix_auth::{Action, NamePattern, Resource};
 use felix_meta::http::Page;
 use felix_meta::{Command, NamespaceRecord, NamespaceSpec};
 use felix_model::TenantId;
@@ -12,9 +12,10 @@ use super::body::{Raw, name};
 use super::caller::Ticket;
 use super::error::Refusal;
 use super::page::Paging;
+use super::streams_and_caches::Kind;
 use crate::app::App;
 
-/// The namespaces that the caller manages.
+/// The namespaces that the caller manages, or in which it has a right on streams or caches.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/namespaces", tag = "namespaces",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<NamespaceRecord>)))]
@@ -38,7 +39,12 @@ pub(crate) async fn list(
                 tenant: &tenant,
                 namespace: namespace.as_ref(),
             };
+            let has_visible = |kind: Kind| {
+                kind.is_visible(&caller, (&tenant, namespace.as_str()), NamePattern::Any)
+            };
             caller.may(Action::NamespaceManage, &resource)
+                || has_visible(Kind::Stream)
+                || has_visible(Kind::Cache)
         })
         .map(|(namespace, entry)| {
             let record = NamespaceRecord {

@@ -10,7 +10,7 @@ use super::error::Refusal;
 use super::page::Paging;
 use super::streams_and_caches::{Call, Kind, Record};
 
-/// The streams that the caller manages.
+/// The streams on which the caller has any right.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/streams", tag = "streams",
     params(("tenant_id" = String, Path), ("namespace" = String, Path),
         ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),

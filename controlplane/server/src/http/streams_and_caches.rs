@@ -64,19 +64,9 @@ impl Call {
     pub(super) fn list(&self, kind: Kind, paging: &Paging) -> Result<Json<Page<Record>>, Refusal> {
         let (tenant, namespace) = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
         let caller = self.app.caller_of(&self.ticket, tenant)?;
-        let any = match kind {
-            Kind::Stream => Object::Stream {
-                tenant: tenant.into(),
-                namespace: NamePattern::Exact(namespace.into()),
-                stream: NamePattern::Any,
-            },
-            Kind::Cache => Object::Cache {
-                tenant: tenant.into(),
-                namespace: NamePattern::Exact(namespace.into()),
-                cache: NamePattern::Any,
-            },
-        };
-        caller.must_to_some(kind.action(), &any)?;
+        if !kind.is_visible(&caller, (tenant, namespace), NamePattern::Any) {
+            return Err(kind.refusal());
+        }
         let window = paging.read()?;
         let catalogue = self.app.authority.catalogue();
         let Some(space) = catalogue.namespace(tenant, namespace) else {
@@ -89,7 +79,7 @@ impl Call {
             let missing = Refusal::not_found(format!("no namespace `{namespace}`"));
             return Err(missing.did_you_mean(&close));
         };
-        let visible = |(name, _): &(String, Record)| self.manages(kind, &caller, name);
+        let visible = |(name, _): &(String, Record)| self.may_see(kind, &caller, name);
         let streams = (space.streams.iter())
             .map(|(name, record)| (name.to_string(), Record::Stream(Arc::clone(record))));
         let caches = (space.caches.iter())
@@ -131,7 +121,10 @@ impl Call {
     }
 
     pub(super) fn get(&self, kind: Kind) -> Result<Json<Record>, Refusal> {
-        let caller = self.authorise(kind)?;
+        let caller = self.app.caller_of(&self.ticket, &self.path.tenant_id)?;
+        if !self.may_see(kind, &caller, &self.path.name) {
+            return Err(kind.refusal());
+        }
         let found = self.find(kind);
         found.map(Json).map_err(|missing| {
             Refusal::not_found(missing.to_string()).did_you_mean(&self.close(kind, &caller))
@@ -180,8 +173,9 @@ impl Call {
         Ok(caller)
     }
 
-    fn manages(&self, kind: Kind, caller: &Caller, name: &str) -> bool {
-        caller.may(kind.action(), &self.resource(kind, name))
+    fn may_see(&self, kind: Kind, caller: &Caller, name: &str) -> bool {
+        let space = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
+        kind.is_visible(caller, space, NamePattern::Exact(name.into()))
     }
 
     fn resource<'a>(&'a self, kind: Kind, name: &'a str) -> Resource<'a> {
@@ -222,12 +216,12 @@ impl Call {
         })
     }
 
-    /// The names that are close to the one in the path, among those that the caller manages.
+    /// The names that are close to the one in the path, among those that the caller may see.
     fn close(&self, kind: Kind, caller: &Caller) -> Vec<String> {
         let (tenant, namespace, name) =
             (&self.path.tenant_id, &self.path.namespace, &self.path.name);
         let catalogue = self.app.authority.catalogue();
-        let visible = |name: &str| self.manages(kind, caller, name);
+        let visible = |name: &str| self.may_see(kind, caller, name);
         match kind {
             Kind::Stream => catalogue.close_streams(tenant, namespace, name, visible),
             Kind::Cache => catalogue.close_caches(tenant, namespace, name, visible),
@@ -236,6 +230,51 @@ impl Call {
 }
 
 impl Kind {
+    /// Whether the caller has any right on one of these streams or caches, or on a group or key of one.
+    pub(super) fn is_visible(
+        self,
+        caller: &Caller,
+        (tenant, namespace): (&str, &str),
+        name: NamePattern,
+    ) -> bool {
+        let (tenant, namespace) = (tenant.into(), NamePattern::Exact(namespace.into()));
+        let (object, families): (_, &[&str]) = match self {
+            Self::Stream => (
+                Object::Stream {
+                    tenant,
+                    namespace,
+                    stream: name,
+                },
+                &["stream.", "group."],
+            ),
+            Self::Cache => (
+                Object::Cache {
+                    tenant,
+                    namespace,
+                    cache: name,
+                },
+                &["cache.", "counter."],
+            ),
+        };
+        caller.permissions().grants().iter().any(|grant| {
+            families
+                .iter()
+                .any(|family| grant.action.name().starts_with(family))
+                && grant.object.intersect(&object).is_some()
+        })
+    }
+
+    fn refusal(self) -> Refusal {
+        let read = match self {
+            Self::Stream => Action::StreamSubscribe,
+            Self::Cache => Action::CacheRead,
+        };
+        Refusal::forbidden(format!(
+            "this needs a right such as `{read}` or `{}`",
+            self.action()
+        ))
+    }
+
     const fn action(self) -> Action {
         match self {
             Self::Stream => Action::StreamManage,

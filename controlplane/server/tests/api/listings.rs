@@ -49,6 +49,40 @@ async fn every_paged_listing_goes_on_where_it_stopped_and_refuses_what_it_cannot
     }
 }
 
+#[tokio::test]
+async fn a_caller_lists_what_it_may_use_and_nothing_else() {
+    let world = World::new().await;
+    fill(&world).await;
+    let grants = [
+        ("stream.subscribe", "stream:acme/ns/a"),
+        ("cache.read", "cache:acme/ns/b/key"),
+    ];
+    let reader = world.token_with("p:reader", &grants).await;
+    for (path, field, name) in [
+        (format!("{SPACE}/streams"), "stream", "a"),
+        (format!("{SPACE}/caches"), "cache", "b"),
+        ("/v1/tenants/acme/namespaces".to_owned(), "namespace", "ns"),
+    ] {
+        let items = pages(&world, &path, &reader, 10).await;
+        let names: Vec<_> = items.iter().map(|item| &item[field]).collect();
+        assert_eq!(names, [name], "{path}");
+    }
+    for (method, path, status) in [
+        ("GET", "ns/streams/a", 200),
+        ("GET", "ns/streams/b", 403),
+        ("GET", "ns/streams/missing", 403),
+        ("GET", "a/streams", 403),
+        ("DELETE", "ns/streams/a", 403),
+    ] {
+        let path = format!("/v1/tenants/acme/namespaces/{path}");
+        assert_eq!(
+            world.call(method, &path, &reader, None).await.status,
+            status,
+            "{method} {path}"
+        );
+    }
+}
+
 async fn fill(world: &World) {
     for name in ["a", "b", "c"] {
         world.post(&format!("{SPACE}/streams"), &stream(name)).await;
