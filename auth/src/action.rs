@@ -4,14 +4,14 @@ use std::fmt;
 use std::str::FromStr;
 
 macro_rules! actions {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
+    ($($(#[doc = $doc:literal])* $variant:ident = $name:literal,)*) => {
         /// One verb of the permission grammar.
         ///
         /// Tokens spell it with a dot, as in `stream.publish`. A verb this build does not know is ignored where a
         /// token is read and refused where a rule is written.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Action {
-            $($(#[$doc])* $variant,)*
+            $($(#[doc = $doc])* $variant,)*
         }
 
         impl Action {
@@ -22,6 +22,12 @@ macro_rules! actions {
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
+            }
+
+            /// One sentence for help and the manual.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$variant => concat!($($doc),*).trim_ascii(),)* }
             }
         }
     };
@@ -40,7 +46,7 @@ actions! {
     CacheRead = "cache.read",
     /// Write values of a cache.
     CacheWrite = "cache.write",
-    /// Be told of changes to a cache.
+    /// Watch a cache for changes.
     CacheWatch = "cache.watch",
     /// Add to counters of a cache.
     CounterAdd = "counter.add",
@@ -66,13 +72,13 @@ actions! {
     NodeManage = "node.manage",
     /// Act for another principal.
     TokenDelegate = "token.delegate",
-    /// Read what was done by whom.
+    /// Read the audit log.
     AuditView = "audit.view",
     /// List and end sessions, and revoke.
     SessionManage = "session.manage",
     /// Set quotas.
     QuotaManage = "quota.manage",
-    /// Open rooms by the templates of a namespace; of each room also some right of use is needed.
+    /// Open rooms from a namespace's templates. It also takes a right on the room itself.
     TemplateUse = "template.use",
 }
 

@@ -1,8 +1,9 @@
-"""Checks that docs/reference/commands.md matches felixctl's help, and that the manual uses only real commands and flags.
+"""Checks that commands.md and permissions.md in docs/reference match felixctl, and that the manual uses only real commands and flags.
 
     python tests/docs/commands.py DIRECTORY_OF_OUR_PROGRAMS [--write]
 """
 
+import json
 import re
 import subprocess
 import sys
@@ -18,6 +19,18 @@ This table is generated from `felixctl --help`. Add `--help` to a command for it
 
 | command | what it does | its own options |
 |---|---|---|
+"""
+PERMISSIONS = ROOT / "docs/reference/permissions.md"
+PERMISSIONS_HEAD = """# Actions, objects and roles
+
+A rule allows a role one action on one object: `felixctl rbac policy add ROLE OBJECT ACTION`. This table is generated from
+`felixctl rbac actions`. [Security](../security.md) explains how rules become tokens.
+
+In an object, T is a tenant and NS a namespace. Any name after the tenant can be `*`, and then so must those after it.
+A stream or a key can also be a prefix, as in `room.*`. Any right on a stream or cache also lists it and shows its settings.
+
+| action | objects | allows | also allowed by | ready roles |
+|---|---|---|---|---|
 """
 # These pass their arguments on to another program.
 LAUNCHERS = {"pipeline"}
@@ -52,6 +65,13 @@ def rows(command: Command, inherited: list[str]) -> Iterator[str]:
         yield "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
 
 
+def permission_rows() -> Iterator[str]:
+    listing = subprocess.check_output([Path(sys.argv[1], "felixctl"), "rbac", "actions", "--json"], env={})
+    for item in json.loads(listing)["items"]:
+        objects, implied_by, roles = (" ".join(f"`{name}`" for name in item[key]) for key in ("objects", "implied_by", "roles"))
+        yield f"| `{item['action']}` | {objects} | {item['meaning']} | {implied_by} | {roles} |\n"
+
+
 def mistakes(page: Path, root: Command) -> Iterator[str]:
     """Finds commands and flags in a page's code that felixctl does not have."""
     text = page.read_text().replace("\\\n", " ")
@@ -72,10 +92,13 @@ def mistakes(page: Path, root: Command) -> Iterator[str]:
 
 def main() -> int:
     root = describe([])
-    table = HEAD + "".join(rows(root, root.flags))
-    if "--write" in sys.argv:
-        PAGE.write_text(table)
-    problems = [] if PAGE.read_text() == table else [f"{PAGE.relative_to(ROOT)} is out of date; run this with --write."]
+    tables = {PAGE: HEAD + "".join(rows(root, root.flags)), PERMISSIONS: PERMISSIONS_HEAD + "".join(permission_rows())}
+    problems = []
+    for page, table in tables.items():
+        if "--write" in sys.argv:
+            page.write_text(table)
+        if page.read_text() != table:
+            problems.append(f"{page.relative_to(ROOT)} is out of date; run this with --write.")
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     problems += sorted({mistake for page in pages for mistake in mistakes(page, root)})
     print(*problems, sep="\n")

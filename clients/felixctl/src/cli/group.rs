@@ -40,13 +40,13 @@ pub struct GroupClaims {
 /// Commands on consumer groups.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List the groups of a stream
+    /// List the groups of a stream, or of every stream
     #[command(visible_alias = "list")]
     Ls {
-        /// The stream
-        stream: String,
+        /// Only this stream
+        stream: Option<String>,
         /// Only this shard (all of them otherwise)
-        #[arg(long, value_name = "N")]
+        #[arg(long, value_name = "N", requires = "stream")]
         shard: Option<u32>,
     },
     /// Show how a group is doing, shard by shard

@@ -54,6 +54,8 @@ pub struct Login {
 /// Commands on rules and roles.
 #[derive(Debug, Subcommand)]
 pub enum RbacCommand {
+    /// List the actions of rules, their objects, and the ready roles that have them
+    Actions,
     /// Rules: which role may do what
     #[command(subcommand)]
     Policy(PolicyCommand),

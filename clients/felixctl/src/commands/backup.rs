@@ -92,13 +92,13 @@ pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
     let to = std::path::absolute(&backup.to)
         .map_err(|error| Failure::usage(format!("{}: {error}", backup.to.display())))?;
     must_be_empty(&to)?;
-    let broker = Api::new(
-        settings.broker_admin_url()?,
-        None,
-        &Tls::default(),
-        LONGEST,
-        "the broker",
-    )?;
+    let admin_url = settings.broker_admin_url().map_err(|_| {
+        Failure::usage("`felixctl backup` copies a single node, and no such node is configured").with_hint(format!(
+            "for a host or a cluster, run `felixctl cluster backup {}`; for a standalone broker, give --broker-admin-url",
+            backup.to.display()
+        ))
+    })?;
+    let broker = Api::new(admin_url, None, &Tls::default(), LONGEST, "the broker")?;
     let controlplane = app.controlplane_within(&settings, LONGEST).await?;
     fs::create_dir_all(&to)
         .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))?;

@@ -14,7 +14,7 @@ use crate::output::{Field, Report};
 
 const INFO_FIELDS: &[Field] = &[
     Field::plain("name"),
-    Field::plain("id"),
+    Field::plain("id").wide(),
     Field::plain("state"),
     Field::plain("address"),
     Field::plain("zone"),
@@ -22,7 +22,7 @@ const INFO_FIELDS: &[Field] = &[
     Field::plain("replicas"),
     Field::plain("mib"),
     Field::shown("disk_free_bytes", show_bytes),
-    Field::shown("disk_total_bytes", show_bytes),
+    Field::shown("disk_total_bytes", show_bytes).wide(),
     Field::plain("peer_address"),
     Field::plain("kafka_address"),
     Field::plain("disk_id"),

@@ -11,16 +11,16 @@ use crate::output::{Field, Report};
 
 const FIELDS: &[Field] = &[
     Field::plain("cache"),
-    Field::plain("tenant_id"),
-    Field::plain("namespace"),
+    Field::plain("tenant_id").wide(),
+    Field::plain("namespace").wide(),
     Field::plain("shards"),
     Field::plain("replication_factor"),
-    Field::plain("consistency"),
+    Field::plain("consistency").wide(),
     Field::plain("durable"),
-    Field::plain("sync"),
+    Field::plain("sync").wide(),
     Field::plain("memory_bytes"),
-    Field::plain("max_record_bytes"),
-    Field::plain("display_name"),
+    Field::plain("max_record_bytes").wide(),
+    Field::plain("display_name").wide(),
 ];
 
 pub(super) async fn run(app: &App, command: CacheCommand) -> Result<(), Failure> {
@@ -79,6 +79,9 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             let (created, cache) = api.make(caches.routes.create_cache(&body)).await?;
             app.output
                 .say(&format!("cache {} {}", create.cache, created.outcome()))?;
+            if app.output.is_brief() {
+                return Ok(());
+            }
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)

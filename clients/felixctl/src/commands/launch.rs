@@ -37,11 +37,20 @@ pub(super) fn find(name: &str) -> Result<Command, Failure> {
     let program = directories.iter().map(|directory| directory.join(name)).find(is_program).ok_or_else(|| {
         Failure::new(Exit::NotFound, format!("{name} is not installed"))
             .with_code("not_installed")
-            .with_hint("it comes with the Felix package and archive; put it beside felixctl or on PATH")
+            .with_hint(format!("in Felix's source directory, run `cargo install --locked --path {}`; or put {name} beside felixctl or on PATH", source_of(name)))
     })?;
     let mut command = Command::new(program);
     command.env("PATH", std::env::join_paths(&directories).unwrap_or(path));
     Ok(command)
+}
+
+fn source_of(program: &str) -> &'static str {
+    match program {
+        "felix-pipeline" => "clients/pipeline",
+        "felix-backup" => "broker/backup",
+        "felix-gateway" => "gateway",
+        _ => "broker/host",
+    }
 }
 
 /// A program whose environment has the connection settings in force, and one credential for `audience`.

@@ -16,29 +16,29 @@ use crate::trust::Tls;
 
 const LOG_FIELDS: &[Field] = &[
     Field::plain("stream"),
-    Field::plain("incarnation"),
+    Field::plain("incarnation").wide(),
     Field::plain("shard"),
     Field::plain("state"),
     Field::plain("start"),
     Field::plain("committed"),
     Field::plain("end"),
-    Field::plain("directory"),
+    Field::plain("directory").wide(),
     Field::plain("detail"),
 ];
 
 const ASSIGNMENT_FIELDS: &[Field] = &[
     Field::plain("stream"),
-    Field::plain("kind"),
+    Field::plain("kind").wide(),
     Field::plain("shard"),
     Field::plain("state"),
     Field::plain("leader"),
-    Field::plain("generation"),
+    Field::plain("generation").wide(),
     Field::plain("replicas"),
-    Field::plain("joining"),
-    Field::plain("down"),
-    Field::plain("wanted"),
-    Field::plain("current"),
-    Field::shown("lagging", show_lagging),
+    Field::plain("joining").wide(),
+    Field::plain("down").wide(),
+    Field::plain("wanted").wide(),
+    Field::plain("current").wide(),
+    Field::shown("lagging", show_lagging).wide(),
     Field::plain("reason"),
     Field::plain("advice"),
     Field::plain("code"),
@@ -83,6 +83,14 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             if let Some(name) = stream.as_ref().filter(|_| rows.is_empty()) {
                 app.output
                     .warn(&format!("no shard of a stream or cache {name:?} was found"));
+            }
+            if stream.is_none() && app.output.is_brief() {
+                // Felix's own shards matter to a person only when one has a problem.
+                rows.retain(|row| {
+                    !text(row, "stream").starts_with("_felix/")
+                        || !text(row, "reason").is_empty()
+                        || !text(row, "detail").is_empty()
+                });
             }
             Report::list(schema, fields, rows)
         }

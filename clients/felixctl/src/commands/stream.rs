@@ -7,7 +7,7 @@ use super::{App, Collection};
 use crate::cli::{StreamCommand, StreamCreate, StreamSet};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report};
+use crate::output::{Field, Report, counted};
 use crate::parse::{retention_age, show_duration, show_size, size};
 
 const FIELDS: &[Field] = &[
@@ -17,14 +17,14 @@ const FIELDS: &[Field] = &[
     Field::shown("size_bytes", show_bytes),
     Field::plain("newest"),
     Field::plain("replication_factor"),
-    Field::plain("durable"),
-    Field::plain("sync"),
-    Field::plain("consistency"),
-    Field::plain("delivery"),
-    Field::plain("overflow"),
-    Field::shown("retention_age_seconds", show_seconds),
-    Field::shown("retention_bytes", show_bytes),
-    Field::plain("routing"),
+    Field::plain("durable").wide(),
+    Field::plain("sync").wide(),
+    Field::plain("consistency").wide(),
+    Field::plain("delivery").wide(),
+    Field::plain("overflow").wide(),
+    Field::shown("retention_age_seconds", show_seconds).wide(),
+    Field::shown("retention_bytes", show_bytes).wide(),
+    Field::plain("routing").wide(),
 ];
 
 const INFO_FIELDS: &[Field] = &[
@@ -101,10 +101,10 @@ impl Streams<'_> {
     async fn info(&self, stream: &str) -> Result<(), Failure> {
         let mut found = self.find(stream).await?;
         add_contents(self.app, std::slice::from_mut(&mut found)).await;
-        self.show(found)
+        self.show(found, false)
     }
 
-    fn show(&self, mut stream: Value) -> Result<(), Failure> {
+    fn show(&self, mut stream: Value, is_brief: bool) -> Result<(), Failure> {
         let limit = felix_broker::STREAM_RECORD_BYTES_MAX;
         if stream.get("max_record_bytes").and_then(Value::as_u64) > Some(limit.into()) {
             self.app.output.warn(&format!(
@@ -112,6 +112,20 @@ impl Streams<'_> {
             ));
         }
         flatten(&mut stream);
+        if is_brief {
+            let number = |name| stream.get(name).and_then(Value::as_u64).unwrap_or(1);
+            let (shards, means) = (
+                counted(number("shards"), "shard"),
+                super::shard::text(&stream, "acknowledged_means"),
+            );
+            let copies = match number("replication_factor") {
+                1 => "1 copy".to_owned(),
+                copies => format!("{copies} copies"),
+            };
+            return Ok(self.app.output.say(&format!(
+                "{shards}, {copies}. Once a record is acknowledged: {means}."
+            ))?);
+        }
         let report = Report::one("felixctl.stream.info/1", INFO_FIELDS, &stream);
         Ok(self.app.output.report(&report)?)
     }
@@ -129,14 +143,14 @@ impl Streams<'_> {
             .await?;
         let (name, outcome) = (&create.stream, created.outcome());
         self.app.output.say(&format!("stream {name} {outcome}"))?;
-        self.show(stream)
+        self.show(stream, self.app.output.is_brief())
     }
 
     async fn set(&self, set: &StreamSet) -> Result<(), Failure> {
         let found = self.find(&set.stream).await?;
         let body = set_body(set, &found)?;
         let route = self.all.routes.update_stream(&set.stream, &body);
-        self.show(self.all.api.call(route).await?)
+        self.show(self.all.api.call(route).await?, false)
     }
 }
 

@@ -22,7 +22,10 @@ impl Listing {
         Self::of(output, Report::list::<()>(schema, fields, []))
     }
 
-    pub(super) fn of(output: Output, unprinted: Report) -> Self {
+    pub(super) fn of(output: Output, mut unprinted: Report) -> Self {
+        if output.terminal && matches!(output.shape, Shape::Table | Shape::Wide) {
+            unprinted.make_readable(output.shape);
+        }
         Self {
             output,
             unprinted,
@@ -50,7 +53,7 @@ impl Listing {
         self.print()?;
         if self.table.is_cut {
             self.output
-                .note("Cut to fit the terminal; --json or a pipe shows everything.");
+                .note("Cut to fit the terminal; -o wide shows everything.");
         }
         Ok(())
     }
@@ -58,7 +61,7 @@ impl Listing {
     fn print(&mut self) -> io::Result<()> {
         let report = &self.unprinted;
         let text = match self.output.shape {
-            Shape::Table => report.page(&mut self.table, self.output.style),
+            Shape::Table | Shape::Wide => report.page(&mut self.table, self.output.style),
             Shape::Json => report.json(),
             Shape::Ndjson => report.ndjson(),
             Shape::Name => report

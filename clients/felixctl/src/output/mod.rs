@@ -3,6 +3,7 @@
 mod escape;
 mod format;
 mod listing;
+mod readable;
 mod record;
 mod report;
 mod style;
@@ -25,6 +26,8 @@ pub enum Shape {
     /// Aligned columns for people.
     #[default]
     Table,
+    /// A table with every column, also on a terminal.
+    Wide,
     /// One JSON document with a versioned schema; records are one document a line.
     Json,
     /// One JSON object a line, each with its schema.
@@ -49,7 +52,9 @@ impl Output {
     #[must_use]
     pub fn to_stdout(shape: Shape, no_color: bool) -> Self {
         let terminal = io::stdout().is_terminal();
-        let size = console::Term::stdout().size_checked().filter(|_| terminal);
+        let size = console::Term::stdout()
+            .size_checked()
+            .filter(|_| terminal && shape != Shape::Wide);
         let width = size.map(|(_, columns)| usize::from(columns));
         Self {
             shape,
@@ -62,6 +67,12 @@ impl Output {
     #[must_use]
     pub fn is_json(&self) -> bool {
         matches!(self.shape, Shape::Json | Shape::Ndjson)
+    }
+
+    /// Whether a person is looking and has not asked for `-o wide`.
+    #[must_use]
+    pub fn is_brief(&self) -> bool {
+        self.terminal && self.shape == Shape::Table
     }
 
     /// Prints a report in the chosen shape.

@@ -1,11 +1,10 @@
-//! A result with named fields. The table and the JSON are two prints of the same fields, so
-//! neither can know more than the other.
+//! A result with named fields. A piped table and the JSON have the same fields; a terminal gets a shorter table.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::Style;
 use super::table::Table;
+use super::{Shape, Style, readable};
 
 /// One column: the JSON field, and how a person reads it.
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +13,9 @@ pub struct Field {
     pub name: &'static str,
     /// How a value is shown to people.
     pub show: fn(&Value) -> String,
+    heading: &'static str,
+    is_plain: bool,
+    is_wide: bool,
 }
 
 impl Field {
@@ -21,15 +23,30 @@ impl Field {
     #[must_use]
     pub const fn plain(name: &'static str) -> Self {
         Self {
-            name,
-            show: show_plain,
+            is_plain: true,
+            ..Self::shown(name, show_plain)
         }
     }
 
     /// A field shown in a way of its own.
     #[must_use]
     pub const fn shown(name: &'static str, show: fn(&Value) -> String) -> Self {
-        Self { name, show }
+        Self {
+            name,
+            show,
+            heading: name,
+            is_plain: false,
+            is_wide: false,
+        }
+    }
+
+    /// Leaves the column out of a list on a terminal, unless `-o wide` is given.
+    #[must_use]
+    pub const fn wide(self) -> Self {
+        Self {
+            is_wide: true,
+            ..self
+        }
     }
 }
 
@@ -38,7 +55,7 @@ impl Field {
 #[derive(Clone, Debug)]
 pub struct Report {
     schema: &'static str,
-    fields: &'static [Field],
+    fields: Vec<Field>,
     pub(super) rows: Vec<Map<String, Value>>,
     one: bool,
 }
@@ -55,7 +72,7 @@ impl Report {
         let rows = items.into_iter().map(|item| row(fields, &item)).collect();
         Self {
             schema,
-            fields,
+            fields: fields.to_vec(),
             rows,
             one: false,
         }
@@ -66,7 +83,7 @@ impl Report {
     pub fn one<T: Serialize>(schema: &'static str, fields: &'static [Field], item: &T) -> Self {
         Self {
             schema,
-            fields,
+            fields: fields.to_vec(),
             rows: vec![row(fields, item)],
             one: true,
         }
@@ -78,9 +95,20 @@ impl Report {
         self.page(&mut Table::default(), style)
     }
 
+    /// Prepares it for a terminal: fewer columns, and units in the cells instead of the headings.
+    pub(super) fn make_readable(&mut self, shape: Shape) {
+        self.fields
+            .retain(|field| !field.is_wide || self.one || shape == Shape::Wide);
+        for field in &mut self.fields {
+            let (heading, show) = readable::column(field.name);
+            field.heading = heading;
+            field.show = show.filter(|_| field.is_plain).unwrap_or(field.show);
+        }
+    }
+
     pub(super) fn extend<T: Serialize>(&mut self, items: impl IntoIterator<Item = T>) {
         self.rows
-            .extend(items.into_iter().map(|item| row(self.fields, &item)));
+            .extend(items.into_iter().map(|item| row(&self.fields, &item)));
     }
 
     pub(super) fn page(&self, table: &mut Table, style: Style) -> String {
@@ -111,13 +139,13 @@ impl Report {
         let width = self
             .fields
             .iter()
-            .map(|field| field.name.len())
+            .map(|field| field.heading.len())
             .max()
             .unwrap_or_default();
         let mut text = String::new();
         for row in &self.rows {
-            for field in self.fields {
-                let name = format!("{:<width$}", field.name.replace('_', " "));
+            for field in &self.fields {
+                let name = format!("{:<width$}", field.heading.replace('_', " "));
                 text.push_str(&format!("{}  {}\n", style.dim(&name), cell(field, row)));
             }
         }
@@ -128,7 +156,7 @@ impl Report {
         let head: Vec<String> = self
             .fields
             .iter()
-            .map(|field| field.name.to_uppercase().replace('_', " "))
+            .map(|field| field.heading.to_uppercase().replace('_', " "))
             .collect();
         let body: Vec<Vec<String>> = self
             .rows

@@ -52,6 +52,21 @@ fn the_right_to_add_to_counters_does_not_list_or_delete_them() {
     assert_eq!(node.sh("counter get config hits").ok(), "1\n");
 }
 
+#[test]
+fn groups_are_listed_without_naming_a_stream() {
+    let node = Node::ephemeral();
+    node.sh("stream create clicks").ok();
+    node.sh("stream create volatile --durable false").ok();
+    node.sh("group create clicks counting").ok();
+    let listed = node.json(&["group", "ls"]);
+    let items = listed["items"].as_array().unwrap();
+    let names: Vec<_> = items
+        .iter()
+        .map(|it| json!([it["stream"], it["group"]]))
+        .collect();
+    assert_eq!(names, [json!(["clicks", "counting"])]);
+}
+
 const KEY_BYTES: usize = 1024;
 
 #[tokio::test]

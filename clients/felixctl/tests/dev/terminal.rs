@@ -1,4 +1,4 @@
-//! Hints that felixctl shows only on a terminal.
+//! Hints and short tables, which felixctl shows only on a terminal.
 
 use std::process::{Command, Stdio};
 
@@ -19,6 +19,43 @@ fn a_terminal_shows_progress_and_that_sub_waits_and_a_pipe_shows_neither() {
         let piped = node.sh(line);
         assert!(!piped.stderr.contains(hint) && !piped.ok().contains(hint));
     }
+}
+
+#[test]
+fn a_terminal_gets_short_tables_and_a_pipe_gets_every_column() {
+    let node = Node::cluster();
+    let created = on_terminal(&node, "stream create clicks --shards 2");
+    assert_eq!(created.lines().count(), 2, "{created}");
+    for (line, heading, left_out, piped_heading) in [
+        ("stream ls", "COPIES", "ROUTING", "REPLICATION FACTOR"),
+        ("broker ls", "DISK FREE", "DISK TOTAL", "DISK FREE BYTES"),
+        ("shard ls", "LEADER", "GENERATION", "GENERATION"),
+    ] {
+        let (short, wide) = (
+            on_terminal(&node, line),
+            on_terminal(&node, &format!("{line} -o wide")),
+        );
+        assert!(
+            short.contains(heading) && !short.contains(left_out),
+            "{short}"
+        );
+        assert!(wide.contains(left_out) && !wide.contains("BYTES"), "{wide}");
+        let piped = node.sh(line).ok();
+        assert!(
+            piped.contains(left_out) && piped.contains(piped_heading),
+            "{piped}"
+        );
+    }
+}
+
+#[test]
+fn a_terminal_lists_internal_shards_only_on_request() {
+    let node = Node::cluster();
+    let is_hidden = |_| !on_terminal(&node, "shard ls").contains("_felix");
+    // They are listed while their copies are being filled.
+    assert!((0..500).any(is_hidden));
+    assert!(on_terminal(&node, "shard ls -o wide").contains("_felix"));
+    assert!(node.sh("shard ls").ok().contains("_felix"));
 }
 
 /// What a command shows on the terminal that util-linux's `script` gives it.

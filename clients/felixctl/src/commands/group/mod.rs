@@ -15,9 +15,10 @@ use felix_client::{
 use felix_model::close_matches;
 use serde_json::{Value, json};
 
-use super::App;
 use super::connect::connect;
 use super::reading::{client_start, named};
+use super::shard::text;
+use super::{App, Collection};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
@@ -29,7 +30,8 @@ use crate::settings::Settings;
 const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_RECORDS_MAX: u32 = 1_000;
 
-const STANDING_FIELDS: &[Field] = &[
+const STREAM_AND_STANDING_FIELDS: &[Field] = &[
+    Field::plain("stream"),
     Field::plain("group"),
     Field::plain("shard"),
     Field::plain("committed"),
@@ -39,10 +41,11 @@ const STANDING_FIELDS: &[Field] = &[
     Field::plain("owed"),
     Field::plain("dead_letters"),
 ];
+const STANDING_FIELDS: &[Field] = STREAM_AND_STANDING_FIELDS.split_at(1).1;
 
 pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure> {
     match command {
-        GroupCommand::Ls { stream, shard } => ls(app, &stream, shard).await,
+        GroupCommand::Ls { stream, shard } => ls(app, stream.as_deref(), shard).await,
         GroupCommand::Describe(group) => describe(app, &group).await,
         GroupCommand::Create { group, at } => seek(app, &group, at, "create").await,
         GroupCommand::Seek { group, to } => seek(app, &group, to, "seek").await,
@@ -176,8 +179,9 @@ fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     time.min(limit)
 }
 
-fn standing(group: &str, shard: u32, standing: &GroupStanding) -> Value {
+fn standing(stream: &str, group: &str, shard: u32, standing: &GroupStanding) -> Value {
     json!({
+        "stream": stream,
         "group": group,
         "shard": shard,
         "committed": standing.committed,
@@ -189,20 +193,48 @@ fn standing(group: &str, shard: u32, standing: &GroupStanding) -> Value {
     })
 }
 
-async fn ls(app: &App, stream: &str, shard: Option<u32>) -> Result<(), Failure> {
+async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), Failure> {
     let open = Open::new(app).await?;
     let mut rows = Vec::new();
-    for shard in open.shards(app, stream, shard).await? {
+    let fields = if let Some(stream) = stream {
+        rows = standings(&open, stream, open.shards(app, stream, shard).await?).await?;
+        STANDING_FIELDS
+    } else {
+        let streams = Collection::open(app, &open.settings, "stream")
+            .await?
+            .list()
+            .await?;
+        for stream in streams
+            .iter()
+            .filter(|it| it.get("durable") != Some(&Value::Bool(false)))
+        {
+            let shards = stream.get("shards").and_then(Value::as_u64).unwrap_or(1);
+            match standings(&open, text(stream, "stream"), (0..shards as u32).collect()).await {
+                Ok(found) => rows.extend(found),
+                // A caller may see a stream without its groups.
+                Err(failure) if matches!(failure.exit, Exit::Refused | Exit::NotFound) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        STREAM_AND_STANDING_FIELDS
+    };
+    open.client.close().await;
+    Ok(app
+        .output
+        .report(&Report::list("felixctl.group.ls/1", fields, rows))?)
+}
+
+async fn standings(open: &Open, stream: &str, shards: Vec<u32>) -> Result<Vec<Value>, Failure> {
+    let mut rows = Vec::new();
+    for shard in shards {
         let groups = open.client.groups(stream, shard).await?;
         rows.extend(
             groups
                 .iter()
-                .map(|(group, found)| standing(group, shard, found)),
+                .map(|(group, found)| standing(stream, group, shard, found)),
         );
     }
-    open.client.close().await;
-    let report = Report::list("felixctl.group.ls/1", STANDING_FIELDS, rows);
-    Ok(app.output.report(&report)?)
+    Ok(rows)
 }
 
 async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
@@ -214,7 +246,7 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
         let found = group.describe(shard).await?;
-        rows.push(standing(&args.group, shard, &found));
+        rows.push(standing(&args.stream, &args.group, shard, &found));
     }
     open.client.close().await;
     let report = Report::list("felixctl.group.describe/1", STANDING_FIELDS, rows);

@@ -3,6 +3,7 @@
 //! may be done by whom is decided there.
 
 mod account;
+mod actions;
 mod audit;
 mod grant_check;
 mod idp;

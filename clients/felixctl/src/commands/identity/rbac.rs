@@ -22,6 +22,7 @@ const GROUPING: &[Field] = &[Field::plain("user"), Field::plain("role")];
 
 pub(in crate::commands) async fn run(app: &App, command: RbacCommand) -> Result<(), Failure> {
     match command {
+        RbacCommand::Actions => super::actions::list(app),
         RbacCommand::Policy(command) => policy(app, command).await,
         RbacCommand::Grouping(command) => grouping(app, command).await,
     }

@@ -1,0 +1,69 @@
+//! `rbac actions`: the vocabulary of rules. `docs/reference/permissions.md` is generated from it.
+
+use felix_auth::{Action, Audience, Permission, TENANT_ADMIN_ROLE, expand, tenant_admin_policies};
+use serde_json::json;
+
+use crate::commands::App;
+use crate::exit::Failure;
+use crate::output::{Field, Report};
+
+const FIELDS: &[Field] = &[
+    Field::plain("action"),
+    Field::plain("objects"),
+    Field::plain("meaning").wide(),
+    Field::plain("implied_by").wide(),
+    Field::plain("roles"),
+];
+
+const CLUSTER: &str = "cluster:*";
+const NODE: &str = "node:NAME";
+const TENANT: &str = "tenant:T";
+const NAMESPACE: &str = "namespace:T/NS";
+const STREAM: &str = "stream:T/NS/STREAM";
+const GROUP: &str = "group:T/NS/STREAM/GROUP";
+const CACHE: &str = "cache:T/NS/CACHE";
+const KEY: &str = "cache:T/NS/CACHE/KEY";
+
+pub(super) fn list(app: &App) -> Result<(), Failure> {
+    let roles = roles();
+    let rows = Action::ALL.iter().map(|action| {
+        let allows = |held: &Action| held == action || action.implied_by().contains(held);
+        let roles = roles.iter().filter(|(_, held)| held.iter().any(allows));
+        json!({
+            "action": action.name(),
+            "objects": objects(*action),
+            "meaning": action.meaning(),
+            "implied_by": action.implied_by().iter().map(|it| it.name()).collect::<Vec<_>>(),
+            "roles": roles.map(|(role, _)| role).collect::<Vec<_>>(),
+        })
+    });
+    Ok(app
+        .output
+        .report(&Report::list("felixctl.rbac.actions/1", FIELDS, rows))?)
+}
+
+/// The ready roles, with the actions that their tokens carry.
+fn roles() -> Vec<(&'static str, Vec<Action>)> {
+    let actions = |rules: &[Permission]| {
+        expand(rules, Audience::ControlPlane)
+            .iter()
+            .map(|it| it.action)
+            .collect()
+    };
+    vec![(TENANT_ADMIN_ROLE, actions(&tenant_admin_policies("t")))]
+}
+
+fn objects(action: Action) -> &'static [&'static str] {
+    match action.name().split('.').next().unwrap_or_default() {
+        _ if action.takes_keys() => &[CACHE, KEY],
+        "stream" => &[STREAM],
+        "cache" => &[CACHE],
+        "group" => &[STREAM, GROUP],
+        "ns" | "template" => &[NAMESPACE],
+        "token" => &[TENANT],
+        "rbac" => &[TENANT, NAMESPACE, STREAM, CACHE],
+        "tenant" | "audit" | "session" | "quota" => &[TENANT, CLUSTER],
+        _ if action == Action::NodeManage => &[CLUSTER, NODE],
+        _ => &[CLUSTER],
+    }
+}
