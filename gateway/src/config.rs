@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// Where browsers connect (plain HTTP and WebSocket; put a proxy with TLS in front). Port 0 picks a free one.
     pub listen: SocketAddr,
-    /// TOML file that says what a scope is: streams, caches, counters, limits. Required.
+    /// TOML file that says what a scope is: streams, caches, counters, limits. Without it, only the console is served.
     pub scope_file: Option<PathBuf>,
     /// The tenant that every browser belongs to. Required.
     pub tenant: String,
@@ -152,18 +152,12 @@ impl Config {
         Ok(felix_process::load(file, ENVIRONMENT)?)
     }
 
-    /// Refuses what is missing and what does not go together. `has_scope`: whether the scope comes from elsewhere than
-    /// a file.
-    pub fn check(&self, has_scope: bool) -> Result<(), ConfigRefused> {
+    /// Refuses what is missing and what does not go together. The argument has no effect, because a scope is optional.
+    pub fn check(&self, _has_scope: bool) -> Result<(), ConfigRefused> {
         let missing = |absent: bool, key, variable| match absent {
             true => Err(ConfigRefused::Missing { key, variable }),
             false => Ok(()),
         };
-        missing(
-            self.scope_file.is_none() && !has_scope,
-            "scope_file",
-            "GATEWAY_SCOPE_FILE",
-        )?;
         missing(self.tenant.is_empty(), "tenant", "GATEWAY_TENANT")?;
         missing(
             self.oidc_client_id.is_empty(),
@@ -229,12 +223,12 @@ mod tests {
     fn what_must_be_set_is_named_with_its_variable() {
         assert!(minimal().check(false).is_ok());
         let error = Config::default().check(false).unwrap_err().to_string();
-        assert_eq!(error, "scope_file must be set (GATEWAY_SCOPE_FILE)");
+        assert_eq!(error, "tenant must be set (GATEWAY_TENANT)");
         let without_scope = Config {
             scope_file: None,
             ..minimal()
         };
-        assert!(without_scope.check(true).is_ok());
+        assert!(without_scope.check(false).is_ok());
     }
 
     #[test]

@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 use crate::app::{App, Shared};
 use crate::auth::{Auth, AuthRefused};
 use crate::config::{Config, ConfigRefused};
+use crate::console::{LocalConsole, LocalUser};
 use crate::http;
 use crate::limits::{
     CONNECTIONS_MAX, CONNECTIONS_PER_SESSION, DRAIN_TIMEOUT, HEADERS_MAX, SWEEP_INTERVAL,
@@ -84,7 +85,24 @@ pub struct Running {
 /// # Errors
 /// [`StartRefused`] says what to change.
 pub async fn start(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
-    start_boxed(config, embedding).await
+    config.check(true)?;
+    start_boxed(config, embedding, None).await
+}
+
+/// Serves only the console, on 127.0.0.1 and as `user`. Port 0 picks a free one.
+///
+/// # Errors
+/// When the port is taken, or the tenant's name is invalid.
+pub async fn start_local_console(port: u16, user: LocalUser) -> Result<Running, StartRefused> {
+    let config = Config {
+        listen: SocketAddr::from(([127, 0, 0, 1], port)),
+        tenant: user.tenant.clone(),
+        namespace: user.namespace.clone(),
+        console_writes: user.writes,
+        oidc_issuer: String::new(),
+        ..Config::default()
+    };
+    start_boxed(config, Embedding::default(), Some(user)).await
 }
 
 /// Boxed so that it is compiled once, here. A plain `async fn` is compiled in every crate that awaits it.
@@ -92,17 +110,22 @@ pub async fn start(config: Config, embedding: Embedding) -> Result<Running, Star
 fn start_boxed(
     config: Config,
     embedding: Embedding,
+    user: Option<LocalUser>,
 ) -> Pin<Box<dyn Future<Output = Result<Running, StartRefused>> + Send>> {
-    Box::pin(launch(config, embedding))
+    Box::pin(launch(config, embedding, user))
 }
 
-async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
-    config.check(embedding.scope.is_some())?;
+async fn launch(
+    config: Config,
+    embedding: Embedding,
+    user: Option<LocalUser>,
+) -> Result<Running, StartRefused> {
     let scope = Arc::new(read_scope(&config, embedding.scope)?);
     let auth = Auth::open(&config, scope.limits.trusted_proxies)?;
     let reach = Reach::read(&config, &auth.identity)?;
     let (listener, address) = bind(config.listen).await?;
-    let console = auth.console(&config)?;
+    let mut console = auth.console(&config)?;
+    console.local = user.map(|user| LocalConsole::new(user, address));
     let shared = Shared {
         metrics: Metrics::new(),
         people: People::new(&scope.limits),
@@ -212,7 +235,6 @@ fn read_scope(config: &Config, embedded: Option<String>) -> Result<Scope, StartR
                 source,
             })?
         }
-        // The check of the configuration has seen that there is one.
         (None, None) => String::new(),
     };
     Ok(Scope::parse(&text)?)

@@ -3,7 +3,7 @@
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Json, Router, middleware};
 use serde::Serialize;
@@ -25,21 +25,28 @@ struct Oidc<'a> {
 /// All routes: each room brings its own, and what none of them knows is a file.
 pub(crate) fn router(app: App, pages: Option<Pages>) -> Router {
     let policy = headers::policy(&app.config);
-    let routes = Router::new()
-        .route("/oidc", get(oidc))
-        .route("/live", get(|| async { "ok\n" }))
-        .merge(crate::sign_in::routes())
-        .merge(crate::socket::routes())
-        .merge(crate::console::routes(&app))
-        .merge(crate::metrics::routes());
+    let mut routes = crate::console::routes(&app).route("/live", get(|| async { "ok\n" }));
+    if app.console.local.is_none() {
+        routes = routes
+            .route("/oidc", get(oidc))
+            .merge(crate::sign_in::routes())
+            .merge(crate::metrics::routes());
+    }
+    if app.scope.is_defined() {
+        routes = routes.merge(crate::socket::routes());
+    }
     let routes = match (&app.config.web_dir, pages) {
         (Some(directory), _) => routes.fallback_service(ServeDir::new(directory)),
         (None, Some(pages)) => {
             routes.fallback(get(move |uri: Uri| async move { page(&pages, uri.path()) }))
         }
-        (None, None) => routes,
+        (None, None) => routes.route("/", get(|| async { Redirect::temporary("/console/") })),
     };
     routes
+        .layer(middleware::from_fn_with_state(
+            app.clone(),
+            crate::console::check_host,
+        ))
         .layer(middleware::from_fn(in_time))
         .layer(middleware::from_fn(move |request, next| {
             headers::protect(policy.clone(), request, next)

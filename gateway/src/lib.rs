@@ -39,7 +39,8 @@ mod upstream;
 
 pub use auth::AuthRefused;
 pub use config::{Config, ConfigRefused, ENVIRONMENT};
-pub use gateway::{Embedding, Running, StartRefused, start};
+pub use console::LocalUser;
+pub use gateway::{Embedding, Running, StartRefused, start, start_local_console};
 pub use metrics::CATALOGUE as METRICS;
 pub use pages::{Page, Pages};
 pub use scope::{ScopeRefused, SharedStreams};

@@ -3,6 +3,7 @@ import { spawn } from 'node:child_process';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { createInterface } from 'node:readline';
 import { PATIENCE_MS, launchChromium, until } from '../identity/support.mjs';
 import { NODES, keepMoving, leadElsewhere } from './cluster.mjs';
 
@@ -13,9 +14,10 @@ export const IMAGES = process.env.FELIX_IMAGES;
 const PAGE = process.env.FELIX_CONSOLE;
 const KINDS = { js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' };
 
-const home = mkdtempSync(join(tmpdir(), 'felix-console-'));
+export const home = mkdtempSync(join(tmpdir(), 'felix-console-'));
 const { PATH, LANG } = process.env;
 const env = { PATH: `${PROGRAMS}:${PATH}`, LANG, HOME: home, XDG_CONFIG_HOME: join(home, 'config'), XDG_DATA_HOME: join(home, 'data') };
+const consoles = [];
 let dev, known, browser, stopMoving;
 // Everything the browser complained of; a policy that was violated is among it.
 export const complaints = [];
@@ -34,6 +36,14 @@ export function felixctl(args, input = '') {
     child.on('close', (exit) => (exit === 0 ? done(out) : failed(new Error(`felixctl ${args.join(' ')} ended with ${exit}: ${err}`))));
     child.stdin.end(input);
   });
+}
+
+/// Starts `felixctl console`, and returns its link. `end` stops it.
+export async function startConsole(...options) {
+  const child = spawn(join(PROGRAMS, 'felixctl'), ['console', ...options], { env, stdio: ['ignore', 'pipe', 'inherit'] });
+  consoles.push(child);
+  for await (const link of createInterface({ input: child.stdout })) return link;
+  throw new Error('felixctl console printed no link');
 }
 
 /// Runs a line in a shell. A command that never ends by itself is stopped, with status 0, once `isDone(stdout)` holds.
@@ -96,6 +106,7 @@ export async function begin({ brokers = NODES, moves = true } = {}) {
 
 export async function end() {
   await browser?.close();
+  for (const child of consoles) child.kill('SIGTERM');
   await stopMoving?.();
   if (dev !== undefined && dev.exitCode === null) {
     const ended = new Promise((done) => dev.on('exit', done));

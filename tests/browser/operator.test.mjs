@@ -143,8 +143,8 @@ test('a download has whole records, as felixctl prints them', async () => {
 test('axe finds nothing serious in any view', async () => {
   await setEditing(page, true);
   const tabs = {
-    '': ['overview', 'streams', 'caches', 'groups', 'kafka', 'new-stream', 'new-cache', 'cluster'],
-    'streams/jobs': ['', '?q=é', '/tail?from=0', '/publish', '/groups', '/settings'],
+    '': ['overview', 'streams', 'caches', 'groups', 'kafka', 'new-stream', 'new-cache', 'cluster', 'accounts'],
+    'streams/jobs': ['', '?q=é', '/tail?from=0', '/publish', '/groups', '/scheduled', '/settings'],
     'caches/config': ['?key=theme', '/watch', '/counters', '/settings'],
     'groups/jobs/billing': ['', '/members', '/letters', '/policy'],
   };

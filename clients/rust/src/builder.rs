@@ -102,6 +102,13 @@ impl Builder {
         self
     }
 
+    /// Forgets the brokers that were added so far.
+    #[must_use]
+    pub fn clear_brokers(mut self) -> Self {
+        self.brokers.clear();
+        self
+    }
+
     /// The tenant that the token belongs to.
     #[must_use]
     pub fn tenant(mut self, tenant: impl Into<String>) -> Self {

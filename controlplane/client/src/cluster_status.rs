@@ -1,6 +1,8 @@
 //! Reads the state of the cluster, for programs that only show it.
 
 use felix_meta::health::LaggingCopies;
+use felix_meta::http::{Page, ServiceAccountItem};
+use felix_model::TenantId;
 use serde_json::Value;
 
 use crate::api::Api;
@@ -16,6 +18,27 @@ impl Api {
     /// The items of `/v1/shard-assignments`. Needs `node.view` over the cluster.
     pub async fn list_assignments(&self) -> Result<Vec<Value>, CallFailed> {
         self.all(routes::assignments()).await
+    }
+
+    /// The assignments of one resource, such as `stream:acme/default/orders`. Needs `node.view` over the cluster.
+    pub async fn list_assignments_of(&self, resource: &str) -> Result<Vec<Value>, CallFailed> {
+        self.all(routes::assignments().query("resource", resource))
+            .await
+    }
+
+    /// The members of the control plane, and whether each is reachable. Needs `node.view` over the cluster.
+    pub async fn probe_members(&self) -> Result<Vec<Value>, CallFailed> {
+        let route = routes::members().query("probe", "true");
+        let (_, page): (_, Page<Value>) = self.caller.call(route.request).await?;
+        Ok(page.items)
+    }
+
+    /// A tenant's service accounts.
+    pub async fn list_accounts(
+        &self,
+        tenant: &TenantId,
+    ) -> Result<Vec<ServiceAccountItem>, CallFailed> {
+        self.all(routes::tenant(tenant).accounts()).await
     }
 
     /// The answer of `/v1/shard-moves`. Needs `node.view` over the cluster.

@@ -1,10 +1,11 @@
 //! The recent past, for those who follow: the catalogue's own feed and the four published ones.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use felix_meta::http::CatalogueChanges;
-use felix_meta::{Catalogue, Change, Changed, Entry, Op, Revision};
+use felix_meta::{Catalogue, Change, Changed, Entry, Event, Op, Revision};
+use felix_model::{NodeId, TimeMs};
 use serde_json::{Value, json};
 
 use crate::limits::{
@@ -27,6 +28,8 @@ pub(crate) struct History {
     entries: VecDeque<(Arc<Entry>, usize)>,
     bytes: usize,
     rows: [Rows; 4],
+    /// When each broker was last marked down. A snapshot does not record this.
+    pub(crate) marked_down: BTreeMap<NodeId, TimeMs>,
 }
 
 /// The last rows of one published feed; their numbers are consecutive and end before `next`.
@@ -72,6 +75,9 @@ impl History {
             if rows.kept.len() > FEED_ROWS {
                 rows.kept.pop_front();
             }
+        }
+        if let Event::BrokerDown { node_id, .. } = &entry.event {
+            self.marked_down.insert(node_id.clone(), entry.at_ms);
         }
         self.newest = entry.revision;
         self.bytes += bytes;

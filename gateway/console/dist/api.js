@@ -4,6 +4,18 @@ let token = null;
 export function useToken(next) {
     token = next;
 }
+const KEY = "felix.console.key";
+export async function openLink() {
+    const secret = /^#link=([\w-]+)$/.exec(location.hash)?.[1];
+    if (secret === undefined)
+        return;
+    history.replaceState(null, "", location.pathname);
+    const response = await fetch(`${BASE}/link`, { method: "POST", headers: { authorization: `Bearer ${secret}`, "x-felix-console": "1" } });
+    if (response.ok)
+        localStorage.setItem(KEY, (await response.json()).key);
+    else if (response.status === 401 && localStorage.getItem(KEY) === null)
+        throw await refusal(response);
+}
 export class Refused extends Error {
     status;
     body;
@@ -26,6 +38,8 @@ export function isSignedOut(error) {
 const ADVICE = {
     signed_out: "Sign in again; this page keeps your place.",
     unauthenticated: "Sign in again; this page keeps your place.",
+    link_needed: "Run felixctl console again, and open the link that it prints.",
+    context_refused: "The console has no valid token. Run felixctl whoami to see why.",
     forbidden: "The Access page lists your permissions. Ask an administrator for the missing one.",
     not_found: "It may have been removed, or never existed in this namespace. Check the namespace at the top left.",
     read_only: "The gateway runs with console_writes off. Use felixctl, or ask an operator.",
@@ -64,14 +78,17 @@ function address(path, query) {
 }
 function headers(extra) {
     const all = new Headers({ accept: "application/json", ...extra });
-    if (token !== null)
-        all.set("authorization", `Bearer ${token}`);
+    const bearer = token ?? localStorage.getItem(KEY);
+    if (bearer !== null)
+        all.set("authorization", `Bearer ${bearer}`);
     return all;
 }
 async function refusal(response) {
     const request_id = response.headers.get("x-request-id") ?? "–";
     try {
         const body = (await response.json());
+        if (body.code === "signed_out")
+            localStorage.removeItem(KEY);
         if (typeof body.code === "string" && typeof body.message === "string") {
             return new Refused(response.status, { retry: "never", request_id, ...body });
         }

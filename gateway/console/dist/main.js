@@ -1,4 +1,4 @@
-import { get, isSignedOut, offline, pause, Refused, useToken } from "./api.js";
+import { get, isSignedOut, offline, openLink, pause, Refused, useToken } from "./api.js";
 import { banner, startBanner, stopBanner } from "./banner.js";
 import { fill, h, icon, ICONS } from "./dom.js";
 import { dropOtherDrafts, saveDrafts } from "./drafts.js";
@@ -20,6 +20,7 @@ const ROUTES = [
     { pattern: "/:ns/new-cache", section: "caches", load: async () => (await import("./views/manage.js")).create("cache") },
     { pattern: "/:ns/pipelines", section: "pipelines", load: async () => (await import("./views/pipelines.js")).pipelines },
     { pattern: "/:ns/cluster", section: "cluster", load: async () => (await import("./views/cluster.js")).cluster },
+    { pattern: "/:ns/accounts", section: "accounts", load: async () => (await import("./views/accounts.js")).accounts },
     { pattern: "/:ns/kafka/:group?", section: "kafka", load: async () => (await import("./views/kafka.js")).kafka },
 ];
 const MENU = [
@@ -30,6 +31,7 @@ const MENU = [
     ["kafka", "Kafka groups", ICONS.kafka],
     ["pipelines", "Pipelines", ICONS.pipelines],
     ["cluster", "Cluster", ICONS.cluster],
+    ["accounts", "Accounts", ICONS.accounts],
 ];
 const main = h("main", { id: "main", tabindex: -1 });
 const menu = h("nav", { class: "menu", "aria-label": "Main" });
@@ -97,7 +99,7 @@ async function show() {
     if (controller.signal.aborted)
         return;
     if (location.pathname === ROOT || location.pathname === `${ROOT}/`) {
-        history.replaceState(null, "", path(state.me?.namespaces[0] ?? "default", "overview"));
+        history.replaceState(null, "", path(state.me?.namespace ?? "default", "overview"));
     }
     for (const route of ROUTES) {
         const params = match(route.pattern, location.pathname);
@@ -145,6 +147,7 @@ async function gatewayReturns(signal) {
 }
 async function arrive(signal) {
     try {
+        await openLink();
         state.me = await get(["me"], {}, signal);
         dropOtherDrafts();
         startBanner(namespace);
@@ -155,6 +158,8 @@ async function arrive(signal) {
             return false;
         if (isSignedOut(error))
             signIn();
+        else if (error instanceof Refused && error.code === "link_needed")
+            fill(main, problem(error));
         else {
             drawMenu("");
             drawTop();

@@ -46,13 +46,14 @@ CACHES.set("pipelines", new Map([["big-orders/1", [{ version: 1, value: JSON.str
 const shardKey = (shard) => ({ tenant_id: "acme", namespace: "default", stream: "orders", kind: "stream", shard });
 const CLUSTER = {
   brokers: ["live", "draining", "down", "live"].map((lifecycle, i) => ({
-    node: { node_id: `b${i}`, spec: { client_addr: `broker-${i}.example:5000`, zone: `zone-${i % 3}` }, status: { lifecycle, disk: lifecycle === "down" ? null : { free_bytes: (8 + 40 * i) * 2 ** 30, total_bytes: 200 * 2 ** 30 } } },
+    node: { node_id: `b${i}`, spec: { client_addr: `broker-${i}.example:5000`, zone: `zone-${i % 3}` }, status: { lifecycle, version: lifecycle === "down" ? null : "0.1.0", down_since_ms: lifecycle === "down" ? born : null, disk: lifecycle === "down" ? null : { free_bytes: (8 + 40 * i) * 2 ** 30, total_bytes: 200 * 2 ** 30 } } },
     placement: { reasons: [], load: { leaders: [1, 1, 0, 0][i], replicas: [2, 2, 1, 2][i], mib: 900 * i }, moves_left: 1 },
   })),
   shards: [
     { ...shardKey(0), leader: "b1", replicas: ["b0"], joining: ["b0", "b3"], unavailable: [], state: "assigning", followers: [{ node_id: "b0", lag: 0 }, { node_id: "b3", lag: 5200 }] },
     { ...shardKey(1), leader: "b0", replicas: ["b1", "b2"], joining: [], unavailable: ["b2"], state: "active", mib: 900 },
   ],
+  members: [1, 2, 3].map((member) => ({ member, address: `broker-${member - 1}.example:8444`, role: "voter", leads: member === 1, reachable: member < 3 })),
   moves: { paused: false, items: [{ ...shardKey(0), destination: "b3", step: "staged", reason: "drain", copied_percent: 62 }] },
 };
 const COUNTERS = new Map([["page-views", 48211]]);
@@ -111,18 +112,21 @@ const says = (record, q) => JSON.stringify([record.key && Buffer.from(record.key
 function answer(method, path, query, body) {
   const [a, space, kind, name, more, last] = path;
   if (a === "me") {
-    return { principal: "9f2c81d7e6b54a0f8d1c3b2a4958675fe0d1c2b3a4958675f0e1d2c3b4a59687", tenant: "acme", name: "Ada Lovelace", roles: ["role:writers", "role:operators"], actor: "sa:gateway", session: "s-7f31", expires_at_ms: Date.now() + 840_000, via: "session", writable: true, namespaces: ["default", "eu-west"], version: "0.1.0",
+    return { principal: "9f2c81d7e6b54a0f8d1c3b2a4958675fe0d1c2b3a4958675f0e1d2c3b4a59687", tenant: "acme", name: "Ada Lovelace", roles: ["role:writers", "role:operators"], actor: "sa:gateway", session: "s-7f31", expires_at_ms: Date.now() + 840_000, via: "session", writable: true, namespace: "default", namespaces: ["default", "eu-west"], version: "0.1.0",
       grants: [["stream.publish", "stream:acme/default/*"], ["stream.subscribe", "stream:acme/*/*"], ["stream.manage", "stream:acme/default/*"], ["cache.read", "cache:acme/default/*"], ["cache.write", "cache:acme/default/sessions"], ["group.manage", "group:acme/default/orders/*"]].map(([action, object]) => ({ action, object })), actions: ["stream.publish", "stream.subscribe", "stream.manage", "cache.read", "cache.write", "group.manage"] };
   }
   if (a === "explain") return query.get("action") === "stream.publish" ? { allowed: true, because: "the token grants stream.publish:stream:acme/default/*", near: [] } : { allowed: false, because: `no permission of the token is about ${query.get("action")}`, near: [{ grant: "stream.subscribe:stream:acme/*/*", lacks: "it is for another action" }] };
   if (a === "brokers") return { items: [{ address: "127.0.0.1:5000", node: "node-1", entry: true, ok: true, detail: null }], next: null };
-  if (a === "cluster" || a === "outage") return CLUSTER;
+  if (a === "cluster" || a === "outage" || a === "health") return CLUSTER;
+  if (a === "accounts") return { accounts: [{ principal_id: "sa:billing", disabled: false, keys: [{ key_id: "7f31c2" }] }], groupings: [{ user: "sa:billing", role: "role:writers" }], policies: [{ subject: "role:writers", action: "stream.publish", object: "stream:acme/default/*" }] };
   if (a === "kafka") return { items: [{ group: "warehouse", kind: "classic", state: "Stable", protocol: "range", members: [{ member: "c-1", client: "rdkafka", host: "10.0.0.7" }], offsets: [{ namespace: "default", stream: "orders", shard: 0, offset: 3800, end: STREAMS[4].ends[0] }] }], next: null };
   const empty = space !== "default";
   if (kind === "streams" && name === undefined) return { items: empty ? [] : STREAMS.map(streamItem), next: null };
   if (kind === "streams") {
     const s = known(empty ? [] : STREAMS, (one) => one.stream === name, `stream ${name} in ${space}`);
     if (more === undefined) return { ...streamItem(s), acknowledged_means: s.durable === false ? "the broker has it in memory; it is lost when the broker stops" : "flushed to disk: it survives a crash and a power cut", settings: { sync: "on_commit", consistency: "leader", replication_factor: 1, routing: "jump_hash", cleanup: s.compacted ? "compact" : "delete" } };
+    if (more === "copies") return { items: CLUSTER.shards, next: null };
+    if (more === "scheduled") return { items: [{ id: "nightly", shard: 0, due_ms: born + 3_600_000, key: null, value: null, cron: "0 3 * * *", time_zone: "UTC" }], more: false };
     if (more === "records" && method === "POST") return { shard: 0, offset: s.ends[0]++ };
     if (more === "records" && last !== undefined) return recordOf(s, Number(query.get("shard") ?? 0), Number(last));
     if (more === "records") return records(s, query);

@@ -11,6 +11,20 @@ export function useToken(next: string | null): void {
   token = next;
 }
 
+/** Storage is separate for each port, so other servers on this machine cannot read the key of `felixctl console`. */
+const KEY = "felix.console.key";
+
+/** Trades the secret in the link of `felixctl console` for a key, which this browser's other tabs share. */
+export async function openLink(): Promise<void> {
+  const secret = /^#link=([\w-]+)$/.exec(location.hash)?.[1];
+  if (secret === undefined) return;
+  history.replaceState(null, "", location.pathname);
+  const response = await fetch(`${BASE}/link`, { method: "POST", headers: { authorization: `Bearer ${secret}`, "x-felix-console": "1" } });
+  if (response.ok) localStorage.setItem(KEY, ((await response.json()) as { key: string }).key);
+  // This browser may have opened the link before.
+  else if (response.status === 401 && localStorage.getItem(KEY) === null) throw await refusal(response);
+}
+
 export class Refused extends Error {
   constructor(
     readonly status: number,
@@ -39,6 +53,8 @@ export function isSignedOut(error: unknown): error is Refused {
 const ADVICE: Readonly<Record<string, string>> = {
   signed_out: "Sign in again; this page keeps your place.",
   unauthenticated: "Sign in again; this page keeps your place.",
+  link_needed: "Run felixctl console again, and open the link that it prints.",
+  context_refused: "The console has no valid token. Run felixctl whoami to see why.",
   forbidden: "The Access page lists your permissions. Ask an administrator for the missing one.",
   not_found: "It may have been removed, or never existed in this namespace. Check the namespace at the top left.",
   read_only: "The gateway runs with console_writes off. Use felixctl, or ask an operator.",
@@ -78,7 +94,8 @@ function address(path: readonly (string | number)[], query: Query): string {
 
 function headers(extra: Record<string, string>): Headers {
   const all = new Headers({ accept: "application/json", ...extra });
-  if (token !== null) all.set("authorization", `Bearer ${token}`);
+  const bearer = token ?? localStorage.getItem(KEY);
+  if (bearer !== null) all.set("authorization", `Bearer ${bearer}`);
   return all;
 }
 
@@ -86,6 +103,8 @@ async function refusal(response: Response): Promise<Refused> {
   const request_id = response.headers.get("x-request-id") ?? "–";
   try {
     const body = (await response.json()) as Partial<Refusal>;
+    // Only a gateway says this, so the key is left from a console that had this port before.
+    if (body.code === "signed_out") localStorage.removeItem(KEY);
     if (typeof body.code === "string" && typeof body.message === "string") {
       return new Refused(response.status, { retry: "never", request_id, ...body } as Refusal);
     }

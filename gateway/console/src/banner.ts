@@ -27,6 +27,7 @@ export function startBanner(namespace: () => string): void {
       return problems.length > 0 && [problems.join(" "), " ", h("a", { href: path(namespace(), "cluster") }, "Cluster health")];
     } catch (error) {
       if (error instanceof Refused && error.status === 403) mayViewCluster = false;
+      if (error instanceof Refused && error.code === "context_refused") return `The console has no valid token: ${error.message}`;
       return isOutage(error) && error.code !== "offline" && "The control plane does not answer. Until it does, nobody can sign in or change streams, and failed brokers are not replaced.";
     }
   });

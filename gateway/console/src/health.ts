@@ -3,8 +3,24 @@
 import { plural } from "./format.js";
 
 export interface Broker {
-  node: { node_id: string; spec: { client_addr: string; zone?: string }; status: { lifecycle: string; disk?: Disk | null } };
+  node: { node_id: string; spec: { client_addr: string; zone?: string }; status: { lifecycle: string; disk?: Disk | null; version?: string | null; down_since_ms?: number | null } };
   placement: { reasons: string[]; load: { leaders: number; replicas: number; mib?: number }; moves_left?: number };
+}
+
+/** A member of the control plane. */
+export interface Member {
+  member: number;
+  address: string;
+  role: string;
+  leads: boolean;
+  reachable?: boolean;
+}
+
+export interface Health {
+  brokers: Broker[];
+  shards: Shard[];
+  /** Null if the user may not see them. */
+  members: Member[] | null;
 }
 
 interface Disk {
@@ -30,16 +46,16 @@ export interface Shard extends ShardKey {
   state: string;
   mib?: number;
   /** What the leader reports. */
-  health?: { problem: { reason: string } | null };
+  health?: { problem: { reason: string } | null; copies?: { broker: string; state: string; lag_records: number | null }[] };
   /** Added by the gateway when the leader answered. */
   followers?: { node_id: string; lag?: number; state: string }[];
 }
 
 /** The states of a shard, worst first. */
 export const HEALTH = ["leader down", "no majority", "replica down", "needs attention", "moving", "healthy"] as const;
-type Health = (typeof HEALTH)[number];
+type ShardState = (typeof HEALTH)[number];
 
-export function health({ leader, replicas, unavailable, joining, followers, state: step, health: reported }: Shard): Health {
+export function health({ leader, replicas, unavailable, joining, followers, state: step, health: reported }: Shard): ShardState {
   if (unavailable.includes(leader)) return "leader down";
   const down = replicas.filter((name) => unavailable.includes(name) || followers?.some((one) => one.node_id === name && one.state === "stalled")).length;
   if (down > 0) return down * 2 >= replicas.length + 1 ? "no majority" : "replica down";
@@ -47,7 +63,7 @@ export function health({ leader, replicas, unavailable, joining, followers, stat
   return reported?.problem ? "needs attention" : "healthy";
 }
 
-export function countOf(shards: readonly Shard[], ...wanted: Health[]): number {
+export function countOf(shards: readonly Shard[], ...wanted: ShardState[]): number {
   return shards.filter((shard) => wanted.includes(health(shard))).length;
 }
 

@@ -1,6 +1,6 @@
 /** The frame around the views: menu, namespace, who is here, and which view an address means. */
 
-import { get, isSignedOut, offline, pause, Refused, useToken } from "./api.js";
+import { get, isSignedOut, offline, openLink, pause, Refused, useToken } from "./api.js";
 import { banner, startBanner, stopBanner } from "./banner.js";
 import { fill, h, icon, ICONS } from "./dom.js";
 import { dropOtherDrafts, saveDrafts } from "./drafts.js";
@@ -24,6 +24,7 @@ const ROUTES: readonly Route[] = [
   { pattern: "/:ns/new-cache", section: "caches", load: async () => (await import("./views/manage.js")).create("cache") },
   { pattern: "/:ns/pipelines", section: "pipelines", load: async () => (await import("./views/pipelines.js")).pipelines },
   { pattern: "/:ns/cluster", section: "cluster", load: async () => (await import("./views/cluster.js")).cluster },
+  { pattern: "/:ns/accounts", section: "accounts", load: async () => (await import("./views/accounts.js")).accounts },
   { pattern: "/:ns/kafka/:group?", section: "kafka", load: async () => (await import("./views/kafka.js")).kafka },
 ];
 
@@ -35,6 +36,7 @@ const MENU = [
   ["kafka", "Kafka groups", ICONS.kafka],
   ["pipelines", "Pipelines", ICONS.pipelines],
   ["cluster", "Cluster", ICONS.cluster],
+  ["accounts", "Accounts", ICONS.accounts],
 ] as const;
 
 const main = h("main", { id: "main", tabindex: -1 });
@@ -132,7 +134,7 @@ async function show(): Promise<void> {
   if (state.me === null && !(await arrive(controller.signal))) return;
   if (controller.signal.aborted) return;
   if (location.pathname === ROOT || location.pathname === `${ROOT}/`) {
-    history.replaceState(null, "", path(state.me?.namespaces[0] ?? "default", "overview"));
+    history.replaceState(null, "", path(state.me?.namespace ?? "default", "overview"));
   }
   for (const route of ROUTES) {
     const params = match(route.pattern, location.pathname);
@@ -179,6 +181,7 @@ async function gatewayReturns(signal: AbortSignal): Promise<boolean> {
 /** Asks who is here. False when nobody is, and the page says so. */
 async function arrive(signal: AbortSignal): Promise<boolean> {
   try {
+    await openLink();
     state.me = await get<Me>(["me"], {}, signal);
     dropOtherDrafts();
     startBanner(namespace);
@@ -186,6 +189,7 @@ async function arrive(signal: AbortSignal): Promise<boolean> {
   } catch (error) {
     if (signal.aborted) return false;
     if (isSignedOut(error)) signIn();
+    else if (error instanceof Refused && error.code === "link_needed") fill(main, problem(error));
     else {
       drawMenu("");
       drawTop();

@@ -22,11 +22,13 @@ export interface Me {
   actor: string | null;
   session: string | null;
   expires_at_ms: number | null;
-  /** How the caller is known: a cookie of `/auth/login`, or a token he sends. */
-  via: "session" | "token";
+  /** How the caller is known: a cookie of `/auth/login`, a pasted token, or the key of `felixctl console`. */
+  via: "session" | "token" | "context";
   grants: Grant[];
   /** Whether the gateway lets this console write at all. */
   writable: boolean;
+  /** The namespace of the first page. */
+  namespace: string;
   namespaces: string[];
   actions: string[];
   version: string;

@@ -14,7 +14,7 @@ use felix_controlplane_client::Api;
 use felix_process::Slot;
 
 use super::limits::{BODY_BYTES, CALLS, LIVES};
-use super::people::{Credential, Person};
+use super::people::{Credential, Person, Via};
 use super::refusal::Refusal;
 use super::user_limits::Room;
 use crate::address::Seen;
@@ -50,8 +50,12 @@ impl Caller {
 
     /// The control plane, called with the caller's token.
     pub(super) async fn api(&self) -> Result<Api, Refusal> {
-        let message =
-            "this needs a role at the control plane, and a sign-in rather than a pasted token";
+        let message = match self.person.via {
+            Via::Token => {
+                "this needs a role at the control plane, and a sign-in rather than a pasted token"
+            }
+            Via::Session | Via::Context => "this needs a role at the control plane",
+        };
         let api = self.person.api(&self.app.console).await?;
         api.ok_or_else(|| Refusal::forbidden("forbidden", message))
     }
@@ -110,6 +114,9 @@ fn body_bytes(headers: &HeaderMap) -> usize {
 }
 
 async fn person(parts: &Parts, app: &App) -> Result<Arc<Person>, Refusal> {
+    if let Some(local) = &app.console.local {
+        return local.person(&parts.headers);
+    }
     let credential = match bearer(&parts.headers) {
         Some(token) => Credential::Token(token),
         None => Credential::Session(
@@ -127,7 +134,7 @@ fn seen(app: &App, headers: &HeaderMap, extensions: &Extensions) -> Seen {
     Seen::read(headers, peer, app.auth.trusted_proxies)
 }
 
-fn bearer(headers: &HeaderMap) -> Option<Secret> {
+pub(super) fn bearer(headers: &HeaderMap) -> Option<Secret> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     scheme
@@ -138,9 +145,13 @@ fn bearer(headers: &HeaderMap) -> Option<Secret> {
 /// Lets requests that change something through only when the gateway lets its console write, the header is there that
 /// other sites cannot send, and the page is one of the allowed origins.
 pub(super) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
-    match may_change(&app, &request) {
-        Ok(()) => next.run(request).await,
-        Err(refusal) => refusal.into_response(),
+    if let Err(refusal) = may_change(&app, &request) {
+        return refusal.into_response();
+    }
+    let response = next.run(request).await;
+    match &app.console.local {
+        Some(local) => local.explain(response).await,
+        None => response,
     }
 }
 
@@ -162,7 +173,8 @@ fn may_change(app: &App, request: &Request) -> Result<(), Refusal> {
         None => app.auth.origins.must(headers, &seen),
     }
     .map_err(foreign)?;
-    if !app.config.console_writes {
+    // Opening the link changes nothing in the cluster.
+    if !app.config.console_writes && request.uri().path() != "/link" {
         let message =
             "this console is read-only; set console_writes on the gateway to allow changes";
         return Err(Refusal::forbidden("read_only", message));

@@ -1,7 +1,9 @@
 //! Shows operators the brokers, the shard assignments and how far replicas lag.
 
 use axum::Json;
+use axum::extract::Path;
 use felix_client::Client;
+use felix_controlplane_client::{Api, CallFailed};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use serde::Deserialize;
@@ -11,6 +13,7 @@ use tokio::time::timeout;
 use super::caller::Caller;
 use super::limits::{LAG_CALLS, LAG_SHARDS, LAG_TIME};
 use super::refusal::Refusal;
+use super::shown::Listing;
 
 /// The fields of an assignment that say where to ask for its lag.
 #[derive(Debug, Deserialize)]
@@ -28,7 +31,8 @@ struct Assignment {
 /// Passes on the control plane's lists. A shard whose leader answers in time gains `followers`.
 pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
     let api = caller.api().await?;
-    let (brokers, mut shards) = tokio::try_join!(api.list_brokers(), api.list_assignments())?;
+    let (brokers, mut shards, members) =
+        tokio::try_join!(api.list_brokers(), api.list_assignments(), members(&api))?;
     // Older control planes have no such route.
     let moves = api.list_moves().await.ok();
     let tenant: &str = caller.app.console.tenant().as_ref();
@@ -50,8 +54,39 @@ pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
         }
     }
     Ok(Json(
-        json!({ "brokers": brokers, "shards": shards, "moves": moves }),
+        json!({ "brokers": brokers, "shards": shards, "members": members, "moves": moves }),
     ))
+}
+
+/// Lists the brokers, the members and the shards that have a problem. It asks no broker.
+pub(super) async fn health(caller: Caller) -> Result<Json<Value>, Refusal> {
+    let api = caller.api().await?;
+    let (brokers, mut shards, members) =
+        tokio::try_join!(api.list_brokers(), api.list_assignments(), members(&api))?;
+    shards.retain(|shard| shard.pointer("/health/problem") != Some(&Value::Null));
+    Ok(Json(
+        json!({ "brokers": brokers, "shards": shards, "members": members }),
+    ))
+}
+
+/// Lists the leader and the copies of each shard of a stream.
+pub(super) async fn copies(
+    caller: Caller,
+    Path((namespace, stream)): Path<(String, String)>,
+) -> Result<Json<Listing<Value>>, Refusal> {
+    let tenant = caller.app.console.tenant();
+    let resource = format!("stream:{tenant}/{namespace}/{stream}");
+    let shards = caller.api().await?.list_assignments_of(&resource).await?;
+    Ok(Json(Listing::whole(shards)))
+}
+
+/// The list is empty if the control plane has no members, and `None` if the caller may not see them.
+async fn members(api: &Api) -> Result<Option<Vec<Value>>, CallFailed> {
+    match api.probe_members().await {
+        Err(CallFailed::Refused { status: 404, .. }) => Ok(Some(Vec::new())),
+        Err(CallFailed::Refused { status: 403, .. }) => Ok(None),
+        listed => listed.map(Some),
+    }
 }
 
 /// Lists the brokers and, while one is down, the shards that lack a copy. Every page polls this, so it asks no broker.
@@ -86,9 +121,8 @@ async fn ask_leader(
     let address = text("/node/spec/client_addr").filter(|_| !is_down(broker) && !led.is_empty());
     let mut found = Vec::new();
     let ask = async {
-        let seeds = [address?.to_owned()];
-        let client = caller.person.connect(&caller.app.config, &seeds);
-        let client = client.await.ok()?;
+        let builder = caller.person.builder(&caller.app.config).clear_brokers();
+        let client = builder.broker(address?).connect().await.ok()?;
         let calls: Vec<_> = led.iter().map(|one| followers(&client, one)).collect();
         let mut answers = stream::iter(calls).buffer_unordered(LAG_CALLS);
         while let Some(answer) = answers.next().await {

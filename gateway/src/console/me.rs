@@ -31,6 +31,8 @@ pub(super) struct Me {
     via: &'static str,
     grants: Vec<Grant>,
     writable: bool,
+    /// The namespace of the first page.
+    namespace: String,
     namespaces: BTreeSet<String>,
     actions: Vec<&'static str>,
     version: &'static str,
@@ -84,8 +86,10 @@ pub(super) async fn me(caller: Caller) -> Result<Json<Me>, Refusal> {
         via: match caller.person.via {
             Via::Session => "session",
             Via::Token => "token",
+            Via::Context => "context",
         },
         writable: caller.app.config.console_writes,
+        namespace: caller.app.config.namespace.clone(),
         namespaces,
         actions: Action::ALL.iter().map(|action| action.name()).collect(),
         version: env!("CARGO_PKG_VERSION"),

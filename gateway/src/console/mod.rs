@@ -3,6 +3,7 @@
 //! Nothing is decided here. A request is bounded, asked on in the caller's own name, and its answer is put into JSON;
 //! `docs/console.md` lists the shapes. Whatever changes something passes [`caller::guard`] first.
 
+mod accounts;
 mod brokers;
 mod cache_watch;
 mod caches;
@@ -17,6 +18,7 @@ mod groups;
 mod kafka;
 mod limits;
 mod live;
+mod local;
 mod manage;
 mod me;
 mod people;
@@ -24,6 +26,7 @@ mod publish;
 mod records;
 mod refusal;
 mod retry_policy;
+mod scheduled;
 mod search;
 mod shown;
 mod start_position;
@@ -37,6 +40,8 @@ use axum::{Router, middleware};
 
 use crate::app::App;
 
+pub use local::LocalUser;
+pub(crate) use local::{LocalConsole, check_host};
 pub(crate) use people::Console;
 use refusal::Refusal;
 
@@ -52,9 +57,12 @@ pub(crate) fn routes(app: &App) -> Router<App> {
 fn api(app: &App) -> Router<App> {
     Router::new()
         .route("/me", get(me::me))
+        .route("/link", post(local::open_link))
+        .route("/accounts", get(accounts::list))
         .route("/explain", get(me::explain))
         .route("/brokers", get(brokers::list))
         .route("/cluster", get(cluster::show))
+        .route("/health", get(cluster::health))
         .route("/outage", get(cluster::outage))
         .route("/kafka/groups", get(kafka::list))
         .merge(of_streams())
@@ -90,6 +98,8 @@ fn of_streams() -> Router<App> {
             "/ns/{ns}/streams/{stream}/records/{offset}",
             get(records::one),
         )
+        .route("/ns/{ns}/streams/{stream}/copies", get(cluster::copies))
+        .route("/ns/{ns}/streams/{stream}/scheduled", get(scheduled::list))
         .route("/ns/{ns}/streams/{stream}/search", get(search::search))
         .route("/ns/{ns}/streams/{stream}/tail", get(tail::tail))
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use felix_auth::Audience;
-use felix_client::{Client, TokenSource};
+use felix_client::{Builder, Client, TokenSource};
 use felix_controlplane_client::{Api, BadEndpoint, TokenSource as ApiToken};
 use felix_model::TenantId;
 use felix_process::Slots;
@@ -22,6 +22,7 @@ use super::claims::Claims;
 use super::limits::{
     CALL_TIMEOUT, CONNECT_TIMEOUT, IDLE, PEOPLE, STRANGERS, STRANGERS_PER_ADDRESS, TOKENS,
 };
+use super::local::{LocalConsole, LocalUser};
 use super::refusal::Refusal;
 use super::user_limits::UserLimits;
 use crate::address::Seen;
@@ -37,6 +38,8 @@ pub(super) enum Via {
     Session,
     /// By a token he sends with every request.
     Token,
+    /// By the key of `felixctl console`, which acts with its context.
+    Context,
 }
 
 /// What a request says of who asks.
@@ -56,6 +59,8 @@ pub(crate) struct Console {
     pub(super) places: UserLimits,
     /// Tokens that a broker is asked about, by where they come from.
     strangers: Arc<Slots<IpAddr>>,
+    /// Set in `felixctl console`, which has one user and no sign-in.
+    pub(crate) local: Option<LocalConsole>,
 }
 
 /// Somebody.
@@ -72,6 +77,7 @@ pub(super) struct Person {
     broker: Option<Granted>,
     controlplane: Option<Granted>,
     watch: Option<JoinHandle<()>>,
+    local: Option<Arc<LocalUser>>,
 }
 
 impl Console {
@@ -95,6 +101,7 @@ impl Console {
             people: Mutex::default(),
             places: UserLimits::default(),
             strangers: Arc::default(),
+            local: None,
         })
     }
 
@@ -213,7 +220,7 @@ impl Console {
             let goes = oldest(&people, |one| one.via == Via::Token);
             let goes = goes.or_else(|| match person.via {
                 Via::Session => oldest(&people, |_| true),
-                Via::Token => None,
+                Via::Token | Via::Context => None,
             });
             let full = || Refusal::full("the console has too many users; try again later");
             Some(goes.ok_or_else(full)?)
@@ -278,7 +285,7 @@ fn certificate(via: Via, config: &Config) -> Option<(&Path, &Path)> {
             .client_cert
             .as_deref()
             .zip(config.client_key.as_deref()),
-        Via::Token => None,
+        Via::Token | Via::Context => None,
     }
 }
 
@@ -302,7 +309,14 @@ impl Person {
             broker: None,
             controlplane: None,
             watch: None,
+            local: None,
         }
+    }
+
+    pub(super) fn local(user: Arc<LocalUser>) -> Self {
+        let mut person = Self::new(Via::Context, "local".into(), user.tokens.clone());
+        person.local = Some(user);
+        person
     }
 
     /// Who he is, whatever he came in with.
@@ -314,26 +328,28 @@ impl Person {
     pub(super) async fn claims(&self) -> Result<Claims, Refusal> {
         let token = self.tokens.token().await;
         let ended = || self.broker.as_ref().and_then(end_of);
-        Claims::read(&token.map_err(|_| Refusal::no_token(ended()))?)
+        Claims::read(&token.map_err(|failed| match self.local {
+            Some(_) => Refusal::signed_out(failed),
+            None => Refusal::no_token(ended()),
+        })?)
     }
 
     /// Brokers, asked in his name, in a namespace.
     pub(super) async fn client(&self, app: &App, namespace: &str) -> Result<Client, Refusal> {
         let client = self
             .client
-            .get_or_try_init(|| self.connect(&app.config, &app.config.brokers));
+            .get_or_try_init(|| self.builder(&app.config).connect());
         let client = client.await?;
         client.in_namespace(namespace).map_err(Refusal::invalid)
     }
 
-    /// Opens a new connection to one of `brokers`, with this user's token.
-    pub(super) async fn connect(
-        &self,
-        config: &Config,
-        brokers: &[String],
-    ) -> Result<Client, Refusal> {
+    /// Prepares a new connection to the brokers, with this user's token.
+    pub(super) fn builder(&self, config: &Config) -> Builder {
+        if let Some(user) = &self.local {
+            return user.client.clone().token_source(self.tokens.clone());
+        }
         let mut builder = Client::builder()
-            .brokers(brokers.iter().cloned())
+            .brokers(config.brokers.iter().cloned())
             .tenant(&config.tenant)
             .namespace(&config.namespace)
             .server_name(&config.broker_name)
@@ -346,11 +362,15 @@ impl Person {
         if let Some((chain, key)) = certificate(self.via, config) {
             builder = builder.client_identity_files(chain, key);
         }
-        Ok(builder.connect().await?)
+        builder
     }
 
     /// The control plane, asked in his name; `None` when his token is not for it.
     pub(super) async fn api(&self, console: &Console) -> Result<Option<Api>, Refusal> {
+        if let Some((api, tokens)) = self.local.as_ref().and_then(|it| it.controlplane.as_ref()) {
+            let token = tokens.token().await.map_err(Refusal::signed_out)?;
+            return Ok(Some(api.with_token(ApiToken::fixed(&token))));
+        }
         let Some(granted) = &self.controlplane else {
             return Ok(None);
         };

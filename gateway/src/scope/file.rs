@@ -32,12 +32,12 @@ struct File {
     allow_throttle: bool,
     #[serde(default)]
     namespaces: Vec<String>,
-    scope: ScopePart,
+    scope: Option<ScopePart>,
     #[serde(default)]
     limits: LimitsPart,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ScopePart {
     field: String,
@@ -129,9 +129,11 @@ const PAYLOAD_BYTES_CEILING: usize = 8 * 1024 * 1024;
 
 pub(super) fn parse(text: &str) -> Result<Scope, ScopeRefused> {
     let file: File = felix_process::parse_toml(text).map_err(ScopeRefused::Toml)?;
-    let field = file.scope.field;
+    let is_defined = file.scope.is_some();
+    let scope = file.scope.unwrap_or_default();
+    let field = scope.field;
     require(
-        is_plain(&field) && !TAKEN.contains(&field.as_str()),
+        !is_defined || (is_plain(&field) && !TAKEN.contains(&field.as_str())),
         "scope.field",
         || {
             format!(
@@ -154,13 +156,9 @@ pub(super) fn parse(text: &str) -> Result<Scope, ScopeRefused> {
         most_key,
         || format!("{most} must be 1 to {PAYLOAD_BYTES_CEILING}"),
     )?;
-    let streams = each("streams", &file.scope.streams, |at, part| {
-        stream(at, part, most)
-    })?;
-    let caches = each("caches", &file.scope.caches, |at, part| {
-        cache(at, part, most)
-    })?;
-    let counters = each("counters", &file.scope.counters, counter)?;
+    let streams = each("streams", &scope.streams, |at, part| stream(at, part, most))?;
+    let caches = each("caches", &scope.caches, |at, part| cache(at, part, most))?;
+    let counters = each("counters", &scope.counters, counter)?;
     let largest = streams.iter().map(|one: &Stream| one.payload_bytes_max);
     let largest = largest.chain(caches.iter().map(|one: &Cache| one.payload_bytes_max));
     let largest = largest.fold(most, usize::max);

@@ -106,6 +106,11 @@ impl Scope {
         file::parse(text)
     }
 
+    /// Whether the file has a `[scope]`. Without one, browsers have nothing to join.
+    pub(crate) fn is_defined(&self) -> bool {
+        !self.field.is_empty()
+    }
+
     /// Adds optional streams. An alias of the scope file keeps its meaning.
     pub(crate) fn share(&mut self, mut names: Vec<StreamName>) {
         names.retain(|name| name.as_ref().len() <= 64 && self.stream(name.as_ref()).is_none());

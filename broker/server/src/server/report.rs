@@ -91,5 +91,6 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
         losses,
         shards,
         is_partial,
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
     }
 }

@@ -4,6 +4,7 @@
 mod bench;
 mod catalogue;
 mod cluster;
+mod console;
 mod data;
 mod group;
 mod help;
@@ -23,6 +24,7 @@ pub use catalogue::{
     StreamSet, TenantCommand, TenantCreate,
 };
 pub use cluster::{BrokerCommand, CanStop, Replication, ShardCommand, ShardName};
+pub use console::Console;
 pub use data::{AckWord, Presentation, Pub, Read, Source, Sub};
 pub use group::{
     AckMode, DeadLettersCommand, GroupClaims, GroupCommand, GroupConsume, GroupOf, GroupPolicy,
@@ -281,6 +283,8 @@ pub enum Command {
     /// Set up, grow, back up and restore a cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Open the web console with the current context
+    Console(Console),
     /// Check an installation and say what to do about its problems
     Doctor {
         /// Check again until there is no problem, for example while copies are rebuilt

@@ -9,6 +9,7 @@ mod collection;
 mod commit;
 mod completions;
 mod connect;
+mod console;
 mod context;
 mod counter;
 mod credential;
@@ -80,7 +81,11 @@ impl App {
         let handles_signal = listens
             || matches!(
                 command,
-                Command::Dev(_) | Command::DevBroker { .. } | Command::Bench(_) | Command::Pub(_)
+                Command::Dev(_)
+                    | Command::DevBroker { .. }
+                    | Command::Bench(_)
+                    | Command::Pub(_)
+                    | Command::Console(_)
             );
         // Behind `dyn`, it is compiled only once.
         let done: Pin<Box<dyn Future<Output = _>>> = Box::pin(self.dispatch(command));
@@ -109,6 +114,7 @@ impl App {
             Command::Schedule(command) => schedule::run(self, &command).await,
             Command::Pipeline(passed) => launch::pipeline(self, &passed.args),
             Command::Cluster(command) => cluster::run(self, command).await,
+            Command::Console(command) => Box::pin(console::run(self, &command)).await,
             Command::Doctor { wait } => Box::pin(doctor::run(self, wait)).await,
             Command::Broker(command) => broker::run(self, command).await,
             Command::Shard(command) => shard::run(self, command).await,

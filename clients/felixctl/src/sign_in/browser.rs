@@ -5,7 +5,7 @@ use std::process::Stdio;
 /// Asks the system to show an address; says whether it took the request. Nothing it prints is
 /// shown, and nobody waits for it.
 #[must_use]
-pub(super) fn open(url: &str) -> bool {
+pub(crate) fn open(url: &str) -> bool {
     let (program, arguments): (&str, &[&str]) = if cfg!(target_os = "macos") {
         ("open", &[])
     } else if cfg!(windows) {

@@ -2,7 +2,7 @@
 //!
 //! The provider's token is used once and forgotten. [`crate::credentials`] keeps what the control plane gives for it.
 
-mod browser;
+pub(crate) mod browser;
 mod listener;
 mod provider;
 mod tokens;

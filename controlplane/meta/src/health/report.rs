@@ -42,6 +42,9 @@ pub struct BrokerReport {
     /// Whether some exceptions did not fit. The state of unlisted shards is then unknown.
     #[serde(default)]
     pub is_partial: bool,
+    /// The broker's release. Older releases do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 impl BrokerReport {
@@ -51,6 +54,7 @@ impl BrokerReport {
         // Two replica sets, each with one more member during a move.
         let copies_max = 2 * (REPLICATION_FACTOR_MAX as usize + 1);
         self.unreachable.len() <= BROKERS_MAX
+            && self.version.as_ref().is_none_or(|it| it.len() <= 64)
             && self.set_aside.len() <= SHARDS_REPORTED_MAX
             && self.losses.len() <= SHARDS_REPORTED_MAX
             && self.shards.len() <= SHARDS_REPORTED_MAX

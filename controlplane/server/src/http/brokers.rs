@@ -119,6 +119,7 @@ pub(crate) async fn list(
 }
 
 /// One broker. `node.status.disk` has `free_bytes` and `total_bytes`, or is null while they are unknown.
+/// `node.status.version` and `node.status.down_since_ms` may be null too.
 /// `placement.stuck` says why a drain makes no progress. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "get_broker",
     params(("node_id" = String, Path)), responses((status = 200, body = Object, description = "node, placement")))]
@@ -232,6 +233,8 @@ fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
         .disks
         .get(broker.id)
         .filter(|_| broker.is_live());
+    let name = &broker.spec.node_id;
+    let down_since = app.authority.history().marked_down.get(name).copied();
     json!({
         "node": {
             "node_id": broker.spec.node_id,
@@ -239,6 +242,8 @@ fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
             "spec": broker.spec,
             "status": {
                 "lifecycle": lifecycle,
+                "down_since_ms": down_since.filter(|_| !broker.is_live()),
+                "version": report.and_then(|report| report.version.as_ref()),
                 "features": broker.features,
                 "disk": disk,
                 "disk_full": report.map(|report| report.is_full),

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Weak};
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use felix_auth::{Action, Resource};
 use serde::Deserialize;
@@ -15,6 +16,7 @@ use super::caller::Ticket;
 use super::error::Refusal;
 use crate::app::App;
 use crate::ledger::raft::{Change, Core, Listed, Refused};
+use crate::liveness::reachable_members;
 
 /// A member to take in.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
@@ -26,13 +28,39 @@ pub(crate) struct MemberSpec {
     address: String,
 }
 
+#[derive(Debug, Deserialize)]
+pub(crate) struct ListQuery {
+    #[serde(default)]
+    probe: bool,
+}
+
 /// All members.
 #[utoipa::path(get, path = "/v1/controlplane/members", tag = "system",
+    params(("probe" = Option<bool>, Query, description = "call each member, and add `reachable` to its item")),
     responses((status = 200, body = Object, description = "items: member, address, storage, role, leads, holds"),
         (status = 404, body = felix_meta::http::ErrorBody)))]
-pub(crate) async fn list(State(app): State<App>, ticket: Ticket) -> Result<Json<Value>, Refusal> {
+pub(crate) async fn list(
+    State(app): State<App>,
+    ticket: Ticket,
+    query: Result<Query<ListQuery>, QueryRejection>,
+) -> Result<Json<Value>, Refusal> {
     let core = operated(&app, &ticket)?;
-    let items: Vec<Value> = core.members().iter().map(shown).collect();
+    let Query(query) = query.map_err(|error| Refusal::invalid(error.body_text()))?;
+    let reachable = match query.probe {
+        true => Some(reachable_members(&core).await),
+        false => None,
+    };
+    let item = |listed: &Listed| {
+        let mut item = shown(listed);
+        if let (Some(fields), Some(reachable)) = (item.as_object_mut(), &reachable) {
+            fields.insert(
+                "reachable".into(),
+                reachable.contains(&listed.member).into(),
+            );
+        }
+        item
+    };
+    let items: Vec<Value> = core.members().iter().map(item).collect();
     Ok(Json(json!({ "items": items, "next_cursor": null })))
 }
 

@@ -5,6 +5,7 @@
 
 mod detector;
 mod disks;
+mod members;
 mod reports;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::detector::{Detector, Round};
 use self::disks::Disks;
+pub(crate) use self::members::reachable_members;
 use self::reports::Reports;
 use crate::authority::Authority;
 use crate::ledger::HeartbeatCounts;

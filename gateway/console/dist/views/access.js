@@ -22,7 +22,7 @@ function who(me) {
         ["token expires", me.expires_at_ms === null ? "–" : `${time(me.expires_at_ms).slice(0, 19)}, ${relative(me.expires_at_ms)}`],
         ["this console", me.writable ? "allows changes while editing is on" : "is read-only (gateway setting)"],
         ["gateway", me.version],
-    ]), me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, "You are using a pasted token. Close the page to sign out."));
+    ]), me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, me.via === "context" ? "You are using the context of felixctl console. Stop that command to sign out." : "You are using a pasted token. Close the page to sign out."));
 }
 async function signOut() {
     await fetch("/auth/logout", { method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin" });

@@ -20,7 +20,9 @@ async function show(space, { root, signal }) {
     const sizes = h("div", {}, skeleton());
     const lag = h("div", {}, skeleton());
     const brokers = h("div", {}, skeleton(2));
-    root.append(h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)), numbers, h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))), h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)), commandLine(() => felixctl(space, "stream", "ls")));
+    const health = h("div", { class: "hidden" });
+    import("./cluster_health.js").then(({ watchHealth }) => watchHealth(health, space, signal), () => { });
+    root.append(h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)), health, numbers, h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))), h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)), commandLine(() => felixctl(space, "stream", "ls")));
     let caches = null;
     let groups = null;
     let turn = 0;

@@ -8,6 +8,7 @@ const TABS = [
     ["tail", "Live"],
     ["publish", "Publish"],
     ["groups", "Groups"],
+    ["scheduled", "Scheduled"],
     ["settings", "Shards and settings"],
 ];
 export const stream = (params) => {
@@ -33,6 +34,8 @@ async function show(space, name, context) {
         (await import("./stream_publish.js")).publish(part);
     else if (tab === "groups")
         await (await import("./groups.js")).groupsOf(part);
+    else if (tab === "scheduled")
+        await (await import("./stream_scheduled.js")).scheduled(part);
     else
         await (await import("./stream_settings.js")).settings(part);
 }

@@ -7,13 +7,20 @@ import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
 import { ifServed } from "../shards.js";
 import { rates } from "../state.js";
+import { watchCard } from "./cluster_health.js";
 import { manage } from "./manage.js";
+import { shardTable as copyTable } from "./shard_table.js";
 import { acknowledgement, kept } from "./streams.js";
 export async function settings({ root, space, stream, signal }) {
     const picture = h("div", {});
     const sizes = h("div", {});
     const shards = h("div", {});
-    root.append(acknowledgement(stream), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
+    const copies = h("div", { class: "hidden" });
+    void watchCard(copies, "Leaders and copies", signal, async () => {
+        const { items } = await get(["ns", space, "streams", stream.stream, "copies"], {}, signal);
+        return items.length > 0 && copyTable(items);
+    });
+    root.append(acknowledgement(stream), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, copies, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
     await poll(signal, 2000, root, async () => {
         const now = await get(["ns", space, "streams", stream.stream], {}, signal);
         rates.take(space, [now], Date.now());

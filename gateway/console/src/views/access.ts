@@ -37,7 +37,7 @@ function who(me: Me): HTMLElement {
       ["this console", me.writable ? "allows changes while editing is on" : "is read-only (gateway setting)"],
       ["gateway", me.version],
     ]),
-    me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, "You are using a pasted token. Close the page to sign out."),
+    me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, me.via === "context" ? "You are using the context of felixctl console. Stop that command to sign out." : "You are using a pasted token. Close the page to sign out."),
   );
 }
 

@@ -1,15 +1,16 @@
-/** Shows the health of the cluster: brokers, zones, leaders, replica lag, moves and disks. */
+/** Shows the health of the cluster: brokers, control plane members, zones, leaders, replica lag, moves and disks. */
 
 import { get } from "../api.js";
 import { meter } from "../charts.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h, type Child } from "../dom.js";
-import { bytes, count, plural } from "../format.js";
-import { type Broker, countOf, health, HEALTH, isDown, isRemoved, outages, type Shard, type ShardKey } from "../health.js";
+import { count, plural } from "../format.js";
+import { type Broker, countOf, health, HEALTH, type Health, isDown, isRemoved, type Member, type Shard, type ShardKey } from "../health.js";
 import { empty } from "../overlay.js";
 import { badge, card, heading, poll, skeleton, stat, table } from "../parts.js";
-import { path, type Context, type View } from "../router.js";
-import { state } from "../state.js";
+import type { Context, View } from "../router.js";
+import { brokerState, freeSpace, verdict } from "./cluster_health.js";
+import { fullName, isOwn, name, SHARDS_SHOWN, shardTable, size } from "./shard_table.js";
 
 interface Move extends ShardKey {
   destination: string;
@@ -18,18 +19,9 @@ interface Move extends ShardKey {
   copied_percent?: number | null;
 }
 
-interface Cluster {
-  brokers: Broker[];
-  shards: Shard[];
+interface Cluster extends Health {
   moves: { paused: boolean; items: Move[] } | null;
 }
-
-/** The tone of each state in `HEALTH`. */
-const TONES = ["bad", "bad", "warn", "warn", "accent", "good"];
-const SHARDS_SHOWN = 200;
-/** The free share of a disk below which its broker logs a warning. */
-const DISK_LOW = 0.1;
-const MIB = 2 ** 20;
 
 export const cluster = (): View => ({ title: "Cluster", show });
 
@@ -53,28 +45,9 @@ async function show({ root, signal }: Context): Promise<void> {
     shards = now.shards.sort((a, b) => HEALTH.indexOf(health(a)) - HEALTH.indexOf(health(b)) || Number(isOwn(b)) - Number(isOwn(a)));
     shardCard.classList.toggle("hidden", brokers.length === 0);
     if (brokers.length === 0) return fill(top, empty("This is a standalone broker", ["It has no replicas. To try a cluster, run ", h("code", {}, "felixctl dev --nodes 3"), "."]));
-    fill(top, verdict(brokers, shards), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), moves(now));
+    fill(top, verdict(now), numbers(brokers, shards), card("Brokers", brokerTable(brokers)), memberTable(now.members), moves(now));
     drawShards();
   });
-}
-
-function isFilling({ node }: Broker): boolean {
-  const { disk } = node.status;
-  return !!disk && disk.free_bytes < disk.total_bytes * DISK_LOW;
-}
-
-/** Says what is wrong and what to do. */
-function verdict(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
-  const reported = shards.filter((shard) => health(shard) === "needs attention");
-  const problems = [
-    ...outages(brokers, shards),
-    reported.length > 0 && `There is a problem with ${plural(reported.length, "shard")}: ${reported[0]?.health?.problem?.reason}. felixctl doctor says what to do.`,
-    brokers.some(({ placement }) => placement.reasons.includes("waiting_for_data")) && "The cluster is waiting for the standalone broker that holds the existing data. Start it as a member.",
-  ].filter((problem) => problem !== false);
-  const filling = brokers.filter(isFilling).map(({ node }) => node.node_id);
-  const disks = filling.length > 0 && `Little disk space is left on ${filling.join(", ")}. Add space, shorten retention or move shards away.`;
-  if (problems.length === 0) return h("p", { class: disks ? "notice" : "notice good" }, "All brokers are up, and every shard has a leader. ", disks);
-  return h("div", { class: "problem" }, problems.map((problem) => h("p", {}, problem)), disks && h("p", {}, disks));
 }
 
 function numbers(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElement {
@@ -91,29 +64,13 @@ function numbers(brokers: readonly Broker[], shards: readonly Shard[]): HTMLElem
   );
 }
 
-/** Leaders report a size only when it has changed a lot, so 0 does not mean empty. */
-function size(mib: number | undefined): string {
-  return mib === undefined ? "–" : mib === 0 ? "small" : `about ${bytes(mib * MIB)}`;
-}
-
-function freeSpace(broker: Broker): Child {
-  const { disk } = broker.node.status;
-  if (!disk) return "–";
-  const text = `${bytes(disk.free_bytes)} of ${bytes(disk.total_bytes)}`;
-  return isFilling(broker) ? badge(text, "warn") : text;
-}
-
 function brokerTable(brokers: readonly Broker[]): HTMLElement {
   const most = Math.max(1, ...brokers.map(({ placement }) => placement.load.leaders));
-  const status = (broker: Broker): Child => {
-    const { lifecycle } = broker.node.status;
-    const left = lifecycle === "draining" ? broker.placement.moves_left : undefined;
-    return [badge(lifecycle, isDown(broker) ? "bad" : lifecycle === "live" ? "good" : "warn"), left !== undefined && ` ${plural(left, "move")} left`];
-  };
   return table<Broker>(
     [
       { name: "Broker", cell: ({ node }) => h("b", {}, node.node_id) },
-      { name: "State", cell: status },
+      { name: "State", cell: brokerState },
+      { name: "Version", cell: ({ node }) => node.status.version ?? "–" },
       { name: "Zone", cell: ({ node }) => node.spec.zone ?? "–" },
       { name: "Address", cell: ({ node }) => h("code", {}, node.spec.client_addr) },
       { name: "Leads", kind: "num", cell: ({ placement }) => count(placement.load.leaders) },
@@ -124,6 +81,20 @@ function brokerTable(brokers: readonly Broker[]): HTMLElement {
     ],
     brokers,
   );
+}
+
+function memberTable(members: Member[] | null): Child {
+  if (members === null || members.length === 0) return null;
+  const rows = table<Member>(
+    [
+      { name: "Member", cell: ({ member }) => h("b", {}, member) },
+      { name: "State", cell: ({ reachable }) => (reachable === undefined ? "–" : reachable ? badge("reachable", "good") : badge("unreachable", "bad")) },
+      { name: "Role", cell: ({ role, leads }) => (leads ? "leader" : role) },
+      { name: "Address", cell: ({ address }) => h("code", {}, address || "–") },
+    ],
+    members,
+  );
+  return card("Control plane", rows);
 }
 
 function moves({ moves: all }: Cluster): Child {
@@ -140,42 +111,4 @@ function moves({ moves: all }: Cluster): Child {
     all.items.slice(0, SHARDS_SHOWN),
   );
   return card(["Moves", all.paused && badge("paused", "warn")], rows);
-}
-
-function isOwn(key: ShardKey): boolean {
-  return key.tenant_id === state.me?.tenant;
-}
-
-function fullName(key: ShardKey): string {
-  return `${isOwn(key) ? "" : `${key.tenant_id}/`}${key.namespace}/${key.stream}`;
-}
-
-function name(key: ShardKey): Child {
-  return [isOwn(key) ? h("a", { href: path(key.namespace, `${key.kind}s`, key.stream, "settings") }, fullName(key)) : fullName(key), " ", key.kind === "cache" && badge("cache")];
-}
-
-function followers(shard: Shard): Child {
-  const names = [...new Set([...shard.replicas, ...shard.joining])].filter((one) => one !== shard.leader);
-  if (names.length === 0) return "–";
-  return names.map((one) => {
-    const seen = shard.followers?.find(({ node_id }) => node_id === one);
-    const label = shard.replicas.includes(one) ? one : `${one} (joining)`;
-    if (shard.unavailable.includes(one) || seen?.state === "stalled") return [badge(`${label}: unreachable`, "bad"), " "];
-    return [seen?.lag === undefined ? badge(label) : badge(`${label}: ${seen.lag === 0 ? "in sync" : `${count(seen.lag)} behind`}`, seen.lag === 0 ? "good" : ""), " "];
-  });
-}
-
-function shardTable(shards: readonly Shard[]): Child {
-  const rows = table<Shard>(
-    [
-      { name: "Stream or cache", kind: "wide", cell: name },
-      { name: "Shard", kind: "num", cell: (shard) => shard.shard },
-      { name: "State", cell: (shard) => badge(health(shard), TONES[HEALTH.indexOf(health(shard))]) },
-      { name: "Leader", cell: (shard) => shard.leader },
-      { name: "Followers", cell: followers },
-      { name: "Size", kind: "num", cell: (shard) => size(shard.mib) },
-    ],
-    shards.slice(0, SHARDS_SHOWN),
-  );
-  return [rows, shards.length > SHARDS_SHOWN && h("p", { class: "muted" }, `Showing ${SHARDS_SHOWN} of ${count(shards.length)} shards, problems first. Use the filter to find others.`)];
 }

@@ -1,4 +1,4 @@
-/** Everything of a namespace at a glance. */
+/** The first page: the cluster's health, and a namespace at a glance. */
 
 import { get } from "../api.js";
 import { bars, chart, spark, type Bar } from "../charts.js";
@@ -26,8 +26,12 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
   const sizes = h("div", {}, skeleton());
   const lag = h("div", {}, skeleton());
   const brokers = h("div", {}, skeleton(2));
+  const health = h("div", { class: "hidden" });
+  // The banner says so if the gateway cannot serve the module.
+  import("./cluster_health.js").then(({ watchHealth }) => watchHealth(health, space, signal), () => {});
   root.append(
     h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)),
+    health,
     numbers,
     h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))),
     h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)),

@@ -18,6 +18,7 @@ const TABS = [
   ["tail", "Live"],
   ["publish", "Publish"],
   ["groups", "Groups"],
+  ["scheduled", "Scheduled"],
   ["settings", "Shards and settings"],
 ] as const;
 
@@ -45,5 +46,6 @@ async function show(space: string, name: string, context: Context): Promise<void
   else if (tab === "tail") await (await import("./stream_tail.js")).tail(part);
   else if (tab === "publish") (await import("./stream_publish.js")).publish(part);
   else if (tab === "groups") await (await import("./groups.js")).groupsOf(part);
+  else if (tab === "scheduled") await (await import("./stream_scheduled.js")).scheduled(part);
   else await (await import("./stream_settings.js")).settings(part);
 }

@@ -5,12 +5,15 @@ import { bars, chart, spark } from "../charts.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h } from "../dom.js";
 import { bytes, count, rate } from "../format.js";
+import type { Shard as Assignment } from "../health.js";
 import { badge, card, facts, poll, table } from "../parts.js";
 import { link } from "../router.js";
 import { ifServed } from "../shards.js";
 import { rates } from "../state.js";
-import type { Shard, StreamFull } from "../types.js";
+import type { Page, Shard, StreamFull } from "../types.js";
+import { watchCard } from "./cluster_health.js";
 import { manage } from "./manage.js";
+import { shardTable as copyTable } from "./shard_table.js";
 import type { Part } from "./stream.js";
 import { acknowledgement, kept } from "./streams.js";
 
@@ -18,10 +21,16 @@ export async function settings({ root, space, stream, signal }: Part): Promise<v
   const picture = h("div", {});
   const sizes = h("div", {});
   const shards = h("div", {});
+  const copies = h("div", { class: "hidden" });
+  void watchCard(copies, "Leaders and copies", signal, async () => {
+    const { items } = await get<Page<Assignment>>(["ns", space, "streams", stream.stream, "copies"], {}, signal);
+    return items.length > 0 && copyTable(items);
+  });
   root.append(
     acknowledgement(stream),
     h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)),
     shards,
+    copies,
     card("Settings", known(stream)),
     stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }),
     commandLine(() => felixctl(space, "stream", "info", stream.stream)),

@@ -1,0 +1,31 @@
+//! Finds out which members of the control plane can be reached.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::ledger::raft::Core;
+
+/// A member that takes longer than this counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// This member, and the others that answer it now.
+pub(crate) async fn reachable_members(core: &Arc<Core>) -> BTreeSet<u64> {
+    let mut probes = JoinSet::new();
+    for listed in core.members() {
+        let (core, member) = (Arc::clone(core), listed.member);
+        probes.spawn(async move {
+            if member == core.member() {
+                return Some(member);
+            }
+            let peer = core.peer(member)?;
+            let answer = timeout(PROBE_TIMEOUT, core.hello(&peer)).await.ok()?.ok()?;
+            // A process that lost its disk answers too, but cannot vote.
+            (listed.storage == Some(answer.storage)).then_some(member)
+        });
+    }
+    probes.join_all().await.into_iter().flatten().collect()
+}

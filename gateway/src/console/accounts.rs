@@ -1,0 +1,21 @@
+//! Lists the tenant's service accounts, role assignments and rules.
+
+use axum::Json;
+use felix_controlplane_client::CallFailed;
+use serde_json::{Value, json};
+
+use super::caller::Caller;
+use super::refusal::Refusal;
+
+/// `accounts` is null for a caller who may see the rules but not the service accounts.
+pub(super) async fn list(caller: Caller) -> Result<Json<Value>, Refusal> {
+    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
+    let (policies, groupings) = tokio::try_join!(api.policies(tenant), api.groupings(tenant))?;
+    let accounts = match api.list_accounts(tenant).await {
+        Err(CallFailed::Refused { status: 403, .. }) => None,
+        listed => Some(listed?),
+    };
+    Ok(Json(
+        json!({ "accounts": accounts, "groupings": groupings, "policies": policies }),
+    ))
+}

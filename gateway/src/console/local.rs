@@ -1,0 +1,142 @@
+//! Guards the console that `felixctl console` serves on loopback with its user's credentials.
+//!
+//! Other users of the machine can reach the port, so every API request needs a key. The first browser to open the link
+//! trades the link's secret for that key. The page sends the key in a header: a cookie would also be sent to other
+//! users' servers on 127.0.0.1, because cookies ignore ports.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::Json;
+use axum::extract::{Request, State};
+use axum::http::header::HOST;
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use felix_client::{Builder, TokenSource};
+use felix_controlplane_client::Api;
+use serde_json::{Value, json};
+
+use super::caller::bearer;
+use super::people::Person;
+use super::refusal::Refusal;
+use crate::app::App;
+use crate::identity::Secret;
+
+/// The user that a local console acts as.
+#[derive(Debug)]
+pub struct LocalUser {
+    /// The user's tenant.
+    pub tenant: String,
+    /// The namespace of the first page.
+    pub namespace: String,
+    /// Connects to the brokers.
+    pub client: Builder,
+    /// Tokens for the brokers.
+    pub tokens: TokenSource,
+    /// The control plane and tokens for it, if the user has any.
+    pub controlplane: Option<(Api, TokenSource)>,
+    /// Whether the console may change anything.
+    pub writes: bool,
+    /// The secret in the link, `/console/#link=SECRET`. It works once.
+    pub link_secret: Secret,
+    /// The secret that the browser gets in return.
+    pub key: Secret,
+}
+
+/// A local console's user and secrets.
+#[derive(Debug)]
+pub(crate) struct LocalConsole {
+    user: Arc<LocalUser>,
+    person: Arc<Person>,
+    port: u16,
+    is_link_used: AtomicBool,
+}
+
+impl LocalConsole {
+    pub(crate) fn new(user: LocalUser, address: SocketAddr) -> Self {
+        let user = Arc::new(user);
+        Self {
+            person: Arc::new(Person::local(Arc::clone(&user))),
+            user,
+            port: address.port(),
+            is_link_used: AtomicBool::new(false),
+        }
+    }
+
+    /// The user, if the request carries the key.
+    pub(super) fn person(&self, headers: &HeaderMap) -> Result<Arc<Person>, Refusal> {
+        if !carries(headers, &self.user.key) {
+            return Err(link_needed(
+                "this browser has not opened the console's link",
+            ));
+        }
+        Ok(Arc::clone(&self.person))
+    }
+
+    /// Rewords a refused token, because signing in at the page cannot help. The next request fetches a new one.
+    pub(super) async fn explain(&self, response: Response) -> Response {
+        let refusal = response.extensions().get::<Refusal>();
+        let Some(refusal) = refusal
+            .filter(|refusal| refusal.code() == "signed_out")
+            .cloned()
+        else {
+            return response;
+        };
+        if let Some((_, tokens)) = &self.user.controlplane
+            && let Ok(token) = tokens.token().await
+        {
+            tokens.invalidate(&token);
+        }
+        Refusal::unavailable("context_refused", refusal.message()).into_response()
+    }
+
+    fn is_own_host(&self, host: &str) -> bool {
+        let (name, port) = host.split_once(':').unwrap_or((host, "80"));
+        matches!(name, "127.0.0.1" | "localhost") && port.parse() == Ok(self.port)
+    }
+}
+
+/// Trades the link's secret for the key.
+pub(super) async fn open_link(
+    State(app): State<App>,
+    headers: HeaderMap,
+) -> Result<Json<Value>, Refusal> {
+    let Some(local) = &app.console.local else {
+        return Err(Refusal::not_found("only felixctl console has links"));
+    };
+    if !carries(&headers, &local.user.link_secret) {
+        return Err(link_needed(
+            "this link is incomplete, or belongs to an earlier console",
+        ));
+    }
+    if local.is_link_used.swap(true, Ordering::Relaxed) {
+        return Err(link_needed("this link was already used"));
+    }
+    Ok(Json(json!({ "key": local.user.key })))
+}
+
+/// Refuses requests to a local console under any other name, such as a site's name that now resolves to 127.0.0.1.
+pub(crate) async fn check_host(State(app): State<App>, request: Request, next: Next) -> Response {
+    if let Some(local) = &app.console.local {
+        let host = request
+            .headers()
+            .get(HOST)
+            .and_then(|host| host.to_str().ok());
+        if !host.is_some_and(|host| local.is_own_host(host)) {
+            let message = format!("open this console at http://127.0.0.1:{}/\n", local.port);
+            return (StatusCode::MISDIRECTED_REQUEST, message).into_response();
+        }
+    }
+    next.run(request).await
+}
+
+/// Compares digests, so that the time taken reveals nothing about the secret.
+fn carries(headers: &HeaderMap, secret: &Secret) -> bool {
+    bearer(headers).is_some_and(|sent| sent.digest() == secret.digest())
+}
+
+fn link_needed(message: &str) -> Refusal {
+    Refusal::new(StatusCode::UNAUTHORIZED, "link_needed", message)
+}
