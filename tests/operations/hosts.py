@@ -23,7 +23,7 @@ from engine import NoEngine, apart  # noqa: E402
 DEADLINE = 240
 # The address of the test itself.
 GATEWAY = "10.0.0.254"
-NAMES = ["one", "two", "three", "four", "five", "six"]
+NAMES = ["one", "two", "three", "four", "five", "six", "laptop"]
 SYSTEM_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -166,8 +166,8 @@ def network(programs):
                 shell(f"umount --lazy {mount}")
 
 
-def main(tests, prepare=lambda: None):
-    """Runs the functions named test_*. The arguments are the directory of the programs and a part of a test's name."""
+def isolate(prepare=lambda: None):
+    """Starts this program again in private namespaces, and returns only there."""
     if os.getpid() != 1 or "FELIX_TEST_APART" not in os.environ:
         try:
             if os.geteuid() != 0:
@@ -184,6 +184,11 @@ def main(tests, prepare=lambda: None):
         "link set hosts up",
     ):
         shell(f"ip {words}")
+
+
+def main(tests, prepare=lambda: None):
+    """Runs the functions named test_*. The arguments are the directory of the programs and a part of a test's name."""
+    isolate(prepare)
     passed = failed = 0
     for name, test in tests.items():
         if name.startswith("test_") and "".join(sys.argv[2:]) in name:

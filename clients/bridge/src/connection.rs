@@ -1,5 +1,7 @@
 //! Connects a client, and serves the calls on it that concern the connection and streams.
 
+use std::io::{Write as _, stderr};
+
 use felix_client::{Builder, Client, ConnectFailed, TokenSource};
 use tokio_util::sync::CancellationToken;
 
@@ -33,8 +35,17 @@ impl Connection {
         if let Some(chain) = args.optional::<String>("client_cert_file")? {
             builder = builder.client_identity_files(chain, args.text("client_key_file")?);
         }
-        if let Some(tokens) = tokens {
-            builder = builder.token_source(tokens);
+        builder = match tokens {
+            Some(tokens) => builder.token_source(tokens),
+            // The language has no other way to hear of it before its calls fail.
+            None => builder.on_token_failure(|error| {
+                let _ = writeln!(stderr(), "felix: the token was not renewed: {error}");
+            }),
+        };
+        if let Some(path) = args.optional::<String>("credentials")? {
+            builder = builder
+                .with_credentials(path)
+                .map_err(ConnectFailed::from)?;
         }
         let builder = match args.optional::<String>("context")? {
             Some(context) => builder.with_context(&context),

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_controlplane_client::Addresses;
 use felix_controlplane_client::http::{self, HttpFailed};
 use felix_controlplane_client::limits::ANSWER_BYTES_MAX;
 use felix_controlplane_client::routes::{self, Request, Route};
@@ -32,7 +33,7 @@ const BUSY_WAITS: [Duration; 3] = [
 #[derive(Clone, Debug)]
 pub struct Api {
     http: Client,
-    url: String,
+    addresses: Arc<Addresses>,
     token: Option<Secret>,
     renewal: Option<Arc<Source>>,
     header: Option<(HeaderName, HeaderValue)>,
@@ -59,8 +60,8 @@ impl Created {
 }
 
 impl Api {
-    /// Speaks to the listener at `url`, which `who` names in messages. An `https` listener is
-    /// trusted as `tls` says. Nothing is connected yet.
+    /// Speaks to the listener at `url`, which `who` names in messages, or to any in a comma-separated
+    /// list. An `https` listener is trusted as `tls` says. Nothing is connected yet.
     ///
     /// # Errors
     /// When the address is none that can be spoken to.
@@ -71,7 +72,8 @@ impl Api {
         timeout: Duration,
         who: &'static str,
     ) -> Result<Self, Failure> {
-        if !url.starts_with("http://") && !url.starts_with("https://") {
+        let is_invalid = |url: &&str| !url.starts_with("http://") && !url.starts_with("https://");
+        if let Some(url) = Addresses::split(url).find(is_invalid) {
             return Err(Failure::usage(format!(
                 "{url:?} is not a valid address for {who}; write it as http://127.0.0.1:8443"
             )));
@@ -83,7 +85,7 @@ impl Api {
             .map_err(|error| Failure::failed(format!("no HTTP client: {error}")))?;
         Ok(Self {
             http,
-            url: url.trim_end_matches('/').to_owned(),
+            addresses: Addresses::of(url),
             token,
             renewal: None,
             header: None,
@@ -97,6 +99,13 @@ impl Api {
     pub fn renewed_by(mut self, source: Arc<Source>) -> Self {
         self.renewal = Some(source);
         self
+    }
+
+    /// Learns the addresses of the control plane's other members, in the background.
+    pub(crate) fn learn_addresses(&self) {
+        if let Some(token) = &self.token {
+            self.addresses.learn(&self.http, token.reveal());
+        }
     }
 
     /// Shows one more header with every request.
@@ -186,7 +195,7 @@ impl Api {
                     None => return Err(failure),
                 },
                 // The credential is looked at first, so nothing was done.
-                Some("unauthorized") => match renewal.take() {
+                Some("unauthorized" | "revoked" | "forbidden") => match renewal.take() {
                     Some(source) => match Box::pin(source.next_token()).await {
                         Ok(another) if Some(&another) != token.as_ref() => token = Some(another),
                         _ => return Err(failure),
@@ -204,19 +213,22 @@ impl Api {
         token: Option<&Secret>,
     ) -> Result<(StatusCode, Value), Failure> {
         let writes = wanted.method != Method::GET;
-        let url = format!("{}{}", self.url, wanted.target);
-        let mut request = self.http.request(wanted.method.clone(), url);
-        if let Some(token) = token {
-            request = request.bearer_auth(token.reveal());
-        }
-        if let Some((name, value)) = &self.header {
-            request = request.header(name.clone(), value.clone());
-        }
-        if let Some(body) = &wanted.body {
-            request = request.json(body);
-        }
-        let sent = http::send(request, ANSWER_BYTES_MAX).await;
-        let (status, bytes) = sent.map_err(|failed| self.failure(failed, writes))?;
+        let build = |url: &str| {
+            let url = format!("{url}{}", wanted.target);
+            let mut request = self.http.request(wanted.method.clone(), url);
+            if let Some(token) = token {
+                request = request.bearer_auth(token.reveal());
+            }
+            if let Some((name, value)) = &self.header {
+                request = request.header(name.clone(), value.clone());
+            }
+            if let Some(body) = &wanted.body {
+                request = request.json(body);
+            }
+            request
+        };
+        let (url, sent) = self.addresses.send(&self.http, wanted, &build).await;
+        let (status, bytes) = sent.map_err(|failed| self.failure(&url, failed, writes))?;
         if bytes.is_empty() {
             return Ok((status, Value::Null));
         }
@@ -227,8 +239,8 @@ impl Api {
     }
 
     /// Only a write that may have arrived has an unknown outcome.
-    fn failure(&self, failed: HttpFailed, writes: bool) -> Failure {
-        let Self { who, url, .. } = self;
+    fn failure(&self, url: &str, failed: HttpFailed, writes: bool) -> Failure {
+        let who = self.who;
         match failed {
             HttpFailed::Refused(status, body) => self.refused(status, body, writes),
             HttpFailed::Certificate { code, detail } => {
@@ -238,7 +250,8 @@ impl Api {
             }
             HttpFailed::Unreachable(why) => {
                 let message = format!("{who} at {url} cannot be reached: {why}");
-                Failure::new(Exit::Unavailable, message).with_hint(UNREACHABLE_HINT)
+                let hint = unreachable_hint(&message);
+                Failure::new(Exit::Unavailable, message).with_hint(hint)
             }
             HttpFailed::Invalid(why) => {
                 Failure::usage(format!("cannot send a request to {who} at {url}: {why}"))
@@ -289,6 +302,19 @@ impl Api {
 
 /// What to do when no server answers.
 pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts a node; `felixctl context show` lists the addresses in use";
+
+/// The advice that fits the reason why no connection was made.
+pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
+    if reason.contains("UnknownIssuer") || reason.contains("BadSignature") {
+        "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE`"
+    } else if reason.contains("not valid for name") {
+        "use an address that its certificate names"
+    } else if reason.contains("UDP") {
+        "clients reach brokers over UDP (QUIC); open that port, and run `felixctl doctor` to see whether they are up"
+    } else {
+        UNREACHABLE_HINT
+    }
+}
 
 /// What to do when a server wants another certificate.
 pub(crate) const CERTIFICATE_HINT: &str =

@@ -111,6 +111,7 @@ impl Contexts {
     pub fn with_full_paths(mut self, file: &Path) -> Self {
         for context in self.contexts.values_mut() {
             let paths = [
+                &mut context.credentials_file,
                 &mut context.token_file,
                 &mut context.service_account_key_file,
                 &mut context.controlplane_token_file,

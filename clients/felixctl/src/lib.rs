@@ -62,7 +62,7 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
     let wants_json = args
         .iter()
         .any(|arg| arg == "--json" || arg == "json" || arg == "ndjson");
-    let (cli, given) = match parse(args) {
+    let (cli, given) = match parse(args.clone()) {
         Ok(parsed) => parsed,
         Err(error) => return report_usage(&error, wants_json),
     };
@@ -82,7 +82,15 @@ async fn execute(args: Vec<OsString>, surroundings: Surroundings) -> Exit {
         surroundings,
         output,
     };
-    match app.run(cli.command).await {
+    let is_repeatable = commands::is_repeatable(&cli.command);
+    let mut outcome = app.run(cli.command).await;
+    if app.expire_refused_token(&outcome).await
+        && is_repeatable
+        && let Ok((again, _)) = parse(args)
+    {
+        outcome = app.run(again.command).await;
+    }
+    match outcome {
         Ok(()) => Exit::Ok,
         Err(failure) => {
             let failure = app.explain_expiry(failure);

@@ -1,5 +1,5 @@
-//! The connection settings in force: flag before environment before context before default, and
-//! where each one came from.
+//! The connection settings in force: flag before environment before context before credentials file
+//! before default, and where each one came from.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use felix_auth::Audience;
+use felix_client::CredentialsFile;
+use felix_controlplane_client::Addresses;
 use serde::Serialize;
 
 use crate::cli::Connection;
 use crate::contexts::Contexts;
+use crate::credentials::read_credentials;
 use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::sign_in::SignIn;
@@ -27,6 +30,8 @@ pub enum Origin {
     Unset,
     /// The program's own choice.
     Default,
+    /// The credentials file.
+    Credentials,
     /// The selected context.
     Context,
     /// An environment variable.
@@ -36,7 +41,7 @@ pub enum Origin {
 }
 
 /// Names of the connection settings, as the flags have them with `_` for `-`.
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "brokers",
     "tenant",
     "namespace",
@@ -52,6 +57,7 @@ const NAMES: [&str; 15] = [
     "client_key_file",
     "server_name",
     "broker_admin_url",
+    "credentials_file",
 ];
 
 /// One setting as `context show` prints it.
@@ -71,6 +77,7 @@ pub struct Settings {
     /// Name of the context used, when one is.
     pub context: Option<String>,
     connection: Connection,
+    credentials: Option<CredentialsFile>,
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -117,6 +124,7 @@ impl Given {
         let text = |name: &str, text: &Option<String>| text.clone().filter(|_| flag(name));
         let secret = |name: &str, text: &Option<Secret>| text.clone().filter(|_| flag(name));
         Connection {
+            credentials_file: path("credentials_file", &connection.credentials_file),
             brokers: connection.brokers.clone().filter(|_| flag("brokers")),
             tenant: text("tenant", &connection.tenant),
             namespace: text("namespace", &connection.namespace),
@@ -144,34 +152,70 @@ impl Given {
 }
 
 impl Settings {
-    /// Merges what was given with the context that was named or is selected.
+    /// Merges what was given with the context that was named, or else with the credentials file
+    /// or the selected context. A file and a context could belong to different clusters.
     ///
     /// # Errors
-    /// When a context was named that does not exist.
+    /// When a context was named that does not exist, or the credentials file cannot be used.
     pub fn resolve(
         given: &Given,
         connection: Connection,
         contexts: &Contexts,
         named: Option<&str>,
     ) -> Result<Self, Failure> {
-        let context = named.or(contexts.current.as_deref());
-        let saved = match context {
-            Some(name) => contexts.get(name)?.clone(),
-            None => Connection::default(),
-        };
         let mut settings = Self {
-            context: context.map(str::to_owned),
+            context: None,
             connection,
+            credentials: None,
             origins: given.origins.clone(),
         };
-        settings.take_from(saved);
+        if named.is_some() && settings.origin("credentials_file") == Origin::Environment {
+            settings.connection.credentials_file = None;
+            settings.origins.remove("credentials_file");
+        }
+        if settings.connection.credentials_file.is_none()
+            && let Some(name) = named.or(contexts.current.as_deref())
+        {
+            settings.context = Some(name.to_owned());
+            settings.take_from(contexts.get(name)?.clone());
+        }
+        if let Some(path) = &settings.connection.credentials_file {
+            settings.take_from_credentials(read_credentials(path)?);
+        }
         settings.keep_one_token();
         Ok(settings)
+    }
+
+    fn take_from_credentials(&mut self, file: CredentialsFile) {
+        let before = self.origins.clone();
+        self.credentials = Some(file.clone());
+        // The file is also a PEM bundle.
+        let authorities = self.authorities_file().filter(|_| self.ca_file().is_none());
+        self.take_from(Connection {
+            brokers: Some(file.brokers),
+            tenant: Some(file.tenant),
+            namespace: Some(file.namespace),
+            controlplane_url: Some(file.controlplane.join(",")),
+            controlplane_ca_file: authorities.map(Path::to_owned),
+            server_name: file.server_name,
+            ..Connection::default()
+        });
+        for (name, origin) in &mut self.origins {
+            if !before.contains_key(name) {
+                *origin = Origin::Credentials;
+            }
+        }
     }
 
     fn take_from(&mut self, saved: Connection) {
         let own = &mut self.connection;
         let origins = &mut self.origins;
+        fill(
+            &mut own.credentials_file,
+            saved.credentials_file,
+            "credentials_file",
+            origins,
+        );
         fill(&mut own.brokers, saved.brokers, "brokers", origins);
         fill(&mut own.tenant, saved.tenant, "tenant", origins);
         fill(&mut own.namespace, saved.namespace, "namespace", origins);
@@ -260,7 +304,7 @@ impl Settings {
         }
     }
 
-    fn origin(&self, name: &str) -> Origin {
+    pub(crate) fn origin(&self, name: &str) -> Origin {
         self.origins.get(name).copied().unwrap_or(Origin::Unset)
     }
 
@@ -289,23 +333,31 @@ impl Settings {
         self.connection.namespace.as_deref().unwrap_or("default")
     }
 
-    /// The name expected in the brokers' certificate: what was said, else the host of the first
-    /// broker, and `localhost` when that is a bare address.
+    /// The name expected in the brokers' certificates, if it is not the address that is dialled.
     #[must_use]
-    pub fn server_name(&self) -> String {
-        if let Some(name) = &self.connection.server_name {
-            return name.clone();
-        }
-        let first = self.connection.brokers.iter().flatten().next();
-        let host = first
-            .and_then(|broker| broker.rsplit_once(':'))
-            .map_or("localhost", |it| it.0);
-        let bare = host.trim_start_matches('[').trim_end_matches(']');
-        if bare.parse::<std::net::IpAddr>().is_ok() {
-            "localhost".into()
-        } else {
-            host.to_owned()
-        }
+    pub fn server_name(&self) -> Option<&str> {
+        self.connection.server_name.as_deref()
+    }
+
+    /// The credentials file in use.
+    #[must_use]
+    pub fn credentials_file(&self) -> Option<&Path> {
+        self.connection.credentials_file.as_deref()
+    }
+
+    /// The contents of the credentials file in use.
+    #[must_use]
+    pub fn credentials(&self) -> Option<&CredentialsFile> {
+        self.credentials.as_ref()
+    }
+
+    /// A PEM bundle with the brokers' authorities: the CA file, or else the credentials file.
+    #[must_use]
+    pub fn authorities_file(&self) -> Option<&Path> {
+        let has_certificates = |file: &CredentialsFile| !file.certificates.trim().is_empty();
+        let own = self.credentials().is_some_and(has_certificates);
+        self.ca_file()
+            .or_else(|| self.credentials_file().filter(|_| own))
     }
 
     /// File with the certificate authority of the brokers, when one was named.
@@ -336,8 +388,21 @@ impl Settings {
 
     /// How the control plane is trusted, and what is presented to it.
     pub fn controlplane_tls(&self) -> Result<Tls, Failure> {
+        let own = self.connection.controlplane_ca_file.as_deref();
+        // Without an authority of its own, the control plane may have a public certificate.
+        let system_roots = match self.credentials() {
+            Some(file) if self.origin("controlplane_ca_file") == Origin::Credentials => {
+                file.system_roots
+            }
+            Some(_) | None => own.is_none(),
+        };
+        let uses_tls = self
+            .controlplane_urls()
+            .is_ok_and(|urls| urls.contains("https://"));
+        let of_brokers = self.ca_file().filter(|_| uses_tls);
         Ok(Tls {
-            ca_file: self.connection.controlplane_ca_file.clone(),
+            ca_file: own.or(of_brokers).map(Path::to_owned),
+            system_roots,
             identity: self.client_identity()?,
         })
     }
@@ -363,6 +428,10 @@ impl Settings {
         };
         let [text_name, file_name] = flag;
         let said = [
+            (
+                self.credentials_file().map(Credential::File),
+                "credentials_file",
+            ),
             (text.as_ref().map(Credential::Token), text_name),
             (file.as_deref().map(Credential::TokenFile), file_name),
             (own.sign_in.as_ref().map(Credential::SignIn), "sign_in"),
@@ -389,16 +458,22 @@ impl Settings {
         self.connection.sign_in.as_ref()
     }
 
-    /// Address of the control plane, without a slash at its end.
+    /// The control plane's addresses, separated by commas.
     ///
     /// # Errors
     /// When nobody said where it is.
-    pub fn controlplane_url(&self) -> Result<&str, Failure> {
+    pub fn controlplane_urls(&self) -> Result<&str, Failure> {
         self.connection
             .controlplane_url
             .as_deref()
             .map(|url| url.trim_end_matches('/'))
             .ok_or_else(|| unset("control plane address", "--controlplane-url"))
+    }
+
+    /// The first of the control plane's addresses, without a slash at its end.
+    pub fn controlplane_url(&self) -> Result<&str, Failure> {
+        let first = Addresses::split(self.controlplane_urls()?).next();
+        Ok(first.unwrap_or_default())
     }
 
     /// Address of the broker's metrics and administration listener.
@@ -435,10 +510,12 @@ impl Settings {
             path(&own.client_key_file),
             own.server_name.clone(),
             own.broker_admin_url.clone(),
+            path(&own.credentials_file),
         ];
         let mut settings: Vec<Setting> = NAMES
             .into_iter()
             .zip(values)
+            .filter(|(setting, value)| *setting != "credentials_file" || value.is_some())
             .map(|(setting, value)| Setting {
                 setting,
                 value,
@@ -446,12 +523,9 @@ impl Settings {
             })
             .collect();
         for setting in &mut settings {
-            if setting.value.is_none() && matches!(setting.setting, "namespace" | "server_name") {
+            if setting.value.is_none() && setting.setting == "namespace" {
                 setting.origin = Origin::Default;
-                setting.value = Some(match setting.setting {
-                    "namespace" => self.namespace().to_owned(),
-                    _ => self.server_name(),
-                });
+                setting.value = Some(self.namespace().to_owned());
             }
         }
         let signed_in = own
@@ -478,6 +552,8 @@ pub enum Credential<'a> {
     SignIn(&'a SignIn),
     /// The key of a service account.
     ServiceAccount(&'a Path),
+    /// The key in a credentials file.
+    File(&'a Path),
 }
 
 fn fill<T>(
@@ -548,6 +624,6 @@ fn half(what: &str, missing: &str) -> Failure {
 
 fn unset(what: &str, flag: &str) -> Failure {
     Failure::usage(format!("no {what} is configured")).with_hint(format!(
-        "give {flag}, select a context, or start a node with `felixctl dev`"
+        "give {flag}, set FELIX_CREDENTIALS, select a context, or start a node with `felixctl dev`"
     ))
 }

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use felix_process::tls;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -12,6 +14,8 @@ use crate::exit::Failure;
 pub struct Tls {
     /// The authority of its certificate, when it is not the machine's.
     pub ca_file: Option<PathBuf>,
+    /// Whether the machine's authorities are trusted beside that file.
+    pub system_roots: bool,
     /// What this side presents.
     pub identity: Option<Identity>,
 }
@@ -30,13 +34,14 @@ pub(crate) fn client_config(url: &str, files: &Tls) -> Result<ClientConfig, Fail
     let mut roots = RootCertStore::empty();
     if let Some(file) = &files.ca_file {
         roots = tls::read_roots(file).map_err(|error| Failure::usage(error.to_string()))?;
-    } else if url.starts_with("https://") {
+    }
+    if (files.ca_file.is_none() || files.system_roots) && url.contains("https://") {
         // Some machines have one odd certificate among two hundred good ones.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if roots.is_empty() {
             return Err(
                 Failure::usage("this machine has no certificate authorities")
-                    .with_hint("name the control plane's with --controlplane-ca-file"),
+                    .with_hint("name the control plane's with --ca-file"),
             );
         }
     }
@@ -70,11 +75,36 @@ fn unusable(error: &tls::TlsRefused) -> Failure {
     )
 }
 
-/// Reads a file of authorities as plain PEM.
-pub(crate) fn read_authorities(file: &Path) -> Result<Vec<u8>, Failure> {
+/// Trusts the brokers that this file's authorities have signed.
+pub(crate) fn trust_brokers(
+    client: felix_client::Builder,
+    file: &Path,
+) -> Result<felix_client::Builder, Failure> {
     let pem = tls::read_pem(file).map_err(|error| error.to_string());
-    pem.and_then(|pem| tls::parse_roots(&pem).map(|_| pem))
-        .map_err(|why| Failure::usage(format!("{}: {why}", file.display())))
+    let pem = pem
+        .and_then(|pem| tls::parse_roots(&pem).map(|_| pem))
+        .map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
+    // The client follows changes to a regular file, but it reads only plain PEM.
+    let is_plain = file.is_file()
+        && std::fs::read(file)
+            .is_ok_and(|raw| tls::parse_certificates(&raw) == tls::parse_certificates(&pem));
+    Ok(match is_plain {
+        true => client.ca_file(file),
+        false => client.ca_pem(pem),
+    })
+}
+
+/// Each certificate of a file as PEM, and nothing else that the file holds.
+pub(crate) fn read_certificates(file: &Path) -> Result<Vec<String>, Failure> {
+    let all = tls::read_certificates(file).map_err(|error| Failure::usage(error.to_string()))?;
+    let pem = |der: &[u8]| {
+        let lines: String = der
+            .chunks(48)
+            .map(|it| STANDARD.encode(it) + "\n")
+            .collect();
+        format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+    };
+    Ok(all.iter().map(|der| pem(der)).collect())
 }
 
 #[cfg(test)]
@@ -128,7 +158,7 @@ mod tests {
     fn trusting(ca_file: &Path) -> Tls {
         Tls {
             ca_file: Some(ca_file.to_owned()),
-            identity: None,
+            ..Tls::default()
         }
     }
 }

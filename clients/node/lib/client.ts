@@ -11,6 +11,8 @@ export type TokenSource = string | (() => string | Promise<string>);
 
 /** What is not given comes from the `FELIX_…` variables, and then from the `felixctl` context. */
 export interface ClientOptions {
+  /** A credentials file, in place of the one in `FELIX_CREDENTIALS`. */
+  readonly credentials?: string | undefined;
   readonly context?: string | undefined;
   readonly brokers?: string | readonly string[] | undefined;
   readonly tenant?: string | undefined;
@@ -65,6 +67,7 @@ export async function connect(options: ClientOptions = {}): Promise<FelixClient>
     tenant,
     namespace,
     ...(typeof token === "function" ? { tokens: tokens.id } : { token }),
+    credentials: options.credentials,
     ca_file: options.caFile,
     server_name: options.serverName,
     client_cert_file: options.clientCertFile,

@@ -27,6 +27,8 @@ S = TypeVar("S", bound=Events)
 class ConnectOptions(TypedDict, total=False):
     """What is not given comes from the `FELIX_…` variables, and then from the `felixctl` context."""
 
+    credentials: str | os.PathLike[str]
+    """A credentials file, in place of the one in `FELIX_CREDENTIALS`."""
     context: str
     tenant: str
     namespace: str

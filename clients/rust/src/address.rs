@@ -5,8 +5,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-/// Name checked for brokers addressed by number when none was configured; development certificates carry it.
-const DEFAULT_SERVER_NAME: &str = "localhost";
+/// The name in development certificates. It stands for any IP address.
+pub(crate) const DEFAULT_SERVER_NAME: &str = "localhost";
 
 /// `host:port`, as it was configured or learned. IPv6 numbers stand in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,14 +64,24 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    /// The name the broker's certificate must carry. A configured one is for the brokers that were configured
-    /// and for those known by number only; a broker learned by its own name is held to that name.
-    pub(crate) fn server_name<'a>(&'a self, configured: Option<&'a str>, learned: bool) -> &'a str {
+    /// The name that the broker's certificate is checked against. A configured one is for the brokers that were
+    /// configured and for those known by number only; a broker learned by its own name is held to that name.
+    pub(crate) fn server_name(&self, configured: Option<&str>, learned: bool) -> String {
+        // `localhost` is only an alias, so that certificates without it work too.
+        let configured = configured.filter(|name| *name != DEFAULT_SERVER_NAME);
         match (&self.host, configured) {
-            (Host::Name(name), _) if learned => name,
-            (_, Some(configured)) => configured,
-            (Host::Name(name), None) => name,
-            (Host::Number(_), None) => DEFAULT_SERVER_NAME,
+            (Host::Name(name), _) if learned => name.to_string(),
+            (_, Some(configured)) => configured.to_owned(),
+            (Host::Name(name), None) => name.to_string(),
+            (Host::Number(ip), None) => ip.to_string(),
+        }
+    }
+
+    /// The DNS name, unless this is an IP address.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match &self.host {
+            Host::Name(name) => Some(name),
+            Host::Number(_) => None,
         }
     }
 
@@ -120,7 +130,7 @@ mod tests {
         assert_eq!(name.server_name(Some("felix"), false), "felix");
         assert_eq!(name.server_name(None, false), "b.example");
         assert_eq!(number.server_name(Some("felix"), true), "felix");
-        assert_eq!(number.server_name(None, true), "localhost");
+        assert_eq!(number.server_name(None, true), "10.0.0.1");
     }
 
     #[tokio::test]

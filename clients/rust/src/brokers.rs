@@ -4,6 +4,7 @@
 //! Brokers given by the user stay candidates for good; those learned from a broker are replaced by what is learned
 //! next. A broker that failed is tried last.
 
+mod discovery;
 mod liveness;
 mod over;
 
@@ -33,7 +34,7 @@ use crate::link::{Link, PUBLISHES, PipeLimits};
 use crate::publish::Pipe;
 use crate::session::{Granted, NotAsked, Opened, is_about_token, open, with_token};
 use crate::token::TokenUsed;
-use crate::transport::{Connection, Transport};
+use crate::transport::{Connection, SILENCE_CAUSES, Transport};
 
 /// Pause before the next address is dialled beside one that has not answered.
 const STAGGER: Duration = Duration::from_millis(250);
@@ -289,6 +290,11 @@ impl Brokers {
             if self.lock().closed {
                 return Err(ConnectFailed::Closed);
             }
+            if let Some(file) = &self.config.brokers_file {
+                let brokers = file.current().brokers;
+                let brokers = brokers.iter().filter_map(|it| it.parse().ok());
+                self.lock().candidates.add(brokers, false);
+            }
             let candidates = self.lock().candidates.in_order();
             let failed = match self.pass(candidates, slot).await {
                 Ok(link) => {
@@ -355,7 +361,7 @@ impl Brokers {
             let limit = self.config.connect_timeout.as_secs_f64();
             Err(attempt(
                 &candidate.address,
-                format!("timed out after {limit} s"),
+                format!("timed out after {limit} s; {SILENCE_CAUSES}"),
             ))
         })?;
         let link = Arc::new(self.link(candidate.address.clone(), connected));
@@ -395,7 +401,7 @@ impl Brokers {
         let name = address.server_name(self.config.server_name.as_deref(), candidate.learned);
         let mut last = attempt(address, "the name has no address".to_owned());
         for remote in resolved {
-            match transport.dial(remote, name).await {
+            match transport.dial(remote, &name).await {
                 Ok(connection) => {
                     let authenticated = self.authenticate(address, &connection).await;
                     let (opened, key) =

@@ -11,24 +11,34 @@ use std::time::Duration;
 use felix_model::{Namespace, TenantId};
 
 pub use self::environment::connect;
+use crate::account::{Account, Key};
 use crate::backoff::ReconnectPolicy;
 use crate::client::Client;
 use crate::config::{BadConfig, Config};
+use crate::credentials_file::WatchedFile;
 use crate::error::ConnectFailed;
 use crate::identity::ClientIdentity;
 use crate::in_process::Near;
 use crate::limits::{INFLIGHT_BYTES, SUBSCRIPTION_WINDOW_BYTES};
 use crate::tls;
-use crate::token::TokenSource;
+use crate::token::{FailureHandler, TokenFailed, TokenSource};
 use crate::transport::Transport;
+use crate::trust::{Aliases, Trust, Verifier};
 
 /// Collects what a client needs; made by [`Client::builder`](crate::Client::builder).
 #[derive(Clone)]
 pub struct Builder {
     brokers: Vec<String>,
+    /// The credentials file, if the brokers came from it.
+    brokers_file: Option<Arc<WatchedFile>>,
     tenant: String,
     namespace: Option<String>,
     token: Option<TokenSource>,
+    /// Used when there is no `token`.
+    key: Option<Key>,
+    controlplane_urls: Vec<String>,
+    controlplane_ca_file: Option<PathBuf>,
+    on_token_failure: Option<FailureHandler>,
     trust: Trust,
     identity: Presented,
     server_name: Option<String>,
@@ -40,13 +50,6 @@ pub struct Builder {
     subscription_window: u32,
     forward: bool,
     near: Option<Arc<dyn Near>>,
-}
-
-#[derive(Clone)]
-enum Trust {
-    System,
-    Pem(Vec<u8>),
-    File(PathBuf),
 }
 
 /// Who the client is in the handshake.
@@ -71,7 +74,12 @@ impl Default for Builder {
             brokers: Vec::new(),
             tenant: String::new(),
             namespace: None,
+            brokers_file: None,
             token: None,
+            key: None,
+            controlplane_urls: Vec::new(),
+            controlplane_ca_file: None,
+            on_token_failure: None,
             trust: Trust::System,
             identity: Presented::Nobody,
             server_name: None,
@@ -106,6 +114,7 @@ impl Builder {
     #[must_use]
     pub fn clear_brokers(mut self) -> Self {
         self.brokers.clear();
+        self.brokers_file = None;
         self
     }
 
@@ -150,6 +159,17 @@ impl Builder {
         self
     }
 
+    /// Calls `handler` every few seconds while the token cannot be renewed, instead of logging a warning. The client goes on with the
+    /// token that it has; once that expires, requests fail with the code `no_token`.
+    #[must_use]
+    pub fn on_token_failure(
+        mut self,
+        handler: impl Fn(&TokenFailed) + Send + Sync + 'static,
+    ) -> Self {
+        self.on_token_failure = Some(Arc::new(handler));
+        self
+    }
+
     /// Trusts the certificates of this PEM bundle and no others.
     #[must_use]
     pub fn ca_pem(mut self, pem: impl Into<Vec<u8>>) -> Self {
@@ -157,7 +177,7 @@ impl Builder {
         self
     }
 
-    /// Trusts the certificates of this PEM file and no others. It is read when connecting. Without a bundle or
+    /// Trusts the certificates of this PEM file and no others. It is read for every connection. Without a bundle or
     /// file, the machine's own store is trusted.
     #[must_use]
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
@@ -192,8 +212,8 @@ impl Builder {
         self
     }
 
-    /// The name brokers' certificates must carry. Without it a broker given by name must carry that name, and
-    /// one given by number `localhost`.
+    /// The name brokers' certificates must carry. Without it, a certificate must carry the name or IP address that was
+    /// dialled, or the first broker's name; `localhost` also stands for any IP address.
     #[must_use]
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
@@ -270,19 +290,7 @@ impl Builder {
         Client::connect(config, transport).await
     }
 
-    fn build(self) -> Result<(Config, Transport), BadConfig> {
-        let roots = match &self.trust {
-            Trust::System => tls::system_roots()?,
-            Trust::Pem(pem) => tls::roots_from_pem(pem, "the PEM bundle")?,
-            Trust::File(path) => {
-                let source_name = path.display().to_string();
-                let pem = std::fs::read(path).map_err(|error| BadConfig::Certificates {
-                    source_name: source_name.clone(),
-                    why: error.to_string(),
-                })?;
-                tls::roots_from_pem(&pem, &source_name)?
-            }
-        };
+    fn build(mut self) -> Result<(Config, Transport), BadConfig> {
         let identity = match &self.identity {
             Presented::Nobody => None,
             Presented::Pem { chain, key } => Some(ClientIdentity::from_pem(chain, key)?),
@@ -290,9 +298,43 @@ impl Builder {
                 Some(ClientIdentity::from_files(chain.clone(), key.clone())?)
             }
         };
-        let crypto = tls::quic_config(roots, identity)?;
-        let transport = Transport::new(crypto, self.subscription_window);
-        Ok((self.config()?, transport))
+        let identity = identity.map(Arc::new);
+        let account = self.account(identity.clone());
+        if let Some(account) = account.clone() {
+            self.token = Some(TokenSource::provider(move || {
+                let account = Arc::clone(&account);
+                async move { account.exchange().await }
+            }));
+        }
+        if let (Some(token), Some(handler)) = (&self.token, self.on_token_failure.take()) {
+            token.on_failure(handler);
+        }
+        let (trust, window) = (self.trust.clone(), self.subscription_window);
+        let config = Config {
+            account,
+            ..self.config()?
+        };
+        let aliases = Aliases::new(&config.brokers, config.server_name.as_deref());
+        let crypto = tls::quic_config(Verifier::new(trust, aliases)?, identity)?;
+        Ok((config, Transport::new(crypto, window)))
+    }
+
+    fn account(&self, identity: Option<Arc<ClientIdentity>>) -> Option<Arc<Account>> {
+        let key = self.key.clone().filter(|_| self.token.is_none())?;
+        let trust = match (&self.controlplane_ca_file, self.trust.clone()) {
+            (Some(file), _) => Trust::File(file.clone()),
+            // A control plane may have a public certificate while its brokers do not.
+            (None, brokers @ (Trust::File(_) | Trust::Pem(_))) => Trust::WithSystem(brokers.into()),
+            (None, trust) => trust,
+        };
+        Some(Arc::new(Account {
+            key,
+            tenant: self.tenant.clone(),
+            urls: self.controlplane_urls.clone(),
+            trust,
+            identity,
+            known: parking_lot::Mutex::default(),
+        }))
     }
 
     fn config(self) -> Result<Config, BadConfig> {
@@ -317,6 +359,8 @@ impl Builder {
             namespace: Namespace::new(namespace)
                 .map_err(|why| bad_name("namespace", namespace, why))?,
             token: self.token.ok_or(BadConfig::NoToken)?,
+            account: None,
+            brokers_file: self.brokers_file,
             server_name: self.server_name,
             connect_timeout: self.connect_timeout,
             request_timeout: self.request_timeout,

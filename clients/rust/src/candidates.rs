@@ -46,16 +46,18 @@ impl Candidates {
     pub(crate) fn learn(&mut self, addresses: Vec<Address>) {
         self.order
             .retain(|candidate| !candidate.learned || addresses.contains(&candidate.address));
+        self.add(addresses, true);
+    }
+
+    /// Adds the addresses that are not known yet.
+    pub(crate) fn add(&mut self, addresses: impl IntoIterator<Item = Address>, learned: bool) {
         for address in addresses {
             if self
                 .order
                 .iter()
                 .all(|candidate| candidate.address != address)
             {
-                self.order.push(Candidate {
-                    address,
-                    learned: true,
-                });
+                self.order.push(Candidate { address, learned });
             }
         }
     }

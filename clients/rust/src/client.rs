@@ -50,6 +50,10 @@ impl Client {
         // With a broker in this process, the first call checks the token.
         if brokers.config.near.is_none() {
             brokers.first().await?;
+            // A client with one token for good does not live long.
+            if !brokers.config.token.is_fixed() {
+                tokio::spawn(Brokers::discover(Arc::downgrade(&brokers)));
+            }
         }
         Ok(Self {
             inner: Arc::new(Inner::new(brokers)),

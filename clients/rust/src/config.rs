@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use felix_model::{Namespace, TenantId};
 
+use crate::account::Account;
 use crate::address::Address;
 use crate::backoff::ReconnectPolicy;
+use crate::credentials_file::WatchedFile;
 use crate::in_process::Near;
 use crate::token::TokenSource;
 
@@ -17,6 +19,10 @@ pub(crate) struct Config {
     pub(crate) tenant: TenantId,
     pub(crate) namespace: Namespace,
     pub(crate) token: TokenSource,
+    /// The service account behind `token`, if there is one.
+    pub(crate) account: Option<Arc<Account>>,
+    /// The credentials file, if the brokers came from it.
+    pub(crate) brokers_file: Option<Arc<WatchedFile>>,
     pub(crate) server_name: Option<String>,
     pub(crate) connect_timeout: Duration,
     pub(crate) request_timeout: Duration,

@@ -13,6 +13,7 @@
 #![doc = include_str!("../examples/quickstart.rs")]
 //! ```
 
+mod account;
 mod address;
 mod backoff;
 mod brokers;
@@ -22,6 +23,7 @@ mod candidates;
 mod client;
 mod clock;
 mod config;
+mod credentials_file;
 mod error;
 mod flight;
 mod frames;
@@ -40,9 +42,11 @@ mod record;
 mod router;
 mod session;
 mod subscribe;
+mod text;
 mod tls;
 mod token;
 mod transport;
+mod trust;
 
 pub use felix_model::{
     BadGroupSettings, BadRetryPolicy, GroupSettings, Headers, MissedRuns, Rate, Recurrence,
@@ -58,6 +62,7 @@ pub use self::builder::{Builder, connect};
 pub use self::calls::Width;
 pub use self::client::Client;
 pub use self::config::BadConfig;
+pub use self::credentials_file::CredentialsFile;
 pub use self::error::{
     Attempt, CacheFailed, CallFailed, CertificateRefused, CommitFailed, ConnectFailed, Error,
     PublishFailed, ReadFailed, Refused, Retry, SettleFailed,

@@ -1,15 +1,17 @@
-//! Whom this client trusts.
+//! Reads certificates, and makes the TLS configurations for brokers and the control plane.
 
 use std::sync::Arc;
 
 use quinn::crypto::rustls::QuicClientConfig;
+use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::{CipherSuite, RootCertStore};
+use rustls::{CipherSuite, ClientConfig, ConfigBuilder, RootCertStore};
 
 use crate::config::BadConfig;
 use crate::identity::ClientIdentity;
+use crate::trust::Verifier;
 
 /// The application protocol offered in every handshake.
 pub(crate) const PROTOCOL: &[u8] = b"felix/1";
@@ -68,23 +70,46 @@ pub(crate) fn system_roots() -> Result<RootCertStore, BadConfig> {
 /// TLS 1.3 with the protocol offered and AES-128 preferred: it costs a third of ChaCha20 where the processor
 /// knows AES, and the handshake leaves the choice to the broker elsewhere.
 pub(crate) fn quic_config(
-    roots: RootCertStore,
-    identity: Option<ClientIdentity>,
+    verifier: Verifier,
+    identity: Option<Arc<ClientIdentity>>,
 ) -> Result<QuicClientConfig, BadConfig> {
-    let unusable = |why: String| BadConfig::Tls { why };
-    let tls = rustls::ClientConfig::builder_with_provider(provider().into())
+    let tls = ClientConfig::builder_with_provider(provider().into())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| unusable(error.to_string()))?
-        .with_root_certificates(roots);
-    let mut tls = match identity {
-        Some(identity) => tls.with_client_cert_resolver(Arc::new(identity)),
-        None => tls.with_no_client_auth(),
-    };
+        .map_err(unusable)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut tls = presenting(tls, identity);
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
-    QuicClientConfig::try_from(Arc::new(tls)).map_err(|error| unusable(error.to_string()))
+    QuicClientConfig::try_from(Arc::new(tls)).map_err(unusable)
 }
 
-fn provider() -> CryptoProvider {
+pub(crate) fn https_config(
+    roots: RootCertStore,
+    identity: Option<Arc<ClientIdentity>>,
+) -> Result<ClientConfig, BadConfig> {
+    let tls = ClientConfig::builder_with_provider(provider().into())
+        .with_safe_default_protocol_versions()
+        .map_err(unusable)?;
+    Ok(presenting(tls.with_root_certificates(roots), identity))
+}
+
+fn presenting(
+    tls: ConfigBuilder<ClientConfig, WantsClientCert>,
+    identity: Option<Arc<ClientIdentity>>,
+) -> ClientConfig {
+    match identity {
+        Some(identity) => tls.with_client_cert_resolver(identity),
+        None => tls.with_no_client_auth(),
+    }
+}
+
+pub(crate) fn unusable(error: impl std::fmt::Display) -> BadConfig {
+    BadConfig::Tls {
+        why: error.to_string(),
+    }
+}
+
+pub(crate) fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| {
         let preferred = [

@@ -35,6 +35,9 @@ struct Endpoints {
     v6: Option<Endpoint>,
 }
 
+/// The likely reasons why a broker never answers.
+pub(crate) const SILENCE_CAUSES: &str = "it is down, or a firewall drops UDP to its port";
+
 /// Why a handshake did not happen. The text is for people.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialFailed {
@@ -44,6 +47,8 @@ pub(crate) enum DialFailed {
     Connect(#[from] quinn::ConnectError),
     #[error("{0}")]
     Handshake(#[from] quinn::ConnectionError),
+    #[error("timed out; {SILENCE_CAUSES}")]
+    Silence,
 }
 
 impl DialFailed {
@@ -51,7 +56,7 @@ impl DialFailed {
     pub(crate) fn certificate(&self) -> Option<CertificateRefused> {
         match self {
             Self::Handshake(closed) => judgement(closed),
-            Self::Socket(_) | Self::Connect(_) => None,
+            Self::Socket(_) | Self::Connect(_) | Self::Silence => None,
         }
     }
 }
@@ -126,7 +131,10 @@ impl Transport {
         };
         let endpoint = self.endpoint(remote.is_ipv6())?;
         let connecting = endpoint.connect_with(config.clone(), remote, server_name)?;
-        Ok(Connection(connecting.await?))
+        match connecting.await {
+            Err(quinn::ConnectionError::TimedOut) => Err(DialFailed::Silence),
+            connected => Ok(Connection(connected?)),
+        }
     }
 
     /// Waits until every closed connection has been said goodbye to.

@@ -19,7 +19,8 @@ use crate::routes::{self, NamespaceRoutes, Route};
 use crate::token::TokenSource;
 use crate::trust::Trust;
 
-/// Calls to one control plane with one token. Clones share their connections.
+/// Calls to one control plane with one token. Clones share their connections. Wherever this crate takes a URL, it also
+/// takes a comma-separated list; see [`Addresses`](crate::Addresses).
 #[derive(Clone, Debug)]
 pub struct Api {
     pub(crate) caller: Caller,
@@ -67,7 +68,7 @@ impl Api {
         }
     }
 
-    /// The address that calls go to.
+    /// The addresses that were given, separated by commas.
     #[must_use]
     pub fn url(&self) -> &str {
         self.caller.url()

@@ -6,6 +6,7 @@ use felix_meta::http::CatalogueSnapshot;
 use reqwest::{StatusCode, Url};
 use serde::de::DeserializeOwned;
 
+use crate::addresses::Addresses;
 use crate::http::{self, HttpFailed};
 use crate::limits::CONNECT_TIMEOUT;
 use crate::route::{Request, Route};
@@ -142,39 +143,53 @@ impl CallFailed {
     }
 }
 
-/// Sends requests to one address.
+/// Sends requests to one control plane.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    base: Url,
+    urls: String,
+    addresses: Arc<Addresses>,
     client: reqwest::Client,
     token: TokenSource,
     trust: Arc<Trust>,
 }
 
+fn check_url(url: &str, trust: &Trust) -> Result<String, BadEndpoint> {
+    let base = Url::parse(url).map_err(|error| BadEndpoint::NotAUrl {
+        url: url.to_owned(),
+        detail: error.to_string(),
+    })?;
+    match (base.scheme(), &trust.roots) {
+        ("http", _) | ("https", Some(_)) => {}
+        ("https", None) => {
+            return Err(BadEndpoint::NoRoots {
+                url: url.to_owned(),
+            });
+        }
+        (scheme, _) => {
+            let scheme = scheme.to_owned();
+            return Err(BadEndpoint::Scheme {
+                url: url.to_owned(),
+                scheme,
+            });
+        }
+    }
+    if !base.username().is_empty() || base.password().is_some() {
+        return Err(BadEndpoint::Credentials);
+    }
+    Ok(base.into())
+}
+
+fn locate(base: &str, target: &str) -> String {
+    let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
+    // A URL resolves dots, so such a name would lead to another route.
+    let parts = path.split('/').filter(|part| !matches!(*part, "." | ".."));
+    format!("{base}{}{query}", parts.collect::<Vec<_>>().join("/"))
+}
+
 impl Caller {
-    pub(crate) fn new(url: &str, token: TokenSource, trust: &Trust) -> Result<Self, BadEndpoint> {
-        let base = Url::parse(url).map_err(|error| BadEndpoint::NotAUrl {
-            url: url.to_owned(),
-            detail: error.to_string(),
-        })?;
-        match (base.scheme(), &trust.roots) {
-            ("http", _) | ("https", Some(_)) => {}
-            ("https", None) => {
-                return Err(BadEndpoint::NoRoots {
-                    url: url.to_owned(),
-                });
-            }
-            (scheme, _) => {
-                let scheme = scheme.to_owned();
-                return Err(BadEndpoint::Scheme {
-                    url: url.to_owned(),
-                    scheme,
-                });
-            }
-        }
-        if !base.username().is_empty() || base.password().is_some() {
-            return Err(BadEndpoint::Credentials);
-        }
+    pub(crate) fn new(urls: &str, token: TokenSource, trust: &Trust) -> Result<Self, BadEndpoint> {
+        let urls = Addresses::split(urls).map(|url| check_url(url, trust));
+        let urls = urls.collect::<Result<Vec<_>, _>>()?.join(",");
         let client = http::client(trust.config()?)
             .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
@@ -183,7 +198,8 @@ impl Caller {
                 detail: http::cause(&error),
             })?;
         Ok(Self {
-            base,
+            addresses: Addresses::of(&urls),
+            urls,
             client,
             token,
             trust: Arc::new(trust.clone()),
@@ -196,7 +212,11 @@ impl Caller {
     }
 
     pub(crate) fn url(&self) -> &str {
-        self.base.as_str()
+        &self.urls
+    }
+
+    pub(crate) fn learn_addresses(&self, token: &str) {
+        self.addresses.learn(&self.client, token);
     }
 
     pub(crate) const fn token(&self) -> &TokenSource {
@@ -245,47 +265,38 @@ impl Caller {
     }
 
     async fn send(&self, request: Request) -> Result<(StatusCode, Vec<u8>), CallFailed> {
-        let url = self.locate(&request.target);
-        let mut builder = self
-            .client
-            .request(request.method, url)
-            .timeout(request.timeout);
         let token = self.token.read();
         let token = token.map_err(|(path, error)| CallFailed::TokenFile {
             path: path.display().to_string(),
             detail: error.to_string(),
         })?;
-        if let Some(token) = &token {
-            builder = builder.bearer_auth(token);
+        let build = |base: &str| {
+            let url = locate(base, &request.target);
+            let mut builder = self.client.request(request.method.clone(), url);
+            if let Some(token) = &token {
+                builder = builder.bearer_auth(token);
+            }
+            if let Some((name, value)) = &request.header {
+                builder = builder.header(*name, &**value);
+            }
+            if let Some(body) = &request.body {
+                builder = builder.json(body);
+            }
+            builder.timeout(request.timeout)
+        };
+        let (url, sent) = self.addresses.send(&self.client, &request, &build).await;
+        if let (Ok(_), Some(token), false) = (&sent, &token, request.is_exchange()) {
+            self.learn_addresses(token);
         }
-        if let Some((name, value)) = request.header {
-            builder = builder.header(name, &*value);
-        }
-        if let Some(body) = request.body {
-            builder = builder.json(&body);
-        }
-        let sent = http::send(builder, request.answer_bytes_max).await;
         if let Err(HttpFailed::Refused(StatusCode::UNAUTHORIZED, _)) = &sent
             && let (TokenSource::Held(held), Some(token)) = (&self.token, &token)
         {
             held.refused(token);
         }
-        sent.map_err(|failed| self.failure(failed, request.answer_bytes_max))
+        sent.map_err(|failed| self.failure(url, failed, request.answer_bytes_max))
     }
 
-    fn locate(&self, target: &str) -> Url {
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        // A URL resolves dots, so such a name would lead to another route.
-        let parts = path.split('/').filter(|part| !matches!(*part, "." | ".."));
-        let path = parts.collect::<Vec<_>>().join("/");
-        let mut url = self.base.clone();
-        url.set_path(&format!("{}{path}", self.base.path().trim_end_matches('/')));
-        url.set_query((!query.is_empty()).then_some(query));
-        url
-    }
-
-    fn failure(&self, failed: HttpFailed, limit: usize) -> CallFailed {
-        let url = self.base.to_string();
+    fn failure(&self, url: String, failed: HttpFailed, limit: usize) -> CallFailed {
         match failed {
             HttpFailed::Invalid(detail) | HttpFailed::Unreachable(detail) => {
                 CallFailed::Unreachable { url, detail }
@@ -319,7 +330,7 @@ impl Caller {
     }
 
     fn malformed(&self, detail: String) -> CallFailed {
-        let url = self.base.to_string();
+        let url = self.urls.clone();
         CallFailed::Malformed { url, detail }
     }
 }
@@ -373,8 +384,7 @@ mod tests {
 
     #[test]
     fn a_request_stays_below_the_address_whatever_its_names_are() {
-        let caller = Caller::new("http://cp/felix/", TokenSource::None, &Trust::default()).unwrap();
-        let url = caller.locate("/v1/a%2Fb/../c?since=1");
+        let url = locate("http://cp/felix", "/v1/a%2Fb/../c?since=1");
         assert_eq!(url.as_str(), "http://cp/felix/v1/a%2Fb/c?since=1");
     }
 

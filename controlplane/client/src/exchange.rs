@@ -43,7 +43,9 @@ impl Exchanger {
         spec: &ExchangeSpec,
     ) -> Result<TokenAnswer, CallFailed> {
         let route = routes::tenant(&self.tenant).exchange_token(spec);
-        self.with(credential).read(route).await
+        let answer = self.with(credential).read(route).await?;
+        self.caller.learn_addresses(&answer.felix_token);
+        Ok(answer)
     }
 
     /// Spends a refresh token for the next token, which keeps its audience and how it was narrowed.

@@ -10,6 +10,7 @@
 //!
 //! Begin with [`Api::new`], then [`Follower::start`].
 
+mod addresses;
 mod api;
 mod bootstrap;
 mod call;
@@ -30,6 +31,7 @@ mod token;
 mod trust;
 mod wait;
 
+pub use addresses::Addresses;
 pub use api::{Api, Made};
 pub use bootstrap::Bootstrap;
 pub use call::{BadEndpoint, CallFailed, Retry};

@@ -8,6 +8,15 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for an answer. A create waits for one flush of the control plane's disk.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time for one of several addresses to say whether it is ready.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause before the next address is probed beside one that has not answered.
+pub const PROBE_STAGGER: Duration = Duration::from_millis(250);
+
+/// The shortest time between two requests for the members' addresses. Replacing a host takes longer.
+pub const LEARN_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long the control plane may hold a request for changes. Under the 25 s it allows.
 pub const POLL_WAIT: Duration = Duration::from_secs(20);
 

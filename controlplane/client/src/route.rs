@@ -79,6 +79,11 @@ impl Request {
         page
     }
 
+    /// Whether it exchanges a credential for a token. Repeating that only opens a second session.
+    pub(crate) fn is_exchange(&self) -> bool {
+        self.target.ends_with("/token/exchange")
+    }
+
     fn push_query(&mut self, key: &str, value: &str) {
         let separator = if self.target.contains('?') { '&' } else { '?' };
         self.target += &format!("{separator}{key}={}", quote(value));

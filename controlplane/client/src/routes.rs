@@ -5,11 +5,11 @@
 
 use felix_meta::health::{BrokerReport, LaggingCopies};
 use felix_meta::http::{
-    AuditPage, CatalogueSnapshot, DelegateAnswer, DelegateSpec, DevTokenSpec, ExchangeSpec,
-    Heartbeat, HeartbeatAnswer, InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem,
-    RefreshSpec, Registered, ResourcesAnswer, ResourcesSpec, RevocationSpec, RevokeTokenSpec,
-    ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec,
-    SessionItem, ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
+    AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
+    ExchangeSpec, Heartbeat, HeartbeatAnswer, InitializeAnswer, InitializeSpec, Issuers, Page,
+    QuotaItem, RefreshSpec, Registered, ResourcesAnswer, ResourcesSpec, RevocationSpec,
+    RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,
+    ServiceKeySpec, SessionItem, ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
     CacheRecord, Grouping, IssuerRecord, NamespaceRecord, PlacementStatus, Policy, Registration,
@@ -39,6 +39,7 @@ macro_rules! table {
 
 table! {
     ready(): GET "/v1/system/ready" => Value;
+    addresses(): GET "/v1/addresses" => ClusterAddresses;
     system_info(): GET "/v1/system/info" => Value;
     backup(to): POST "/v1/system/backup?to={to}" => Value;
     audit(after, limit): GET "/v1/audit?after={after}&limit={limit}" => AuditPage;

@@ -1,4 +1,5 @@
 //! The crate's integration tests, linked as one program.
 
 mod bounds;
+mod failover;
 mod https;

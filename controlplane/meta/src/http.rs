@@ -35,6 +35,17 @@ pub struct ErrorBody {
     pub principal_id: Option<String>,
 }
 
+/// Where a cluster's servers are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterAddresses {
+    /// The URLs of the control plane's members. Empty unless the ledger is kept by raft.
+    pub controlplane: Vec<String>,
+    /// Each broker's `host:port` for clients. Empty on a single node.
+    pub brokers: Vec<String>,
+    /// The `host:port` of each broker's Kafka listener.
+    pub kafka: Vec<String>,
+}
+
 /// A page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Page<T> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use felix_model::RevokedKind;
 
 use crate::sign_in::Upstream;
@@ -257,18 +257,18 @@ pub enum AccountCommand {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
-  felixctl service-account create billing --role role:writers --out billing.key
-  felixctl pub orders hello --service-account-key-file billing.key
+  felixctl service-account create billing --role role:worker --credentials billing.felix
+  felixctl pub orders hello --credentials-file billing.felix
 
-The key is shown once, here. With --out it is written to a file that only you may read, and not
-shown.")]
+The key is shown once, here. With --credentials or --out it is written to a file that only you may
+read, and not shown.")]
 pub struct AccountCreate {
     /// Name of the new service account
     pub name: String,
     /// Name shown to people [default: the account's name]
     #[arg(long, value_name = "TEXT")]
     pub display_name: Option<String>,
-    /// Give it this role (repeatable)
+    /// Give it this role: role:publisher, role:worker, role:viewer or your own (repeatable)
     #[arg(long = "role", value_name = "ROLE")]
     pub roles: Vec<String>,
     /// How its key is made.
@@ -282,9 +282,39 @@ pub struct NewKey {
     /// Write the key to this new file instead of showing it
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
+    /// Write a new credentials file, which is all that a client needs
+    #[arg(long, value_name = "FILE", conflicts_with = "out")]
+    pub credentials: Option<PathBuf>,
     /// The key expires after this long [default: never]
     #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
     pub expires_in: Option<Duration>,
+}
+
+/// Commands on a credentials file.
+#[derive(Debug, Subcommand)]
+pub enum CredentialsCommand {
+    /// Rewrite its certificates and addresses from the current context, and keep its key
+    Renew {
+        /// The credentials file
+        file: PathBuf,
+    },
+    /// Print the matching settings for a Kafka client, including the key
+    Kafka {
+        /// The credentials file [default: the one in use]
+        file: Option<PathBuf>,
+        /// The kind of client
+        #[arg(long, value_enum, default_value_t = KafkaClient::Librdkafka, value_name = "KIND")]
+        client: KafkaClient,
+    },
+}
+
+/// A family of Kafka clients that share their settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum KafkaClient {
+    /// kcat, and Confluent's clients for Python, Go and .NET
+    Librdkafka,
+    /// Apache Kafka's own clients and tools
+    Java,
 }
 
 /// Commands on the keys of a service account.

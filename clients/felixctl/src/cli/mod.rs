@@ -31,9 +31,10 @@ pub use group::{
     GroupPoll, GroupSettingsArgs,
 };
 pub use identity::{
-    AccountCommand, AccountCreate, AuditCommand, AuditFilter, AuditLs, GroupingCommand,
-    GroupingRule, IdpAdd, IdpCommand, KeysCommand, Login, NewKey, PolicyCommand, PolicyRule,
-    QuotaCommand, QuotaScope, QuotaSet, RbacCommand, Revoke, ServiceKeyCommand, SessionCommand,
+    AccountCommand, AccountCreate, AuditCommand, AuditFilter, AuditLs, CredentialsCommand,
+    GroupingCommand, GroupingRule, IdpAdd, IdpCommand, KafkaClient, KeysCommand, Login, NewKey,
+    PolicyCommand, PolicyRule, QuotaCommand, QuotaScope, QuotaSet, RbacCommand, Revoke,
+    ServiceKeyCommand, SessionCommand,
 };
 pub use operate::{
     AuthCommand, Backup, ContextAdd, ContextCommand, ControlPlaneCommand, Dev, Install,
@@ -131,6 +132,10 @@ const CONNECTION: &str = "Connection (flag > environment > context)";
 #[serde(deny_unknown_fields)]
 #[command(next_help_heading = CONNECTION)]
 pub struct Connection {
+    /// Credentials file with the addresses, certificates, tenant and key; used instead of the selected context
+    #[arg(long, global = true, env = "FELIX_CREDENTIALS", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials_file: Option<PathBuf>,
     /// Brokers to try, in order
     #[arg(
         long,
@@ -168,7 +173,7 @@ pub struct Connection {
     #[arg(long, global = true, env = "FELIX_SERVICE_ACCOUNT_KEY_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account_key_file: Option<PathBuf>,
-    /// Address of the control plane
+    /// Addresses of the control plane, separated by commas
     #[arg(long, global = true, env = "FELIX_CONTROLPLANE_URL", hide_env_values = true, value_name = "URL", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controlplane_url: Option<String>,
@@ -192,7 +197,7 @@ pub struct Connection {
     )]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controlplane_token_file: Option<PathBuf>,
-    /// Certificate authority of the control plane [default: the machine's own]
+    /// Certificate authority of the control plane [default: --ca-file and the machine's own]
     #[arg(
         long,
         global = true,
@@ -202,7 +207,7 @@ pub struct Connection {
     )]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controlplane_ca_file: Option<PathBuf>,
-    /// Certificate authority that signed the brokers' certificates
+    /// Certificate authority of the brokers and the control plane
     #[arg(long, global = true, env = "FELIX_CA_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
@@ -218,7 +223,7 @@ pub struct Connection {
     #[arg(long, visible_alias = "client-key", global = true, env = "FELIX_CLIENT_KEY_FILE", hide_env_values = true, value_name = "FILE", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, alias = "client_key", skip_serializing_if = "Option::is_none")]
     pub client_key_file: Option<PathBuf>,
-    /// Name in the brokers' certificate [default: from the first broker; localhost for an IP]
+    /// Name in the brokers' certificate [default: the name or IP address that is dialled]
     #[arg(long, global = true, env = "FELIX_SERVER_NAME", hide_env_values = true, value_name = "NAME", help_heading = CONNECTION, hide_short_help = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
@@ -327,6 +332,9 @@ pub enum Command {
     /// Identities for workloads, with keys that Felix issues
     #[command(subcommand)]
     ServiceAccount(AccountCommand),
+    /// Renew a credentials file, or print its settings for Kafka clients
+    #[command(subcommand)]
+    Credentials(CredentialsCommand),
     /// List and end sessions
     #[command(subcommand)]
     Session(SessionCommand),

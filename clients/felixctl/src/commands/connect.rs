@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use felix_auth::Audience;
 use felix_client::{
-    CacheFailed, Client, CommitFailed, Error, PublishFailed, ReconnectPolicy, Retry,
+    CacheFailed, Client, CommitFailed, ConnectFailed, Error, PublishFailed, ReconnectPolicy, Retry,
 };
 use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
@@ -14,10 +14,11 @@ use tokio::time::{Instant, sleep};
 
 use super::App;
 use super::credential::Tokens;
-use crate::api::{CERTIFICATE_HINT, UNREACHABLE_HINT};
+use crate::api::{CERTIFICATE_HINT, UNREACHABLE_HINT, unreachable_hint};
+use crate::credentials::Source;
 use crate::exit::{Exit, Failure};
-use crate::settings::{Settings, read_token, trimmed};
-use crate::trust::read_authorities;
+use crate::settings::{Origin, Settings, read_token, trimmed};
+use crate::trust::trust_brokers;
 
 /// First pause between two attempts of `--wait`; each is twice the one before.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -85,17 +86,29 @@ pub(crate) async fn builder(
     app: &App,
     settings: &Settings,
 ) -> Result<felix_client::Builder, Failure> {
-    let mut builder = Client::builder()
-        .brokers(settings.brokers()?.iter().cloned())
+    let (mut builder, output) = (Client::builder(), app.output);
+    // The client takes the brokers from a credentials file itself, so that it notices new ones.
+    if settings.origin("brokers") != Origin::Credentials {
+        builder = builder.brokers(settings.brokers()?.iter().cloned());
+    }
+    builder = builder
         .tenant(settings.tenant()?)
         .namespace(settings.namespace())
-        .server_name(settings.server_name())
+        .on_token_failure(move |error| output.warn(&format!("the token was not renewed: {error}")))
         .forward(app.global.forward)
         .connect_timeout(app.timeout())
         .request_timeout(app.timeout());
     let invalid = |failure: Failure| failure.with_code("invalid_config");
     if let Some(file) = settings.ca_file() {
-        builder = builder.ca_pem(read_authorities(file).map_err(invalid)?);
+        builder = trust_brokers(builder, file).map_err(invalid)?;
+    }
+    if let Some(name) = settings.server_name() {
+        builder = builder.server_name(name);
+    }
+    if let Some(file) = settings.credentials_file() {
+        builder = builder
+            .with_credentials(file)
+            .map_err(ConnectFailed::from)?;
     }
     if let Some(identity) = settings.client_identity()? {
         builder = identity.present(builder).map_err(invalid)?;
@@ -112,6 +125,7 @@ pub(crate) async fn builder(
         Tokens::Renewed(source) => {
             // The first one is had now, so that the reason why there is none is told in full.
             let first = Mutex::new(Some(source.token().await?));
+            tokio::spawn(Source::follow_members(Arc::downgrade(&source)));
             builder.token_provider(move || {
                 let first = first.lock().take();
                 let source = Arc::clone(&source);
@@ -146,7 +160,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ("invalid_request", _) if failure.message.contains("not_durable") => {
             failure.with_hint("`felixctl sub --from earliest` shows what is still in memory")
         }
-        ("unreachable", _) => failure.with_hint(UNREACHABLE_HINT),
+        ("unreachable", _) => failure.with_hint(unreachable_hint(&text)),
         ("certificate_required" | "certificate_refused", _) => failure.with_hint(CERTIFICATE_HINT),
         ("unauthenticated" | "revoked", _) => failure.with_hint(
             "`felixctl whoami` shows what the token says, `felixctl login` signs you in again",

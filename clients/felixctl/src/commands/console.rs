@@ -19,7 +19,7 @@ use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 use crate::settings::Settings;
 use crate::sign_in::browser;
-use crate::trust::read_authorities;
+use crate::trust::read_certificates;
 
 pub(super) async fn run(app: &App, args: &Console) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal());
@@ -73,7 +73,7 @@ async fn local_user(app: &App, args: &Console) -> Result<LocalUser, Failure> {
 }
 
 async fn controlplane(app: &App, settings: &Settings) -> Result<(Api, TokenSource), Failure> {
-    let url = settings.controlplane_url()?;
+    let url = settings.controlplane_urls()?;
     let api = Api::with_trust(url, controlplane::TokenSource::None, &trust(settings)?);
     let api = api.map_err(|error| Failure::usage(error.to_string()))?;
     let tokens = || app.tokens(settings, Audience::ControlPlane);
@@ -86,10 +86,13 @@ async fn controlplane(app: &App, settings: &Settings) -> Result<(Api, TokenSourc
 
 fn trust(settings: &Settings) -> Result<Trust, Failure> {
     let files = settings.controlplane_tls()?;
-    let roots = match &files.ca_file {
-        Some(file) => read_authorities(file)?,
-        None => system_roots(),
+    let mut roots = match &files.ca_file {
+        Some(file) => read_certificates(file)?.concat().into_bytes(),
+        None => Vec::new(),
     };
+    if files.system_roots {
+        roots.extend(system_roots());
+    }
     let trust = Trust::roots(Some(&roots));
     Ok(match &files.identity {
         Some(own) => trust.presenting(

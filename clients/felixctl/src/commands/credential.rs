@@ -8,10 +8,35 @@ use felix_auth::Audience;
 use super::App;
 use super::token::Claims;
 use crate::api::Api;
+use crate::cli::{CacheCommand, Command, GroupCommand};
 use crate::credentials::{Exchange, Holder, ServiceKey, Source, Store, now_seconds};
 use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::settings::{Credential, Settings, read_token, trimmed};
+
+/// The keys of this tenant also work in others.
+const SYSTEM_TENANT: &str = "felix-system";
+
+/// Whether a command that a broker refused can simply run again. One that read its input cannot.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "no other command is known to be safe"
+)]
+pub(crate) fn is_repeatable(command: &Command) -> bool {
+    match command {
+        Command::Pub(publish) => publish.data.is_some(),
+        Command::Cache(CacheCommand::Put(put)) => put.source.value.is_some(),
+        Command::Sub(_)
+        | Command::Read(_)
+        | Command::State(_)
+        | Command::Counter(_)
+        | Command::Group(GroupCommand::Consume(_) | GroupCommand::Poll(_))
+        | Command::Cache(
+            CacheCommand::Get { .. } | CacheCommand::LsKeys(_) | CacheCommand::Watch(_),
+        ) => true,
+        _ => false,
+    }
+}
 
 /// Where the tokens of one audience come from.
 #[derive(Clone, Debug)]
@@ -50,24 +75,47 @@ impl App {
             Credential::TokenFile(file) => return Ok(Tokens::File(file.to_owned())),
             Credential::SignIn(_) => (Holder::Person, Some(self.store(settings)?)),
             Credential::ServiceAccount(file) => {
-                let key = ServiceKey::read(file)?;
-                let tenant = settings.tenant()?;
-                if key.tenant != tenant {
-                    return Err(Failure::usage(format!(
-                        "the service account's key is for tenant {}, not {tenant}",
-                        key.tenant
-                    )));
-                }
-                let name = format!("key-{}.{}", key.tenant, key.key_id);
-                // A container without a home exchanges its key for each command.
-                let store = self.config_file().ok();
-                let store = store.map(|file| Store::beside(&file, &name));
+                let store = self.key_store(settings, &ServiceKey::read(file)?)?;
                 (Holder::ServiceAccount(file.to_owned()), store)
+            }
+            Credential::File(file) => {
+                let store = self.key_store(settings, &ServiceKey::from_credentials(file)?)?;
+                (Holder::CredentialsFile(file.to_owned()), store)
             }
         };
         let exchange = self.exchange(settings)?;
         let source = Source::new(holder, audience, exchange, store);
         Ok(Tokens::Renewed(Arc::new(source)))
+    }
+
+    /// Where the tokens of a key are kept. A container without a home exchanges its key for each command.
+    fn key_store(&self, settings: &Settings, key: &ServiceKey) -> Result<Option<Store>, Failure> {
+        let tenant = settings.tenant()?;
+        if key.tenant != tenant && key.tenant != SYSTEM_TENANT {
+            return Err(Failure::usage(format!(
+                "the service account's key is for tenant {}, not {tenant}",
+                key.tenant
+            )));
+        }
+        let name = format!("key-{tenant}.{}", key.key_id);
+        let file = self.config_file().ok();
+        Ok(file.map(|file| Store::beside(&file, &name)))
+    }
+
+    /// After a refusal for a missing right, marks the kept token for brokers as due, because the right may have been
+    /// granted since. Returns whether the next attempt will have a new token.
+    pub(crate) async fn expire_refused_token(&self, outcome: &Result<(), Failure>) -> bool {
+        let is_forbidden = |failure: &Failure| failure.code.as_deref() == Some("forbidden");
+        if !outcome.as_ref().is_err_and(is_forbidden) {
+            return false;
+        }
+        match self
+            .settings()
+            .and_then(|it| self.tokens(&it, Audience::Broker))
+        {
+            Ok(Tokens::Renewed(source)) => source.expire().await.unwrap_or_default(),
+            Ok(Tokens::Given(_) | Tokens::File(_)) | Err(_) => false,
+        }
     }
 
     /// Says when the token expired, if a server refused one that has. The server judges first,
@@ -99,7 +147,7 @@ impl App {
     /// When the settings do not say where it is, or which tenant is meant.
     pub(super) fn exchange(&self, settings: &Settings) -> Result<Exchange, Failure> {
         Ok(Exchange {
-            controlplane_url: settings.controlplane_url()?.to_owned(),
+            controlplane_url: settings.controlplane_urls()?.to_owned(),
             tls: settings.controlplane_tls()?,
             tenant: settings.tenant()?.to_owned(),
             timeout: self.timeout(),
@@ -132,7 +180,7 @@ impl App {
         timeout: Duration,
     ) -> Result<Api, Failure> {
         let tokens = self.tokens(settings, Audience::ControlPlane)?;
-        let url = settings.controlplane_url()?;
+        let url = settings.controlplane_urls()?;
         let tls = settings.controlplane_tls()?;
         let token = tokens.token().await?;
         let api = Api::new(url, Some(token), &tls, timeout, "the control plane")?;

@@ -68,6 +68,10 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
             (argument.and_then(clap::Arg::get_env), setting.value)
             && setting.origin > Origin::Default
             && !setting.setting.contains("token")
+            // A client of brokers reads the credentials file itself, and notices when it changes.
+            && (setting.origin != Origin::Credentials
+                || audience == Audience::ControlPlane
+                || setting.setting == "namespace")
         {
             command.env(variable, value);
         }
@@ -75,13 +79,14 @@ pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Com
     command
         .env_remove(token)
         .env_remove(token_file)
-        .env_remove(KEY_VARIABLE);
+        .env_remove(KEY_VARIABLE)
+        .env_remove("FELIX_CONTEXT");
     match settings.credential(audience) {
         Ok(Credential::Token(secret)) => command.env(token, secret.reveal()),
         Ok(Credential::TokenFile(file)) => command.env(token_file, file),
         Ok(Credential::ServiceAccount(file)) => command.env(KEY_VARIABLE, file),
         // The context has a sign-in's tokens. Without any credential, the program says whether it needs one.
-        Ok(Credential::SignIn(_)) | Err(_) => &mut command,
+        Ok(Credential::SignIn(_) | Credential::File(_)) | Err(_) => &mut command,
     };
     command.envs(
         settings

@@ -13,6 +13,7 @@ mod console;
 mod context;
 mod counter;
 mod credential;
+mod credentials_file;
 mod doctor;
 mod group;
 mod identity;
@@ -42,6 +43,7 @@ mod whoami;
 
 pub(crate) use collection::Collection;
 pub(crate) use connect::builder as client_builder;
+pub(crate) use credential::is_repeatable;
 pub(crate) use reading::seen;
 
 use std::path::PathBuf;
@@ -129,6 +131,7 @@ impl App {
             Command::Idp(command) => identity::idp(self, command).await,
             Command::Keys(command) => identity::keys(self, command).await,
             Command::ServiceAccount(command) => identity::service_account(self, command).await,
+            Command::Credentials(command) => credentials_file::run(self, command).await,
             Command::Session(command) => identity::session(self, command).await,
             Command::Revoke(command) => identity::revoke(self, &command).await,
             Command::Audit(command) => identity::audit(self, command).await,

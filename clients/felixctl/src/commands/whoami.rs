@@ -89,7 +89,10 @@ pub(super) fn principal_id(issuer: &str, subject: &str) -> String {
 fn kept(app: &App, settings: &Settings) -> Option<Credentials> {
     match settings.credential(Audience::Broker).ok()? {
         Credential::SignIn(_) => app.store(settings).ok()?.load().ok()?,
-        Credential::Token(_) | Credential::TokenFile(_) | Credential::ServiceAccount(_) => None,
+        Credential::Token(_)
+        | Credential::TokenFile(_)
+        | Credential::ServiceAccount(_)
+        | Credential::File(_) => None,
     }
 }
 
@@ -100,7 +103,7 @@ fn credential(settings: &Settings) -> Option<&'static str> {
     Some(match either.ok()? {
         Credential::Token(_) | Credential::TokenFile(_) => "token",
         Credential::SignIn(_) => "login",
-        Credential::ServiceAccount(_) => "service account",
+        Credential::ServiceAccount(_) | Credential::File(_) => "service account",
     })
 }
 

@@ -15,7 +15,7 @@ use crate::trust::Tls;
 /// The token routes of one tenant at one control plane.
 #[derive(Clone, Debug)]
 pub struct Exchange {
-    /// Address of the control plane.
+    /// The control plane's addresses, separated by commas.
     pub controlplane_url: String,
     /// How it is trusted, and what is presented to it.
     pub tls: Tls,
@@ -36,7 +36,7 @@ impl Exchange {
         credential: &Secret,
         audience: Audience,
     ) -> Result<Issued, Failure> {
-        let api = self.api(Some(credential.reveal().to_owned()))?;
+        let api = self.api(Some(credential.clone()))?;
         let route = routes::tenant(&self.tenant).exchange_token(&ExchangeSpec {
             audience: Some(audience.name().into()),
             ..ExchangeSpec::default()
@@ -70,10 +70,10 @@ impl Exchange {
         self.api(None)?.call(route).await.map(drop)
     }
 
-    fn api(&self, token: Option<String>) -> Result<Api, Failure> {
+    pub(crate) fn api(&self, token: Option<Secret>) -> Result<Api, Failure> {
         Api::new(
             &self.controlplane_url,
-            token.map(Secret::from),
+            token,
             &self.tls,
             self.timeout,
             "the control plane",

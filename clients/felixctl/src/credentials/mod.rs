@@ -16,10 +16,14 @@ pub use source::{Holder, Source};
 pub use store::{CredentialsRefused, Locked, Store};
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use felix_auth::Audience;
+use felix_client::CredentialsFile;
+use felix_controlplane_client::Addresses;
 use serde::{Deserialize, Serialize};
 
+use crate::exit::Failure;
 use crate::secret::Secret;
 
 /// Form of the file; a newer one is refused rather than guessed at.
@@ -120,11 +124,18 @@ impl Credentials {
         self.tokens.insert(audience.name().to_owned(), issued);
     }
 
-    /// Whether these belong to this tenant of this control plane.
+    /// Whether these belong to this tenant of this control plane. One shared address is enough.
     #[must_use]
     pub fn are_for(&self, controlplane_url: &str, tenant: &str) -> bool {
-        self.controlplane_url == controlplane_url.trim_end_matches('/') && self.tenant == tenant
+        let is_ours = |url: &str| Addresses::split(&self.controlplane_url).any(|own| own == url);
+        self.tenant == tenant && Addresses::split(controlplane_url).any(is_ours)
     }
+}
+
+/// Reads a credentials file.
+pub(crate) fn read_credentials(path: &Path) -> Result<CredentialsFile, Failure> {
+    CredentialsFile::read(path)
+        .map_err(|bad| Failure::usage(bad.to_string()).with_code("invalid_config"))
 }
 
 /// Unix seconds by this machine's clock.

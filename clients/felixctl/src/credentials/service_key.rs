@@ -83,6 +83,13 @@ impl ServiceKey {
         })
     }
 
+    /// Reads the key in a credentials file.
+    pub(crate) fn from_credentials(file: &Path) -> Result<Self, Failure> {
+        let key = Self::parse(&super::read_credentials(file)?.key);
+        let file = file.to_owned();
+        Ok(key.ok_or(BadServiceKey::Malformed { file })?)
+    }
+
     fn parse(text: &str) -> Option<Self> {
         if text.len() > KEY_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return None;

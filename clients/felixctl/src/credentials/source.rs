@@ -1,13 +1,20 @@
 //! A token that is good now: the one that is kept, or a new one when that is due.
 
 use std::path::PathBuf;
+use std::sync::Weak;
+use std::time::Duration;
 
 use felix_auth::Audience;
+use felix_controlplane_client::limits::LEARN_INTERVAL;
 use tokio::sync::Mutex;
+use tokio::time::sleep;
 
 use super::{Credentials, Exchange, Issued, ServiceKey, Store, now_seconds};
 use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
+
+/// Most commands end before this, and need not learn any address.
+const LEARN_DELAY: Duration = Duration::from_secs(1);
 
 /// Whose tokens these are.
 #[derive(Clone, Debug)]
@@ -16,6 +23,8 @@ pub enum Holder {
     Person,
     /// A service account; its key makes a new session at any time.
     ServiceAccount(PathBuf),
+    /// A service account whose key is in a credentials file.
+    CredentialsFile(PathBuf),
 }
 
 /// Gives out the token of one audience.
@@ -69,6 +78,34 @@ impl Source {
         Ok(last.insert(issued).token.clone())
     }
 
+    /// Marks the kept token as due, so that the next command gets a new one. Returns whether one was kept.
+    pub(crate) async fn expire(&self) -> Result<bool, Failure> {
+        let Some(store) = &self.store else {
+            return Ok(false);
+        };
+        let _locked = store.lock().await?;
+        let mut kept = self.kept(store)?;
+        let Some(issued) = kept.tokens.get_mut(self.audience.name()) else {
+            return Ok(false);
+        };
+        issued.issued_at = issued.expires_at;
+        store.save(&kept)?;
+        Ok(true)
+    }
+
+    /// Keeps learning the control plane's members for as long as the source is in use.
+    pub(crate) async fn follow_members(source: Weak<Self>) {
+        sleep(LEARN_DELAY).await;
+        while let Some(this) = source.upgrade() {
+            let token = this.last.lock().await.as_ref().map(|it| it.token.clone());
+            if let Ok(api) = this.exchange.api(token) {
+                api.learn_addresses();
+            }
+            drop(this);
+            sleep(LEARN_INTERVAL).await;
+        }
+    }
+
     async fn fresh(
         &self,
         last: Option<&Issued>,
@@ -101,7 +138,7 @@ impl Source {
                 store.save(&kept)?;
                 Ok(issued)
             }
-            Err(failure) => self.make_do(store, kept, held, failure),
+            Err(failure) => self.make_do(store, kept, held, refused, failure),
         }
     }
 
@@ -110,7 +147,9 @@ impl Source {
         let (url, tenant) = (&self.exchange.controlplane_url, &self.exchange.tenant);
         match (store.load()?, &self.holder) {
             (Some(kept), _) if kept.are_for(url, tenant) => Ok(kept),
-            (_, Holder::ServiceAccount(_)) => Ok(Credentials::new(url, tenant)),
+            (_, Holder::ServiceAccount(_) | Holder::CredentialsFile(_)) => {
+                Ok(Credentials::new(url, tenant))
+            }
             (Some(kept), Holder::Person) => Err(Failure::new(
                 Exit::Refused,
                 format!(
@@ -131,17 +170,20 @@ impl Source {
             Some(token) => Some(self.exchange.refresh(token, self.audience).await),
             None => None,
         };
-        match (refreshed, &self.holder) {
-            (Some(Err(failure)), Holder::ServiceAccount(_)) if failure.exit != Exit::Refused => {
-                Err(failure)
+        let key = match (refreshed, &self.holder) {
+            (Some(Ok(issued)), _) => return Ok(issued),
+            (Some(Err(failure)), Holder::Person) => return Err(failure),
+            (None, Holder::Person) => return Err(self.no_session(held)),
+            // A refresh without an answer may have spent the token, but a key can always open a new session.
+            (Some(Err(failure)), _)
+                if ![Exit::Refused, Exit::OutcomeUnknown].contains(&failure.exit) =>
+            {
+                return Err(failure);
             }
-            (Some(Err(_)) | None, Holder::ServiceAccount(file)) => {
-                let key = ServiceKey::read(file)?;
-                self.exchange.exchange(&key.text, self.audience).await
-            }
-            (Some(refreshed), _) => refreshed,
-            (None, Holder::Person) => Err(self.no_session(held)),
-        }
+            (_, Holder::ServiceAccount(file)) => ServiceKey::read(file)?,
+            (_, Holder::CredentialsFile(file)) => ServiceKey::from_credentials(file)?,
+        };
+        self.exchange.exchange(&key.text, self.audience).await
     }
 
     fn no_session(&self, held: Option<&Issued>) -> Failure {
@@ -161,13 +203,15 @@ impl Source {
         .with_hint("`felixctl whoami` shows your rights; sign in again after you get a role")
     }
 
-    /// A renewal that failed: the held token is used while it is good. A refusal ends the session,
-    /// and asking again would be taken for the replay of a stolen token.
+    /// After a failed renewal, the held token is used while it is good. A caller that already has it
+    /// learns that the control plane is away. A refusal ends the session, and asking again would be
+    /// taken for the replay of a stolen token.
     fn make_do(
         &self,
         store: &Store,
         mut kept: Credentials,
         held: Option<Issued>,
+        refused: Option<&Secret>,
         failure: Failure,
     ) -> Result<Issued, Failure> {
         let Some(mut held) = held else {
@@ -179,7 +223,8 @@ impl Source {
             kept.keep(self.audience, held.clone());
             store.save(&kept)?;
         }
-        if held.is_good(now_seconds()) {
+        let must_report = refused == Some(&held.token) && failure.exit != Exit::Refused;
+        if held.is_good(now_seconds()) && !must_report {
             tracing::warn!(why = %failure.message, "the token could not be renewed");
             return Ok(held);
         }

@@ -29,6 +29,7 @@ fn shell_word(word: &str) -> String {
 pub(super) fn save_context(ready: &Ready, file: &Path) -> Result<(), ContextsRefused> {
     let mut contexts = Contexts::load(file)?;
     let connection = Connection {
+        credentials_file: None,
         brokers: Some(ready.brokers.clone()),
         tenant: Some(ready.tenant.clone()),
         namespace: Some(ready.namespace.clone()),

@@ -5,6 +5,7 @@
 mod backup;
 mod cluster;
 mod contents;
+mod credentials;
 mod files;
 mod golden;
 mod life;

@@ -9,7 +9,7 @@ mod sink;
 mod source;
 
 use felix_client::raw::{DescribedStream, List, RawDescribe, RawError, StreamName};
-use felix_client::{CacheFailed, CallFailed, Client, Error, PublishFailed, Retry};
+use felix_client::{CacheFailed, CallFailed, Client, CredentialsFile, Error, PublishFailed, Retry};
 
 pub(crate) use self::group::with_offset;
 pub(crate) use self::keyed::{CacheSink, CounterSink, Tables, is_key};
@@ -31,10 +31,7 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) async fn open(plan: &Plan) -> Outcome<Self> {
         let settings = plan.felix.clone().unwrap_or_default();
-        // `felixctl pipeline` puts its context's namespace there.
-        let inherited =
-            std::env::var_os("FELIX_NAMESPACE").and_then(|name| name.into_string().ok());
-        let inherited = inherited.filter(|name| !name.is_empty() && settings.context.is_none());
+        let inherited = inherited_namespace().filter(|_| settings.context.is_none());
         let namespace = settings
             .namespace
             .or(inherited)
@@ -76,6 +73,17 @@ impl Connection {
         let found = found.ok_or_else(|| bad_call("the answer has no stream"))?;
         check(found.error).map(|()| found)
     }
+}
+
+/// The namespace that the environment names. `felixctl pipeline` puts its context's there.
+fn inherited_namespace() -> Option<String> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    if let Some(namespace) = variable("FELIX_NAMESPACE") {
+        return namespace.into_string().ok();
+    }
+    let path = variable("FELIX_CREDENTIALS").filter(|_| variable("FELIX_CONTEXT").is_none())?;
+    // Connecting reports a file that cannot be read.
+    Some(CredentialsFile::read(path).ok()?.namespace)
 }
 
 pub(crate) fn failure(error: impl Into<Error>) -> Failure {

@@ -1,29 +1,31 @@
 //! Reads connection settings from environment variables and from `felixctl`'s contexts.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use toml::{Table, Value};
 
-use super::{Builder, Presented, Trust};
+use super::{Builder, Presented};
+use crate::account::Key;
 use crate::client::Client;
 use crate::config::BadConfig;
+use crate::credentials_file::WatchedFile;
 use crate::error::ConnectFailed;
+use crate::text;
 use crate::token::TokenSource;
-
-/// The largest file of contexts that `felixctl` accepts.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+use crate::trust::Trust;
 
 /// Each key of a context, and the variable that overrides it.
-const VARIABLES: [(&str, &str); 10] = [
+const VARIABLES: [(&str, &str); 12] = [
     ("brokers", "FELIX_BROKERS"),
     ("tenant", "FELIX_AUTH_TENANT"),
     ("namespace", "FELIX_NAMESPACE"),
     ("token", "FELIX_AUTH_TOKEN"),
     ("token_file", "FELIX_AUTH_TOKEN_FILE"),
     ("service_account_key_file", "FELIX_SERVICE_ACCOUNT_KEY_FILE"),
+    ("controlplane_url", "FELIX_CONTROLPLANE_URL"),
+    ("controlplane_ca_file", "FELIX_CONTROLPLANE_CA"),
     ("ca_file", "FELIX_CA_FILE"),
     ("client_cert_file", "FELIX_CLIENT_CERT_FILE"),
     ("client_key_file", "FELIX_CLIENT_KEY_FILE"),
@@ -39,10 +41,41 @@ pub async fn connect() -> Result<Client, ConnectFailed> {
 }
 
 impl Builder {
-    /// Fills the settings that are still unset from `felixctl`'s environment variables, and then from its context.
+    /// Fills the settings that are still unset from a credentials file. The client reads the file again whenever it
+    /// needs the key, the certificates or the addresses, so a renewed file needs no restart.
     ///
-    /// The context is the one in `FELIX_CONTEXT`. Without that, the current context is used only if no broker was
-    /// given, so that its token never goes to another cluster. For a login or a service account, tokens come from
+    /// # Errors
+    /// When the file is unreadable, damaged or of another kind.
+    pub fn with_credentials(mut self, path: impl Into<PathBuf>) -> Result<Self, BadConfig> {
+        let watched = Arc::new(WatchedFile::open(path.into())?);
+        let file = watched.current();
+        if self.brokers.is_empty() {
+            self.brokers = file.brokers;
+            self.brokers_file = Some(Arc::clone(&watched));
+        }
+        if self.tenant.is_empty() {
+            self.tenant = file.tenant;
+        }
+        self.namespace.get_or_insert(file.namespace);
+        self.server_name = self.server_name.or(file.server_name);
+        if matches!(self.trust, Trust::System) {
+            self.trust = Trust::Credentials(Arc::clone(&watched));
+        }
+        match self.key {
+            None => self.key = Some(Key::Credentials(watched)),
+            Some(Key::File(_)) if self.controlplane_urls.is_empty() => {
+                self.controlplane_urls = file.controlplane;
+            }
+            Some(_) => {}
+        }
+        Ok(self)
+    }
+
+    /// Fills the settings that are still unset from `felixctl`'s environment variables, and then from the
+    /// [credentials file](Self::with_credentials) in `FELIX_CREDENTIALS` or from a context.
+    ///
+    /// A context named in `FELIX_CONTEXT` takes the place of that file. Without either, the current context is used
+    /// only if no broker was given, so that its token never goes to another cluster. For a login, tokens come from
     /// running `felixctl token show`.
     ///
     /// # Errors
@@ -63,28 +96,40 @@ impl Builder {
 
     fn resolve(mut self, context: Option<&str>) -> Result<Self, String> {
         self.fill(&Settings::from_variables(context))?;
-        if (context.is_some() || self.brokers.is_empty())
+        let mut credentials = variable("FELIX_CREDENTIALS")
+            .filter(|_| context.is_none())
+            .map(PathBuf::from);
+        if credentials.is_none()
+            && (context.is_some() || self.brokers.is_empty())
             && let Some(settings) = Settings::from_context(context)?
         {
             self.fill(&settings)?;
+            credentials = settings.path("credentials_file")?;
+        }
+        if let Some(path) = credentials {
+            self = self.with_credentials(path).map_err(|bad| bad.to_string())?;
+        }
+        if matches!(self.key, Some(Key::File(_))) && self.controlplane_urls.is_empty() {
+            // The control plane's address may be in a context that only `felixctl` uses.
+            self.token.get_or_insert_with(|| from_felixctl(context));
         }
         let (missing, name) = if self.brokers.is_empty() {
             ("broker", "FELIX_BROKERS")
         } else if self.tenant.is_empty() {
             ("tenant", "FELIX_AUTH_TENANT")
-        } else if self.token.is_none() {
+        } else if self.token.is_none() && self.key.is_none() {
             ("token", "FELIX_AUTH_TOKEN_FILE")
         } else {
             return Ok(self);
         };
         Err(format!(
-            "no {missing} is configured; set {name} or FELIX_CONTEXT, or start a node with `felixctl dev`"
+            "no {missing} is configured; set {name}, FELIX_CREDENTIALS or FELIX_CONTEXT, or start a node with `felixctl dev`"
         ))
     }
 
     fn fill(&mut self, settings: &Settings) -> Result<(), String> {
         if self.brokers.is_empty() {
-            self.brokers = settings.brokers()?;
+            self.brokers = settings.list("brokers")?;
         }
         if self.tenant.is_empty() {
             self.tenant = settings.text("tenant")?.unwrap_or_default();
@@ -95,8 +140,17 @@ impl Builder {
         if self.server_name.is_none() {
             self.server_name = settings.text("server_name")?;
         }
-        if self.token.is_none() {
-            self.token = settings.token()?;
+        if self.token.is_none() && self.key.is_none() {
+            self.key = settings.path("service_account_key_file")?.map(Key::File);
+            if self.key.is_none() {
+                self.token = settings.token()?;
+            }
+        }
+        if self.controlplane_urls.is_empty() {
+            self.controlplane_urls = settings.list("controlplane_url")?;
+        }
+        if self.controlplane_ca_file.is_none() {
+            self.controlplane_ca_file = settings.path("controlplane_ca_file")?;
         }
         if let (Trust::System, Some(file)) = (&self.trust, settings.path("ca_file")?) {
             self.trust = Trust::File(file);
@@ -131,7 +185,7 @@ impl Settings {
     fn from_context(name: Option<&str>) -> Result<Option<Self>, String> {
         let file = contexts_file().unwrap_or_default();
         let text = if file.exists() {
-            read_text(&file)?
+            text::read(&file)?
         } else {
             String::new()
         };
@@ -174,14 +228,14 @@ impl Settings {
         ))
     }
 
-    fn brokers(&self) -> Result<Vec<String>, String> {
-        if let Some(Value::Array(list)) = self.values.get("brokers") {
-            return list.iter().map(|value| string("brokers", value)).collect();
+    fn list(&self, key: &str) -> Result<Vec<String>, String> {
+        if let Some(Value::Array(list)) = self.values.get(key) {
+            return list.iter().map(|value| string(key, value)).collect();
         }
-        let list = self.text("brokers")?.unwrap_or_default();
+        let list = self.text(key)?.unwrap_or_default();
         Ok(list
             .split_terminator(',')
-            .map(|broker| broker.trim().to_owned())
+            .map(|item| item.trim().to_owned())
             .collect())
     }
 
@@ -196,18 +250,15 @@ impl Settings {
     }
 
     fn token(&self) -> Result<Option<TokenSource>, String> {
-        if self.values.contains_key("sign_in")
-            || self.values.contains_key("service_account_key_file")
-        {
-            let context = self.context.clone();
-            return Ok(Some(provider(move || ask_felixctl(context.as_deref()))));
+        if self.values.contains_key("sign_in") {
+            return Ok(Some(from_felixctl(self.context.as_deref())));
         }
         if let Some(token) = self.text("token")? {
             return Ok(Some(TokenSource::fixed(bare_token(&token))));
         }
         Ok(self
             .path("token_file")?
-            .map(|file| provider(move || read_text(&file))))
+            .map(|file| provider(move || text::read(&file))))
     }
 }
 
@@ -246,6 +297,11 @@ fn provider(
     })
 }
 
+fn from_felixctl(context: Option<&str>) -> TokenSource {
+    let context = context.map(str::to_owned);
+    provider(move || ask_felixctl(context.as_deref()))
+}
+
 /// A refresh token works once, so `felixctl` alone spends it, under its lock.
 fn ask_felixctl(context: Option<&str>) -> Result<String, String> {
     let output = Command::new("felixctl")
@@ -266,24 +322,4 @@ fn bare_token(text: &str) -> &str {
     text.trim()
         .trim_matches(['"', '\''])
         .trim_start_matches("Bearer ")
-}
-
-/// Reads UTF-8, or UTF-16 with a byte-order mark.
-fn read_text(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok()
-    };
-    let text = match bytes.as_slice() {
-        all if all.len() as u64 > FILE_BYTES_MAX => None,
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        all => String::from_utf8(all.to_vec()).ok(),
-    };
-    text.map(|text| text.trim_start_matches('\u{feff}').to_owned())
-        .ok_or_else(|| format!("{} is not a text file of at most 4 MiB", path.display()))
 }

@@ -9,7 +9,7 @@ use felix_wire::extension::requests::{
 
 use super::Group;
 use crate::calls::millis_u32;
-use crate::error::{CallFailed, Refused};
+use crate::error::{CallFailed, ConnectFailed, Refused};
 use crate::keyed::unsendable;
 
 /// Shortest time between two heartbeats, whatever the broker says.
@@ -122,9 +122,20 @@ impl Membership {
                 {
                     self.state = State::Out;
                 }
+                // Calls wait for a token until their time is up. A member that still has none cannot work.
+                Err(failed @ CallFailed::NotSent { .. }) => {
+                    return Err(self.check_token().await.err().unwrap_or(failed));
+                }
                 Err(failed) => return Err(failed),
             }
         }
+    }
+
+    async fn check_token(&self) -> Result<(), CallFailed> {
+        let token = self.group.client.inner.brokers.config.token.token().await;
+        token
+            .map(drop)
+            .map_err(|failed| ConnectFailed::from(failed).into())
     }
 
     fn last_connection(&self) -> Option<usize> {
@@ -177,7 +188,7 @@ impl Membership {
 
     /// Leaves; the shards go to others at once.
     pub(super) async fn leave(&mut self) {
-        if !matches!(self.state, State::In { .. }) {
+        if !matches!(self.state, State::In { .. }) || self.check_token().await.is_err() {
             return;
         }
         self.state = State::Out;

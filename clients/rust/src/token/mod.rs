@@ -10,7 +10,7 @@ mod policy;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use self::policy::{Policy, Wanted};
 use crate::clock::now_ms;
 use crate::flight::{Finally, Flight};
-use crate::limits::TOKEN_TIMEOUT;
+use crate::limits::{TOKEN_RETRY_MS, TOKEN_TIMEOUT};
 
 /// Why no token could be had. Trying again is the provider's business: the client does not.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +38,7 @@ pub enum TokenFailed {
 type Fetched = Result<Arc<str>, TokenFailed>;
 type Fetch = Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
 type Provider = dyn Fn() -> Fetch + Send + Sync;
+pub(crate) type FailureHandler = Arc<dyn Fn(&TokenFailed) + Send + Sync>;
 
 /// A fixed token or a provider of tokens. Cheap to clone; clones share what was fetched.
 #[derive(Clone)]
@@ -58,6 +59,7 @@ enum Kind {
 
 struct Refreshing {
     provider: Box<Provider>,
+    on_failure: OnceLock<FailureHandler>,
     state: Mutex<State>,
 }
 
@@ -66,6 +68,20 @@ struct State {
     policy: Policy,
     /// The fetch that is under way. It belongs to a task of its own, so that no caller's cancellation ends it.
     flight: Option<Flight<Fetched>>,
+    /// A failure to get the first token is reported only to its caller.
+    has_fetched: bool,
+    last_report_ms: u64,
+}
+
+impl State {
+    /// Whether a failure is to be reported now. Without a token, every request makes an attempt.
+    fn take_report(&mut self, now_ms: u64) -> bool {
+        let is_due = self.has_fetched && now_ms.abs_diff(self.last_report_ms) >= TOKEN_RETRY_MS;
+        if is_due {
+            self.last_report_ms = now_ms;
+        }
+        is_due
+    }
 }
 
 impl TokenSource {
@@ -87,6 +103,7 @@ impl TokenSource {
         });
         Self(Kind::Refreshing(Arc::new(Refreshing {
             provider,
+            on_failure: OnceLock::new(),
             state: Mutex::default(),
         })))
     }
@@ -99,6 +116,13 @@ impl TokenSource {
         match &self.0 {
             Kind::Fixed(token) => Ok(Arc::clone(token)),
             Kind::Refreshing(refreshing) => refreshing.token().await,
+        }
+    }
+
+    /// Reports failed fetches to `handler`, unless another client that shares this source set one before.
+    pub(crate) fn on_failure(&self, handler: FailureHandler) {
+        if let Kind::Refreshing(refreshing) = &self.0 {
+            let _ = refreshing.on_failure.set(handler);
         }
     }
 
@@ -176,7 +200,16 @@ impl Refreshing {
             Ok(token) => state.policy.fetched(Arc::clone(token), now_ms()),
             Err(_) => state.policy.failed(now_ms()),
         }
+        let is_reported = fetched.is_err() && state.take_report(now_ms());
+        state.has_fetched |= fetched.is_ok();
         drop(state);
+        match (&fetched, self.on_failure.get()) {
+            (Err(error), Some(handler)) if is_reported => handler(error),
+            (Err(error), None) if is_reported => {
+                tracing::warn!(%error, "the token was not renewed")
+            }
+            _ => {}
+        }
         fetched
     }
 

@@ -3,6 +3,7 @@
 //! Every handler has the same four steps: who asks (401), may he (403), what does he say (400), and only then what is
 //! there (404, 409). So an answer never tells a stranger what exists.
 
+mod addresses;
 mod assignments;
 mod audit;
 mod body;

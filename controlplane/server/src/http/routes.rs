@@ -22,6 +22,7 @@ macro_rules! handlers {
 }
 
 const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
+    addresses: list;
     assignments: list, change, adopt, promote;
     audit: of_cluster, of_tenant;
     brokers: list, register, get, heartbeat, update, remove, drain;

@@ -12,10 +12,11 @@ use felix_model::TimeMs;
 use serde_json::{Value, json};
 
 use super::grant_check::check_role;
+use super::roles::Roles;
 use super::{show_ms, tenant, text};
 use crate::api::{Api, Created};
 use crate::cli::{AccountCommand, AccountCreate, NewKey, ServiceKeyCommand};
-use crate::commands::App;
+use crate::commands::{App, credentials_file};
 use crate::confirm;
 use crate::credentials::now_seconds;
 use crate::exit::{Exit, Failure};
@@ -84,7 +85,13 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
                 .say(&format!("service account {name} is removed"))?)
         }
         AccountCommand::Key(ServiceKeyCommand::Add { name, key }) => {
-            let issued = save_key(&key, ask_key(&api, &routes, &name, key.expires_in)).await?;
+            let issued = save_key(
+                app,
+                &api,
+                &key,
+                ask_key(&api, &routes, &name, key.expires_in),
+            )
+            .await?;
             show_key(app, &name, &key, &issued)
         }
         AccountCommand::Key(ServiceKeyCommand::Rm { name, key_id, yes }) => {
@@ -111,10 +118,13 @@ async fn make(
         user: principal(name),
         role: role.clone(),
     };
+    let (settings, roles) = (app.settings()?, Roles::read(api, routes).await?);
+    create.roles.iter().try_for_each(|role| roles.check(role))?;
     let mut created = Created::Unchanged;
-    let issued = save_key(&create.key, async {
+    let issued = save_key(app, api, &create.key, async {
         created = api.make(routes.create_account(&spec)).await?.0;
         for role in &create.roles {
+            roles.define_if_ready(api, settings.tenant()?, role).await?;
             api.call(routes.add_grouping(&grouping(role))).await?;
             check_role(app.output, api, routes, role).await;
         }
@@ -138,16 +148,29 @@ async fn make(
     show_key(app, name, &create.key, &issued)
 }
 
-/// Creates the file of `--out` first, so that nothing is issued when it cannot be saved.
+/// Creates the file of `--out` or `--credentials` first, so that nothing is issued when it cannot be saved.
 async fn save_key(
+    app: &App,
+    api: &Api,
     wanted: &NewKey,
     issue: impl Future<Output = Result<ServiceKeyAnswer, Failure>>,
 ) -> Result<ServiceKeyAnswer, Failure> {
-    let file = wanted.out.as_deref().map(reserve).transpose()?;
-    let issued = issue.await;
-    match (file, &wanted.out, &issued) {
+    let credentials = match wanted.credentials {
+        Some(_) => Some(Box::pin(credentials_file::describe(&app.settings()?, api)).await?),
+        None => None,
+    };
+    let file = key_file(wanted).map(reserve).transpose()?;
+    let issued = Box::pin(issue).await;
+    match (file, key_file(wanted), &issued) {
         (Some(mut file), Some(_), Ok(issued)) => {
-            file.write_all(format!("{}\n", issued.key.0).as_bytes())?;
+            let text = match credentials {
+                Some(mut credentials) => {
+                    credentials.key.clone_from(&issued.key.0);
+                    credentials.to_text()
+                }
+                None => format!("{}\n", issued.key.0),
+            };
+            file.write_all(text.as_bytes())?;
             file.sync_all()?;
         }
         (Some(_), Some(path), Err(_)) => {
@@ -157,6 +180,10 @@ async fn save_key(
         _ => {}
     }
     issued
+}
+
+fn key_file(wanted: &NewKey) -> Option<&Path> {
+    wanted.out.as_deref().or(wanted.credentials.as_deref())
 }
 
 async fn ask_key(
@@ -195,7 +222,7 @@ fn show_key(
     wanted: &NewKey,
     issued: &ServiceKeyAnswer,
 ) -> Result<(), Failure> {
-    let shown = wanted.out.is_none().then(|| issued.key.0.clone());
+    let shown = key_file(wanted).is_none().then(|| issued.key.0.clone());
     if shown.is_some() {
         app.output
             .say("this is the only time that the key is shown; keep it where only the workload can read it")?;
@@ -205,7 +232,7 @@ fn show_key(
         "principal_id": principal(name),
         "key_id": issued.key_id,
         "key": shown,
-        "file": wanted.out,
+        "file": key_file(wanted),
         "expires_at_ms": issued.expires_at_ms,
     });
     Ok(app.output.report(&Report::one(

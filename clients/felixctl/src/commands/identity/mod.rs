@@ -9,6 +9,7 @@ mod grant_check;
 mod idp;
 mod quota;
 mod rbac;
+mod roles;
 mod session;
 mod signing;
 

@@ -6,6 +6,7 @@ use felix_model::close_matches;
 use serde_json::Value;
 
 use super::grant_check::check_role;
+use super::roles::Roles;
 use super::{tenant, text};
 use crate::cli::{GroupingCommand, GroupingRule, PolicyCommand, PolicyRule, RbacCommand};
 use crate::commands::App;
@@ -80,6 +81,10 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
         }
         GroupingCommand::Add(rule) => {
             let (api, routes) = tenant(app).await?;
+            let roles = Roles::read(&api, &routes).await?;
+            roles
+                .define_if_ready(&api, app.settings()?.tenant()?, &rule.role)
+                .await?;
             api.call(routes.add_grouping(&grouping_body(&rule))).await?;
             check_role(app.output, &api, &routes, &rule.role).await;
             let GroupingRule { user, role } = rule;

@@ -1,0 +1,212 @@
+//! `credentials renew | kafka`, and the contents of a new credentials file.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use felix_auth::Audience;
+use felix_client::CredentialsFile;
+use felix_controlplane_client::{Addresses, routes};
+use felix_meta::http::ClusterAddresses;
+use serde_json::{Map, json};
+
+use super::App;
+use crate::api::Api;
+use crate::cli::{CredentialsCommand, KafkaClient};
+use crate::contexts::write_private;
+use crate::credentials::{Exchange, read_credentials};
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report};
+use crate::secret::Secret;
+use crate::settings::Settings;
+use crate::trust::read_certificates;
+
+pub(super) async fn run(app: &App, command: CredentialsCommand) -> Result<(), Failure> {
+    match command {
+        CredentialsCommand::Renew { file } => renew(app, &file).await,
+        CredentialsCommand::Kafka { file, client } => kafka(app, file, client),
+    }
+}
+
+/// Everything but the key: what the settings say, and the addresses that the cluster adds.
+pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<CredentialsFile, Failure> {
+    let unreadable = |error| format!("the cluster's addresses are unreadable: {error}");
+    let told = match api.read(routes::addresses(), unreadable).await {
+        // An older control plane lacks the route.
+        Err(failure) if failure.exit == Exit::NotFound => ClusterAddresses::default(),
+        told => told?,
+    };
+    let urls: Vec<String> = Addresses::split(settings.controlplane_urls()?)
+        .map(str::to_owned)
+        .collect();
+    let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
+    let mut members = told.controlplane;
+    // Members behind a proxy that ends TLS name `http` addresses.
+    members.retain(|url| url.starts_with("https://") || !uses_tls);
+    let mut file = CredentialsFile::default();
+    file.tenant = settings.tenant()?.to_owned();
+    file.namespace = settings.namespace().to_owned();
+    file.brokers = merge(settings.brokers().unwrap_or_default(), told.brokers);
+    if file.brokers.is_empty() {
+        settings.brokers()?;
+    }
+    file.controlplane = merge(&urls, members);
+    file.kafka = told.kafka;
+    let server_name = settings.server_name().filter(|name| *name != "localhost");
+    file.server_name = server_name.map(str::to_owned);
+    let tls = settings.controlplane_tls()?;
+    let own = settings
+        .credentials()
+        .filter(|_| settings.ca_file().is_none());
+    let brokers_use_system =
+        own.map_or_else(|| settings.ca_file().is_none(), |own| own.system_roots);
+    file.system_roots = brokers_use_system || (uses_tls && tls.system_roots);
+    let mut certificates = Vec::new();
+    let of_controlplane = tls.ca_file.as_deref().filter(|_| uses_tls);
+    for path in settings
+        .authorities_file()
+        .into_iter()
+        .chain(of_controlplane)
+    {
+        certificates.extend(read_certificates(path)?);
+    }
+    file.certificates = merge(&[], certificates).concat();
+    Ok(file)
+}
+
+/// The given items and then the told ones, each once. A given loopback address is of no use on another machine.
+fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
+    let useful = |address: &&String| told.is_empty() || !Addresses::is_loopback(address);
+    let mut all: Vec<String> = given.iter().filter(useful).cloned().collect();
+    for item in told {
+        if !all.contains(&item) {
+            all.push(item);
+        }
+    }
+    all
+}
+
+async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
+    let (old, settings) = (read_credentials(path)?, app.settings()?);
+    // The key must work there, or the context belongs to another cluster.
+    let exchange = Exchange {
+        tenant: old.tenant.clone(),
+        ..app.exchange(&settings)?
+    };
+    let key = Secret::from(old.key.as_str());
+    let issued = exchange.exchange(&key, Audience::Broker).await;
+    let issued = issued.map_err(|failure| match failure.exit == Exit::Refused {
+        true => failure.with_hint(
+            "the file is unchanged; select a context of the cluster that issued its key, and check that the key still exists",
+        ),
+        false => failure,
+    })?;
+    let mut new = describe(&settings, &exchange.api(Some(issued.token))?).await?;
+    (new.tenant, new.namespace, new.key) = (old.tenant, old.namespace, old.key);
+    replace(path, &new.to_text())
+        .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))?;
+    const FIELDS: &[Field] = &[
+        Field::plain("file"),
+        Field::plain("controlplane"),
+        Field::plain("brokers"),
+        Field::plain("certificates"),
+    ];
+    let document = json!({
+        "file": path,
+        "controlplane": new.controlplane,
+        "brokers": new.brokers,
+        "certificates": new.certificates.matches("END CERTIFICATE").count(),
+    });
+    let report = Report::one("felixctl.credentials.renew/1", FIELDS, &document);
+    Ok(app.output.report(&report)?)
+}
+
+/// Replaces a file in one step. The program that uses it must still be able to read it.
+fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+    let path = path.canonicalize()?;
+    let before = path.metadata()?;
+    write_private(&path, text.as_bytes())?;
+    std::os::unix::fs::chown(&path, Some(before.uid()), Some(before.gid()))?;
+    fs::set_permissions(&path, before.permissions())
+}
+
+fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Failure> {
+    let path = match path {
+        Some(path) => path,
+        None => (app.settings()?.credentials_file().map(Path::to_owned)).ok_or_else(|| {
+            Failure::usage("no credentials file was named")
+                .with_hint("give its name, or set FELIX_CREDENTIALS")
+        })?,
+    };
+    let file = read_credentials(&path)?;
+    if file.kafka.is_empty() {
+        let message = format!("{} names no Kafka listener", path.display());
+        return Err(Failure::new(Exit::NotFound, message).with_hint(
+            "add `kafka = [\"HOST:9092\"]` to it; brokers of a cluster announce theirs with `kafka_advertise`",
+        ));
+    }
+    // Kafka clients read the certificates from this file themselves.
+    if std::str::from_utf8(&fs::read(&path)?).is_err() {
+        let message = format!("Kafka clients cannot read {}", path.display());
+        return Err(Failure::usage(message).with_hint("save it as UTF-8"));
+    }
+    let properties = kafka_properties(&file, &std::path::absolute(&path)?, client);
+    if app.output.is_json() {
+        const FIELDS: &[Field] = &[Field::plain("properties")];
+        let pairs = properties.into_iter();
+        let properties: Map<_, _> = pairs.map(|(name, it)| (name.into(), it.into())).collect();
+        let document = json!({ "properties": properties });
+        let report = Report::one("felixctl.credentials.kafka/1", FIELDS, &document);
+        return Ok(app.output.report(&report)?);
+    }
+    let line = |(name, value): &(&str, String)| format!("{name}={value}\n");
+    let lines: String = properties.iter().map(line).collect();
+    Ok(app.output.text(&lines)?)
+}
+
+fn kafka_properties(
+    file: &CredentialsFile,
+    path: &Path,
+    client: KafkaClient,
+) -> Vec<(&'static str, String)> {
+    // Only a development node, which has no TLS for HTTP either, is spoken to in plain text.
+    let is_plain = file.kafka.iter().all(|it| Addresses::is_loopback(it))
+        && file.controlplane.iter().all(|it| it.starts_with("http://"));
+    let protocol = if is_plain {
+        "SASL_PLAINTEXT"
+    } else {
+        "SASL_SSL"
+    };
+    let mut properties = vec![
+        ("bootstrap.servers", file.kafka.join(",")),
+        ("security.protocol", protocol.to_owned()),
+        ("sasl.mechanism", "PLAIN".to_owned()),
+    ];
+    let CredentialsFile { tenant, key, .. } = file;
+    let path = path.display().to_string();
+    let (login, trust) = match client {
+        KafkaClient::Librdkafka => (
+            vec![
+                ("sasl.username", tenant.clone()),
+                ("sasl.password", key.clone()),
+            ],
+            vec![("ssl.ca.location", path)],
+        ),
+        KafkaClient::Java => {
+            let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
+            let login = format!("{module} required username=\"{tenant}\" password=\"{key}\";");
+            (
+                vec![("sasl.jaas.config", login)],
+                vec![
+                    ("ssl.truststore.type", "PEM".to_owned()),
+                    ("ssl.truststore.location", path),
+                ],
+            )
+        }
+    };
+    properties.extend(login);
+    if !is_plain && !file.certificates.trim().is_empty() {
+        properties.extend(trust);
+    }
+    properties
+}

@@ -1,0 +1,99 @@
+//! The ready roles, and the check that a role exists before it is given.
+
+use felix_auth::Action;
+use felix_controlplane_client::routes::TenantRoutes;
+use felix_meta::Policy;
+use felix_model::close_matches;
+use serde_json::Value;
+
+use super::text;
+use crate::api::Api;
+use crate::exit::{Exit, Failure};
+
+/// Each role, and what it allows on every stream and on every cache of a tenant.
+const READY: [(&str, &[Action], &[Action]); 3] = [
+    ("role:publisher", &[Action::StreamPublish], &[]),
+    (
+        "role:worker",
+        &[Action::StreamPublish, Action::StreamSubscribe],
+        &[Action::CacheRead, Action::CacheWrite],
+    ),
+    (
+        "role:viewer",
+        &[Action::StreamSubscribe],
+        &[Action::CacheRead],
+    ),
+];
+
+/// The roles that have rules in a tenant, or that hold other roles.
+pub(super) struct Roles {
+    /// `None` if the caller may not list them. The control plane then judges alone.
+    defined: Option<Vec<String>>,
+}
+
+impl Roles {
+    pub(super) async fn read(api: &Api, tenant: &TenantRoutes) -> Result<Self, Failure> {
+        let (rules, groupings) = (api.all(tenant.policies()), api.all(tenant.groupings()));
+        let (rules, groupings) = match tokio::try_join!(rules, groupings) {
+            Err(failure) if failure.exit == Exit::Refused => return Ok(Self { defined: None }),
+            listed => listed?,
+        };
+        let names = |items: &[Value], field: &str| -> Vec<String> {
+            let names = items.iter().filter_map(|item| text(item, field));
+            names.map(str::to_owned).collect()
+        };
+        let defined = [names(&rules, "subject"), names(&groupings, "user")].concat();
+        Ok(Self {
+            defined: Some(defined),
+        })
+    }
+
+    /// Refuses a role that is neither defined nor ready.
+    pub(super) fn check(&self, role: &str) -> Result<(), Failure> {
+        let Some(defined) = &self.defined else {
+            return Ok(());
+        };
+        let ready = READY.map(|(name, ..)| name);
+        let mut known: Vec<&str> = defined.iter().map(String::as_str).chain(ready).collect();
+        if known.contains(&role) {
+            return Ok(());
+        }
+        known.sort_unstable();
+        known.dedup();
+        let hint = format!(
+            "use a ready role ({}), or give this one rules with `felixctl rbac policy add`",
+            ready.join(", ")
+        );
+        Err(Failure::usage(format!("there is no role {role:?}"))
+            .with_matches(close_matches(role, known))
+            .with_hint(hint))
+    }
+
+    /// Writes the rules of a ready role, unless the tenant has its own role of that name.
+    pub(super) async fn define_if_ready(
+        &self,
+        api: &Api,
+        tenant: &str,
+        role: &str,
+    ) -> Result<(), Failure> {
+        let is_undefined = |defined: &Vec<String>| defined.iter().all(|name| name != role);
+        let ready = READY.into_iter().find(|(name, ..)| *name == role);
+        let (Some((_, on_streams, on_caches)), true) =
+            (ready, self.defined.as_ref().is_some_and(is_undefined))
+        else {
+            return Ok(());
+        };
+        let routes = felix_controlplane_client::routes::tenant(tenant);
+        for (kind, actions) in [("stream", on_streams), ("cache", on_caches)] {
+            for action in actions {
+                let rule = Policy {
+                    subject: role.to_owned(),
+                    object: format!("{kind}:{tenant}/*/*"),
+                    action: action.to_string(),
+                };
+                api.call(routes.add_policy(&rule)).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! Credentials files, the ready roles, and tokens after a refusal.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use super::node::Node;
+use super::shell::Ran;
+
+fn with_account(node: Node, role: &str) -> Node {
+    node.sh(&format!(
+        "service-account create w --role {role} --credentials w.felix"
+    ))
+    .ok();
+    node
+}
+
+fn as_account(node: &Node, line: &str) -> Ran {
+    node.sh(&format!("{line} --credentials-file w.felix"))
+}
+
+fn credentials(node: &Node) -> String {
+    std::fs::read_to_string(node.home.path().join("w.felix")).expect("a credentials file")
+}
+
+#[test]
+fn a_worker_needs_only_its_credentials_file() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    let file = node.home.path().join("w.felix").metadata().unwrap();
+    assert_eq!(file.permissions().mode() & 0o777, 0o600);
+    node.sh("stream create jobs --durable").ok();
+    node.sh("context rm dev --yes").ok();
+    as_account(&node, "pub jobs hello").ok();
+    let consumed = as_account(&node, "group consume jobs g --count 1").ok();
+    assert!(consumed.contains("hello"), "{consumed}");
+}
+
+#[test]
+fn a_viewer_lists_what_it_may_read_and_cannot_publish() {
+    let node = with_account(Node::ephemeral(), "role:viewer");
+    assert!(as_account(&node, "stream ls").ok().contains("orders"));
+    as_account(&node, "pub orders hello").says(4, &["forbidden"]);
+}
+
+#[test]
+fn an_unknown_role_is_refused_before_anything_is_created() {
+    let node = Node::ephemeral();
+    let state = || node.sh("service-account ls").ok() + &node.sh("rbac policy ls").ok();
+    let before = state();
+    node.sh("service-account create w --role role:viewer --role role:workr --credentials w.felix")
+        .says(2, &["no role \"role:workr\"", "role:worker"]);
+    assert_eq!(state(), before);
+    assert!(!node.home.path().join("w.felix").exists());
+}
+
+#[test]
+fn a_tenants_own_role_with_the_name_of_a_ready_one_gains_no_rules() {
+    let node = Node::ephemeral();
+    node.sh("rbac policy add role:worker stream:dev/default/orders stream.subscribe")
+        .ok();
+    let node = with_account(node, "role:worker");
+    as_account(&node, "pub orders hello").says(4, &["forbidden"]);
+}
+
+#[test]
+fn a_right_works_as_soon_as_it_is_granted() {
+    let node = with_account(Node::ephemeral(), "role:viewer");
+    for (line, right) in [
+        (
+            "pub orders hello",
+            "stream:dev/default/orders stream.publish",
+        ),
+        (
+            "stream create more",
+            "stream:dev/default/more stream.manage",
+        ),
+    ] {
+        as_account(&node, line).says(4, &[]);
+        node.sh(&format!("rbac policy add sa:w {right}")).ok();
+        as_account(&node, line).ok();
+    }
+}
+
+#[test]
+fn a_publish_from_standard_input_works_after_a_refusal_and_a_grant() {
+    let node = with_account(Node::ephemeral(), "role:viewer");
+    let publish = || node.feed("pub orders --credentials-file w.felix", "hello\n");
+    publish().says(4, &[]);
+    node.sh("rbac grouping add sa:w role:publisher").ok();
+    publish().ok();
+}
+
+#[test]
+fn a_revoked_token_is_replaced() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    as_account(&node, "stream ls").ok();
+    node.sh("revoke principal sa:w --yes").ok();
+    as_account(&node, "stream ls").ok();
+}
+
+#[test]
+fn a_dead_control_plane_address_is_skipped() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    let text = credentials(&node).replace(
+        "controlplane = [",
+        "controlplane = [\"http://127.0.0.1:9\", ",
+    );
+    std::fs::write(node.home.path().join("w.felix"), text).unwrap();
+    as_account(&node, "pub orders hello").ok();
+}
+
+#[test]
+fn renewing_takes_the_contexts_addresses_and_keeps_the_key() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    let written = credentials(&node);
+    let outdated = written.replace("127.0.0.1", "127.0.0.9");
+    std::fs::write(node.home.path().join("w.felix"), outdated).unwrap();
+    node.sh("credentials renew w.felix").ok();
+    assert_eq!(credentials(&node), written);
+}
+
+#[test]
+fn renewing_from_another_cluster_changes_nothing() {
+    let (node, other) = (
+        with_account(Node::ephemeral(), "role:worker"),
+        Node::ephemeral(),
+    );
+    let (written, file) = (credentials(&node), node.home.path().join("w.felix"));
+    other
+        .sh(&format!("credentials renew {}", file.display()))
+        .says(4, &["the file is unchanged"]);
+    assert_eq!(credentials(&node), written);
+}

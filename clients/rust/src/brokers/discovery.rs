@@ -1,0 +1,44 @@
+//! Keeps the addresses of a long-lived client up to date while the cluster's hosts are replaced.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Brokers;
+
+/// Replacing a host takes longer than this.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How often the control plane is asked for its members when no new broker has appeared.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(300);
+
+impl Brokers {
+    /// Asks for the live brokers until the client is closed, which also renews the token in time. A new broker may come
+    /// with a new member of the control plane.
+    pub(crate) async fn discover(brokers: Weak<Self>) {
+        let mut last_asked = None;
+        while let Some(this) = brokers.upgrade().filter(|this| !this.lock().closed) {
+            this.learn_members(&mut last_asked).await;
+            drop(this);
+            sleep(INTERVAL).await;
+            if let Some(this) = brokers.upgrade()
+                && let Ok(link) = this.entry(0).await
+            {
+                this.learn(&link);
+            }
+        }
+    }
+
+    /// `last_asked` holds when the members were last learned, and how many brokers had been seen by then.
+    async fn learn_members(&self, last_asked: &mut Option<(Instant, usize)>) {
+        let brokers = self.advertised.borrow().len();
+        if let Some(account) = &self.config.account
+            && last_asked
+                .is_none_or(|(at, seen)| seen != brokers || at.elapsed() > MEMBERS_INTERVAL)
+            && let Ok(token) = self.config.token.token().await
+            && account.learn(&token).await.is_ok()
+        {
+            *last_asked = Some((Instant::now(), brokers));
+        }
+    }
+}

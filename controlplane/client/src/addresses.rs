@@ -1,0 +1,235 @@
+//! Chooses among the addresses of one control plane, and moves on from one that is dead or hangs.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use felix_meta::http::ClusterAddresses;
+use parking_lot::Mutex;
+use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::http::{self, HttpFailed};
+use crate::limits::{ERROR_BYTES_MAX, LEARN_INTERVAL, PROBE_STAGGER, PROBE_TIMEOUT};
+use crate::routes::{self, Request};
+
+type Build<'a> = dyn Fn(&str) -> RequestBuilder + Sync + 'a;
+type Outcome = (String, Result<(StatusCode, Vec<u8>), HttpFailed>);
+
+/// Every client in a process that was given the same list shares what it finds out about it.
+static BY_LIST: Mutex<BTreeMap<String, Arc<Addresses>>> = Mutex::new(BTreeMap::new());
+
+/// The addresses of one control plane: those that were given, and those learned from it.
+#[derive(Debug)]
+pub struct Addresses {
+    given: Vec<String>,
+    /// In the order of trying.
+    known: Mutex<Vec<String>>,
+    /// The address in use, until it fails.
+    current: watch::Sender<Option<String>>,
+    last_learned: Mutex<Option<Instant>>,
+}
+
+impl Addresses {
+    /// The addresses in a comma-separated list of URLs.
+    #[must_use]
+    pub fn of(list: &str) -> Arc<Self> {
+        let new = || {
+            let given: Vec<String> = Self::split(list).map(str::to_owned).collect();
+            Arc::new(Self {
+                known: Mutex::new(given.clone()),
+                given,
+                current: watch::Sender::default(),
+                last_learned: Mutex::default(),
+            })
+        };
+        Arc::clone(BY_LIST.lock().entry(list.to_owned()).or_insert_with(new))
+    }
+
+    /// The URLs in a comma-separated list, without trailing slashes. There is always at least one, which may be empty.
+    pub fn split(list: &str) -> impl Iterator<Item = &str> {
+        let is_padding = |c: char| c == ',' || c.is_whitespace();
+        let urls = list.trim_matches(is_padding).split(',');
+        urls.map(|url| url.trim().trim_end_matches('/'))
+    }
+
+    /// Sends the request that `build` makes for an address. Other addresses are tried while that cannot apply a change
+    /// twice. Returns the outcome and the address that it came from.
+    #[inline(never)]
+    pub fn send<'a>(
+        &'a self,
+        client: &'a Client,
+        request: &'a Request,
+        build: &'a Build<'a>,
+    ) -> Pin<Box<dyn Future<Output = Outcome> + Send + 'a>> {
+        // Boxed, so that it is compiled once and not in every crate that awaits it.
+        Box::pin(self.try_each(client, request, build))
+    }
+
+    async fn try_each(&self, client: &Client, request: &Request, build: &Build<'_>) -> Outcome {
+        let may_repeat = request.method == Method::GET || request.is_exchange();
+        let (mut tried, mut last) = (Vec::new(), None);
+        loop {
+            let url = match self.choose(client, &tried).await {
+                Ok(url) => url,
+                Err(failure) => {
+                    return last.unwrap_or_else(|| (self.known.lock().join(","), Err(failure)));
+                }
+            };
+            let sent = tokio::select! {
+                sent = http::send(build(&url), request.answer_bytes_max) => sent,
+                () = self.replaced(&url), if may_repeat => {
+                    Err(HttpFailed::NoAnswer("another address answers instead".to_owned()))
+                }
+            };
+            let try_next = match &sent {
+                Err(HttpFailed::Unreachable(_)) => true,
+                Err(HttpFailed::NoAnswer(_)) => may_repeat,
+                Err(HttpFailed::Refused(status, _)) if matches!(status.as_u16(), 502..=504) => {
+                    may_repeat
+                }
+                _ => return (url, sent),
+            };
+            self.put_last(&url);
+            if !try_next {
+                return (url, sent);
+            }
+            tried.push(url.clone());
+            last = Some((url, sent));
+        }
+    }
+
+    /// Asks for the other members' addresses in the background, unless that was done recently. Older control planes do
+    /// not tell them.
+    pub fn learn(self: &Arc<Self>, client: &Client, token: &str) {
+        let mut last = self.last_learned.lock();
+        // A control plane on this machine is lost together with this process, and may be a proxy that must not be bypassed.
+        if last.is_some_and(|last| last.elapsed() < LEARN_INTERVAL)
+            || self.given.iter().all(|url| Self::is_loopback(url))
+        {
+            return;
+        }
+        *last = Some(Instant::now());
+        let (this, client, token) = (Arc::clone(self), client.clone(), token.to_owned());
+        tokio::spawn(async move {
+            let request = routes::addresses().request;
+            let build = |url: &str| {
+                let get = client.get(format!("{url}{}", request.target));
+                get.bearer_auth(&token).timeout(PROBE_TIMEOUT)
+            };
+            if let (from, Ok((_, body))) = this.send(&client, &request, &build).await
+                && let Ok(told) = serde_json::from_slice::<ClusterAddresses>(&body)
+            {
+                this.replace_learned(&from, told.controlplane);
+            }
+        });
+    }
+
+    /// Whether a URL, or a `host:port`, names this machine.
+    #[must_use]
+    pub fn is_loopback(address: &str) -> bool {
+        let bare = address.split_once("://").map_or(address, |it| it.1);
+        let url = Url::parse(&format!("http://{bare}")).ok();
+        url.as_ref().and_then(Url::host_str).is_some_and(|host| {
+            let number = host.trim_matches(['[', ']']).parse::<IpAddr>();
+            host == "localhost" || number.is_ok_and(|ip| ip.is_loopback())
+        })
+    }
+
+    fn replace_learned(&self, from: &str, mut learned: Vec<String>) {
+        // Members behind a proxy that ends TLS name `http` addresses.
+        learned.retain(|url| url.starts_with("https://") || !from.starts_with("https://"));
+        let mut known = self.known.lock();
+        known.retain(|url| self.given.contains(url) || learned.contains(url));
+        learned.retain(|url| !known.contains(url));
+        known.extend(learned);
+    }
+
+    fn put_last(&self, url: &str) {
+        self.known.lock().sort_by_key(|known| known == url);
+        self.current
+            .send_if_modified(|current| current.take_if(|it| it == url).is_some());
+    }
+
+    /// Returns once another call has given up on this address and found a better one.
+    async fn replaced(&self, url: &str) {
+        let is_other = |current: &Option<String>| current.as_ref().is_some_and(|it| it != url);
+        let _ = self.current.subscribe().wait_for(is_other).await;
+    }
+
+    async fn choose(&self, client: &Client, tried: &[String]) -> Result<String, HttpFailed> {
+        let current = self.current.borrow().clone();
+        if let Some(url) = current.filter(|url| !tried.contains(url)) {
+            return Ok(url);
+        }
+        let mut urls = self.known.lock().clone();
+        let url = match urls.as_slice() {
+            [only] if tried.is_empty() => only.clone(),
+            _ => {
+                urls.retain(|url| !tried.contains(url));
+                first_ready(client, urls).await?
+            }
+        };
+        // Calls that probed at the same time agree on the first result.
+        self.current.send_modify(|current| {
+            current.take_if(|it| tried.contains(it));
+            current.get_or_insert_with(|| url.clone());
+        });
+        Ok(self.current.borrow().clone().unwrap_or(url))
+    }
+}
+
+/// Probes the addresses, each a little after the one before. If none is ready, returns one that at least answers.
+async fn first_ready(client: &Client, urls: Vec<String>) -> Result<String, HttpFailed> {
+    let (mut waiting, mut probes) = (urls.into_iter(), JoinSet::new());
+    let (mut unready, mut failures) = (None, Vec::new());
+    loop {
+        if let Some(url) = waiting.next() {
+            let probe = client.get(format!("{url}{}", routes::ready().request.target));
+            let probe = http::send(probe.timeout(PROBE_TIMEOUT), ERROR_BYTES_MAX);
+            probes.spawn(async move { (url, probe.await) });
+        }
+        let probed = tokio::select! {
+            probed = probes.join_next() => probed,
+            () = sleep(PROBE_STAGGER), if waiting.len() > 0 => continue,
+        };
+        match probed {
+            Some(Ok((url, Ok(_)))) => return Ok(url),
+            Some(Ok((url, Err(HttpFailed::Unreachable(why) | HttpFailed::NoAnswer(why))))) => {
+                failures.push(format!("{url}: {why}"));
+            }
+            Some(Ok((url, Err(_)))) => unready = unready.or(Some(url)),
+            Some(Err(error)) => failures.push(error.to_string()),
+            None => return unready.ok_or_else(|| HttpFailed::Unreachable(failures.join("; "))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spaces_and_stray_commas_around_a_list_are_ignored() {
+        let urls: Vec<_> = Addresses::split(" http://a/ , http://b,").collect();
+        assert_eq!(urls, ["http://a", "http://b"]);
+    }
+
+    #[test]
+    fn learned_addresses_are_replaced_and_given_ones_stay() {
+        let addresses = Addresses::of("https://given");
+        addresses.replace_learned("https://given", vec!["https://old".into()]);
+        addresses.replace_learned("https://old", vec!["https://new".into()]);
+        assert_eq!(*addresses.known.lock(), ["https://given", "https://new"]);
+    }
+
+    #[test]
+    fn a_client_that_uses_tls_learns_no_plain_address() {
+        let addresses = Addresses::of("https://proxy");
+        addresses.replace_learned("https://proxy", vec!["http://member".into()]);
+        assert_eq!(*addresses.known.lock(), ["https://proxy"]);
+    }
+}

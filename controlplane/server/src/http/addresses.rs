@@ -1,0 +1,56 @@
+//! Tells clients where the cluster's servers are, so that they outlive the hosts that they were given.
+
+use std::sync::Weak;
+
+use axum::Json;
+use axum::extract::State;
+use felix_auth::{Audience, claimed_tenant};
+use felix_meta::http::ClusterAddresses;
+use felix_meta::{BrokerMode, BrokerState};
+
+use super::caller::Ticket;
+use super::error::Refusal;
+use crate::app::App;
+
+/// The addresses of the control plane's members, the brokers and the Kafka listeners. Any valid token may ask, also one
+/// for brokers.
+#[utoipa::path(get, path = "/v1/addresses", tag = "system", responses((status = 200, body = ClusterAddresses)))]
+pub(crate) async fn list(
+    State(app): State<App>,
+    ticket: Ticket,
+) -> Result<Json<ClusterAddresses>, Refusal> {
+    match ticket.bearer().and_then(|token| claimed_tenant(token).ok()) {
+        Some(tenant) if !app.knows(&ticket) => {
+            app.principal_of(&ticket, &tenant, Audience::Broker)?;
+        }
+        _ => drop(app.caller(&ticket)?),
+    }
+    let mut addresses = ClusterAddresses {
+        controlplane: member_urls(&app),
+        ..ClusterAddresses::default()
+    };
+    for broker in app.authority.catalogue().cluster().brokers() {
+        if broker.state != BrokerState::Replaced && broker.mode != BrokerMode::Removed {
+            addresses.brokers.push(broker.spec.client_addr.clone());
+            addresses.kafka.extend(broker.spec.kafka_addr.clone());
+        }
+    }
+    Ok(Json(addresses))
+}
+
+/// The ledger holds only raft addresses. Every member's API is assumed to be as far from its raft port as this one's.
+fn member_urls(app: &App) -> Vec<String> {
+    let Some(core) = app.member.as_ref().and_then(Weak::upgrade) else {
+        return Vec::new();
+    };
+    let config = &app.config;
+    let distance = i32::from(config.bind.port()) - i32::from(config.raft_bind_addr.port());
+    let scheme = config.tls_cert.as_ref().map_or("http", |_| "https");
+    let url = |raft_address: &str| {
+        let (host, port) = raft_address.rsplit_once(':')?;
+        let port = u16::try_from(i32::from(port.parse::<u16>().ok()?) + distance).ok()?;
+        Some(format!("{scheme}://{host}:{port}"))
+    };
+    let members = core.members();
+    members.iter().filter_map(|it| url(&it.address)).collect()
+}

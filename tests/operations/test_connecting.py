@@ -1,0 +1,174 @@
+"""Connects from a machine outside the cluster as docs/guides/connecting.md says, while hosts freeze, die and are replaced.
+
+As root: python tests/operations/test_connecting.py DIRECTORY_OF_OUR_PROGRAMS [OPTIONS_OF_PYTEST]
+"""
+
+import itertools
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import hosts
+import pytest
+from hosts import DEADLINE, ROOT, Host, Network, until
+
+sys.path.insert(0, str(ROOT / "tests/clients"))
+
+import packages  # noqa: E402
+
+PROGRAMS = Path(sys.argv[1]).resolve()
+TOKEN_SECONDS = 6
+JOB_NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def commands(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """The command of each kind of worker. Those in Python and Node.js come from their guides."""
+    work = tmp_path_factory.mktemp("packages")
+    python = packages.install_python(packages.wheel_of_library(PROGRAMS / "libfelix_python.so", work), work / "python")
+    project = packages.install_node(PROGRAMS / "libfelix_node.so", work / "node")
+    for guide, language, file in (("python", "python", work / "worker.py"), ("node", "js", project / "worker.mjs")):
+        text = (ROOT / f"docs/guides/{guide}.md").read_text()
+        file.write_text(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)[-1].replace("billing", guide))
+    return {
+        "felixctl": "felixctl group consume orders felixctl --timeout 3s",
+        "python": f"{python} {work}/worker.py",
+        "node": f"node {project}/worker.mjs",
+    }
+
+
+@pytest.fixture
+def network() -> Iterator[Network]:
+    with hosts.network(PROGRAMS) as made:
+        yield made
+
+
+def add_host(network: Network, name: str) -> Host:
+    host = network.add(name)
+    host.environment["FELIX_EXCHANGE_TOKEN_TTL_SECONDS"] = str(TOKEN_SECONDS)
+    return host
+
+
+def set_up(network: Network, *names: str) -> tuple[list[Host], Host]:
+    """Returns a cluster with the stream `orders`, and a laptop that has only a credentials file."""
+    for name in names:
+        add_host(network, name)
+    cluster, laptop = network.cluster(*names), network.add("laptop")
+    cluster[0].run("felixctl stream create orders")
+    laptop.environment["FELIX_CREDENTIALS"] = create_account(network, cluster[0], "laptop")
+    return cluster, laptop
+
+
+def create_account(network: Network, admin: Host, name: str) -> str:
+    file = network.scratch / f"{name}.felix"
+    admin.run(f"felixctl service-account create {name} --role role:worker --credentials {file}")
+    return str(file)
+
+
+class Workers:
+    """One worker of each kind on the laptop, each with its own account and group."""
+
+    def __init__(self, network: Network, admin: Host, commands: dict[str, str]) -> None:
+        laptop = network.hosts["laptop"]
+        self.logs = {kind: network.scratch / f"worker-{kind}.log" for kind in commands}
+        self.processes = {}
+        for kind, line in commands.items():
+            environment = laptop.environment | {"FELIX_CREDENTIALS": create_account(network, admin, kind)}
+            if kind != "felixctl":
+                environment["PATH"] = hosts.SYSTEM_PATH
+            with open(self.logs[kind], "w") as log:
+                self.processes[kind] = subprocess.Popen(laptop.command(line), env=environment, stdout=log, stderr=log)
+        self.await_job(admin)
+
+    def assert_running(self) -> None:
+        assert {kind: it.returncode for kind, it in self.processes.items() if it.poll() is not None} == {}
+
+    def await_job(self, publisher: Host) -> None:
+        def is_done() -> bool:
+            self.assert_running()
+            return all(job in log.read_text() for log in self.logs.values())
+
+        job = f"job-{next(JOB_NUMBERS)}."
+        until("a publish", lambda: publisher.attempt(f"felixctl pub orders {job} --idempotent").returncode == 0)
+        until(f"every worker to run {job}", is_done)
+
+    def await_new_tokens(self, admin: Host) -> None:
+        def newest() -> dict[str, int]:
+            self.assert_running()
+            sessions = sorted(admin.items("felixctl session ls"), key=lambda it: it["refreshed_at_ms"])
+            return {it["service_account"]: it["refreshed_at_ms"] for it in sessions}
+
+        until("the control plane", lambda: admin.attempt("felixctl session ls").returncode == 0)
+        before = newest()
+        until("new tokens", lambda: (now := newest()) and all(now[kind] > before[kind] for kind in self.logs))
+
+
+def test_workers_and_new_clients_outlive_a_frozen_host(network: Network, commands: dict[str, str]) -> None:
+    (one, two, _), laptop = set_up(network, "one", "two", "three")
+    workers = Workers(network, one, commands)
+    one.service.send_signal(signal.SIGSTOP)
+    workers.await_new_tokens(two)
+    workers.await_job(laptop)
+
+
+@pytest.mark.parametrize("kinds", [["felixctl"], pytest.param(["python", "node"], marks=pytest.mark.long)], ids=str)
+def test_a_worker_that_cannot_renew_its_token_says_so_and_exits(
+    network: Network, commands: dict[str, str], kinds: list[str]
+) -> None:
+    [one], laptop = set_up(network, "one")
+    workers = Workers(network, one, {kind: commands[kind] for kind in kinds})
+    laptop.run("ip rule add ipproto tcp dport 8443 prohibit")
+    for kind, process in workers.processes.items():
+        assert process.wait(DEADLINE) > 0, kind
+        said = workers.logs[kind].read_text()
+        assert "the token was not renewed" in said and f"{one.address}:8443" in said, said
+
+
+def test_a_kafka_client_needs_only_the_printed_settings(network: Network) -> None:
+    _, laptop = set_up(network, "one")
+    settings = network.scratch / "kafka.properties"
+    settings.write_text(laptop.run("felixctl credentials kafka"))
+    laptop.run(f"kcat -F {settings} -P -t orders", stdin="hello\n")
+    assert laptop.run(f"kcat -F {settings} -C -t orders -e") == "hello\n"
+
+
+def test_a_key_and_one_ca_file_are_enough_and_blocked_udp_is_named(network: Network) -> None:
+    [one], laptop = set_up(network, "one")
+    key = network.scratch / "laptop.key"
+    one.run(f"felixctl service-account key add laptop --out {key}")
+    del laptop.environment["FELIX_CREDENTIALS"]
+    publish = (
+        f"felixctl pub orders hello --tenant default --brokers {one.address}:5000 --service-account-key-file {key}"
+        f" --controlplane-url https://{laptop.address}:8443,https://{one.address}:8443 --ca-file {one.dir}/ca.pem"
+    )
+    laptop.run(publish)
+    laptop.run("ip rule add ipproto udp blackhole")
+    laptop.refused(f"{publish} --timeout 2s", 5, "UDP")
+
+
+@pytest.mark.long
+def test_workers_outlive_the_replacement_of_every_host(network: Network, commands: dict[str, str]) -> None:
+    cluster, laptop = set_up(network, "one", "two", "three")
+    workers = Workers(network, cluster[0], commands)
+    for name in ("four", "five", "six"):
+        lost, admin = cluster.pop(0), cluster[0]
+        lost.lose()
+        workers.await_new_tokens(admin)
+        invite = f"felixctl cluster invite --replace {lost.name}"
+        join = until("an invitation", lambda admin=admin, invite=invite: admin.attempt(invite).stdout)
+        cluster.append(add_host(network, name).start())
+        cluster[-1].run(join)
+        admin.await_health()
+        workers.await_job(admin)
+    workers.await_new_tokens(cluster[0])
+    # A new process knows only the addresses in its file.
+    cluster[0].run(f"felixctl credentials renew {laptop.environment['FELIX_CREDENTIALS']}")
+    workers.await_job(laptop)
+
+
+if __name__ == "__main__":
+    hosts.isolate()
+    sys.exit(pytest.main([__file__, "-c", str(ROOT / "tests/system/pytest.ini"), *sys.argv[2:]]))
