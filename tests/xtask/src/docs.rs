@@ -167,7 +167,7 @@ impl Keys<'_> {
         } else {
             prefixes.max_by_key(|text| text.len())
         };
-        let prefix = prefix.filter(|_| !key.contains('.'));
+        let prefix = prefix.filter(|_| !key.contains('.') && self.text.contains("Env::prefixed"));
         prefix.map(|prefix| format!("{prefix}{}", key.to_uppercase()))
     }
 
@@ -266,7 +266,7 @@ fn humane(expression: &str, limits: &str) -> String {
         .split(" * ")
         .map(|factor| factor.replace('_', "").parse::<u64>().ok())
         .product();
-    if matches!(name, "None" | "default()" | "new()") {
+    if expression == "None" || matches!(name, "default()" | "new()") {
         "unset".to_owned()
     } else if let Some(text) = expression.split('"').nth(1) {
         format!("`{text}`")
@@ -391,6 +391,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[("FELIX_BIND", "listen"), ("FELIX_RATE", 
             ("Secret::default()", "unset"),
             ("String::new()", "unset"),
             ("LogFormat::Auto", "`auto`"),
+            ("SyncMode::None", "`none`"),
             ("64 * 1024 * 1024", "64 MiB"),
             ("5000", "`5000`"),
             ("true", "`true`"),
