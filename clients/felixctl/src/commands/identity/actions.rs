@@ -3,6 +3,7 @@
 use felix_auth::{Action, Audience, Permission, TENANT_ADMIN_ROLE, expand, tenant_admin_policies};
 use serde_json::json;
 
+use super::roles::READY;
 use crate::commands::App;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
@@ -50,7 +51,11 @@ fn roles() -> Vec<(&'static str, Vec<Action>)> {
             .map(|it| it.action)
             .collect()
     };
-    vec![(TENANT_ADMIN_ROLE, actions(&tenant_admin_policies("t")))]
+    let mut roles = READY
+        .map(|(role, on_streams, on_caches)| (role, [on_streams, on_caches].concat()))
+        .to_vec();
+    roles.push((TENANT_ADMIN_ROLE, actions(&tenant_admin_policies("t"))));
+    roles
 }
 
 fn objects(action: Action) -> &'static [&'static str] {

@@ -11,7 +11,7 @@ use crate::api::Api;
 use crate::exit::{Exit, Failure};
 
 /// Each role, and what it allows on every stream and on every cache of a tenant.
-const READY: [(&str, &[Action], &[Action]); 3] = [
+pub(super) const READY: [(&str, &[Action], &[Action]); 3] = [
     ("role:publisher", &[Action::StreamPublish], &[]),
     (
         "role:worker",
