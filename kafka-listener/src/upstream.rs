@@ -51,7 +51,12 @@ impl Upstream {
         let identity = config.client_cert.clone().zip(config.client_key.clone());
         let mut trust = Trust::default();
         if config.controlplane_url.starts_with("https:") {
-            trust.roots.clone_from(&broker_ca);
+            if let Some(file) = &config.broker_ca {
+                trust = Trust::roots_file(file).map_err(|error| RootsRefused {
+                    path: file.display().to_string(),
+                    source: std::io::Error::other(error),
+                })?;
+            }
             if let Some((chain, key)) = &identity {
                 trust = trust.presenting(read(chain)?, read(key)?);
             }

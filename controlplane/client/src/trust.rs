@@ -1,6 +1,7 @@
 //! Whose certificates are trusted, and which one is presented.
 
 use std::fmt;
+use std::path::Path;
 
 use felix_process::tls;
 use rustls::{ClientConfig, RootCertStore};
@@ -13,6 +14,8 @@ pub struct Trust {
     /// PEM certificates to trust, and no others; needed for `https`.
     pub roots: Option<Vec<u8>>,
     identity: Option<Identity>,
+    /// Takes the place of `roots` when they come from a file.
+    reloading: Option<tls::ReloadingRoots>,
 }
 
 /// PEM of a certificate chain, leaf first, and of its key.
@@ -27,7 +30,7 @@ impl fmt::Debug for Trust {
         out.debug_struct("Trust")
             .field("roots", &self.roots.is_some())
             .field("identity", &self.identity.is_some())
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 
@@ -37,8 +40,17 @@ impl Trust {
     pub fn roots(roots: Option<&[u8]>) -> Self {
         Self {
             roots: roots.map(<[u8]>::to_vec),
-            identity: None,
+            ..Self::default()
         }
+    }
+
+    /// Trusts the certificates in a file, and notices when it changes.
+    pub fn roots_file(file: &Path) -> Result<Self, tls::TlsRefused> {
+        Ok(Self {
+            reloading: Some(tls::ReloadingRoots::new(file)?),
+            roots: tls::read_pem(file).ok(),
+            identity: None,
+        })
     }
 
     /// Presents a certificate to whoever asks for one: its chain, leaf first, and its private key, both PEM.
@@ -62,7 +74,12 @@ impl Trust {
                 key: tls::parse_key(&pem.key).map_err(unusable)?,
             }),
         };
-        tls::client_config(roots, identity).map_err(|error| unusable(error.to_string()))
+        let config = tls::client_config(roots, identity);
+        let config = config.map_err(|error| unusable(error.to_string()))?;
+        Ok(match &self.reloading {
+            Some(roots) => roots.trusted_by(config),
+            None => config,
+        })
     }
 }
 

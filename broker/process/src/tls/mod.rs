@@ -2,6 +2,7 @@
 
 mod pem;
 mod reloading;
+mod roots;
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 pub use self::pem::{converted_identity, parse_certificates, parse_key, parse_roots, read_pem};
 pub use self::reloading::{RELOAD_INTERVAL, Reloading};
+pub use self::roots::ReloadingRoots;
 
 /// Why a certificate or key cannot be used.
 #[derive(Debug, thiserror::Error)]

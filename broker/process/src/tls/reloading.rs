@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use super::pem::read_bytes;
 
 /// How often the files are checked for changes.
-pub const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A value that is built again when the contents of its files change. Open connections keep the one they began with.
 ///

@@ -1,7 +1,6 @@
 //! Follows the catalogue and applies its changes to logins, quotas and shards.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,12 +31,10 @@ pub(crate) async fn follow(
     metrics: &Metrics,
 ) -> Result<(Api, Follower, Option<Credential>), StartRefused> {
     let refused = |error: &dyn std::fmt::Display| StartRefused::Endpoint(error.to_string());
-    let read = |file: &Path| {
-        felix_process::tls::read_pem(file)
-            .map_err(|error| refused(&format!("{}: {error}", file.display())))
+    let trust = match &config.controlplane_ca {
+        Some(file) => Trust::roots_file(file).map_err(|error| refused(&error))?,
+        None => Trust::default(),
     };
-    let roots = config.controlplane_ca.as_deref().map(read).transpose()?;
-    let trust = Trust::roots(roots.as_deref());
     let given = Given {
         token,
         token_file: config.node_token_file.clone(),
