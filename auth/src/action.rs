@@ -80,6 +80,8 @@ actions! {
     QuotaManage = "quota.manage",
     /// Open rooms from a namespace's templates. It also takes a right on the room itself.
     TemplateUse = "template.use",
+    /// Download every shard and the ledger, with every tenant's signing keys.
+    BackupCreate = "backup.create",
 }
 
 impl Action {
@@ -111,7 +113,8 @@ impl Action {
             | Self::TokenDelegate
             | Self::AuditView
             | Self::SessionManage
-            | Self::QuotaManage => &[],
+            | Self::QuotaManage
+            | Self::BackupCreate => &[],
         }
     }
 

@@ -8,6 +8,7 @@ use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::ChainHead;
+use crate::certificates::Certificates;
 use crate::change::{Changed, changes};
 use crate::cluster::{Cluster, Position};
 use crate::event::{ENTRY_VERSION, Entry, Event, STANDALONE_VERSION};
@@ -57,6 +58,8 @@ pub struct Catalogue {
     pub(crate) chain: ChainHead,
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
     pub(crate) cluster: Cluster,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) certificates: Option<Arc<Certificates>>,
     #[serde(skip)]
     pub(crate) recent: Recent,
 }
@@ -271,6 +274,7 @@ impl Catalogue {
             sequences: self.sequences,
             tenants: tenants.collect(),
             cluster: self.cluster.clone(),
+            certificates: None,
             recent: Recent::default(),
             chain: ChainHead::default(),
         }
@@ -308,11 +312,21 @@ impl Catalogue {
     /// What an event does is read from the event alone. Parents that an event names exist, because it was decided on
     /// this state; if they do not, the event has no effect beyond the new revision, so that two folds of one log agree
     /// even then.
+    pub fn apply(&mut self, event: &Event) {
+        let of_installation = |tenant: &&TenantId| self.is_installation(tenant.as_str());
+        let entry = event.tenant_id().filter(of_installation);
+        let before = entry.and(self.installation()).cloned();
+        self.apply_event(event);
+        if let Some(before) = before {
+            self.revoke_operators(&before.revocations);
+        }
+    }
+
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "what is not of names is of identity"
     )]
-    pub fn apply(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         self.recent.note_event(event);
         for change in changes(self, event) {
             self.recent.note_record(&change.changed);
@@ -446,6 +460,9 @@ impl Catalogue {
                 self.change_groupings(tenant_id, |all| all.remove(grouping));
                 self.change_tenant(tenant_id, |tenant| tenant.add_revocations(revocations));
             }
+            Event::CertificatesChanged { certificates } => {
+                self.certificates = Some(Arc::new(certificates.clone()));
+            }
             other => {
                 if let Some(tenant) = other.tenant_id() {
                     self.change_tenant(tenant, |entry| entry.apply_identity(other));
@@ -527,7 +544,11 @@ impl Catalogue {
         });
     }
 
-    fn change_tenant(&mut self, tenant: &TenantId, change: impl FnOnce(&mut TenantEntry)) {
+    pub(crate) fn change_tenant(
+        &mut self,
+        tenant: &TenantId,
+        change: impl FnOnce(&mut TenantEntry),
+    ) {
         if let Some(entry) = self.tenants.get_mut(tenant) {
             change(Arc::make_mut(entry));
         }

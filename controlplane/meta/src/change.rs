@@ -132,6 +132,7 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::FeaturesEnabled { .. }
         | Event::LedgerRestored { .. }
         | Event::ClusterRestored
+        | Event::CertificatesChanged { .. }
         | Event::Withheld { .. } => Vec::new(),
     }
 }

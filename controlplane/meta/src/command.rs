@@ -3,6 +3,7 @@
 use felix_model::{CacheName, Namespace, StreamName, TenantId, TimeMs};
 
 use crate::audit::AuditRecord;
+use crate::certificates::CertificateCommand;
 use crate::cluster::ClusterCommand;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevokedKind, ServiceKey, SessionRecord,
@@ -245,6 +246,8 @@ pub enum Command {
     },
     /// Change brokers or assignments.
     Cluster(ClusterCommand),
+    /// Change the hosts' certificates.
+    Certificates(CertificateCommand),
     /// Remember what happened without a change.
     Audited {
         /// Whom it concerns; the whole cluster when `None`.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use felix_model::{CacheName, Namespace, NodeId, StreamName, TenantId, TimeMs};
+use felix_model::{CacheName, Namespace, NodeId, RevokedKind, StreamName, TenantId, TimeMs};
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
@@ -164,6 +164,12 @@ pub enum Conflict {
     /// No broker could lead.
     #[error("every broker is down; start one first")]
     NoLiveBroker,
+    /// The command is about the whole of the installation's tenant.
+    #[error("this would stop every broker; remove or revoke single accounts instead")]
+    Installation,
+    /// The hosts' certificates cannot be changed in this way now.
+    #[error("{0}")]
+    Certificates(&'static str),
     /// A move, a drain or an upgrade is not possible now.
     #[error(transparent)]
     Cluster(#[from] ClusterConflict),
@@ -195,6 +201,12 @@ impl Catalogue {
     fn decide_unassigned(&self, command: &Command) -> Result<Decision, Refused> {
         match command {
             Command::CreateTenant(tenant) => self.create_tenant(tenant),
+            Command::DeleteTenant(tenant)
+            | Command::Revoke {
+                tenant_id: tenant,
+                kind: RevokedKind::Tenant,
+                ..
+            } if self.is_installation(tenant.as_str()) => Err(Conflict::Installation.into()),
             Command::DeleteTenant(tenant) => {
                 self.find_tenant(tenant.as_ref())?;
                 Ok(Decision::Change(Event::TenantDeleted {
@@ -265,6 +277,10 @@ impl Catalogue {
                 scope,
             } => self.open_room(tenant_id, namespace, template, scope),
             Command::Cluster(command) => self.decide_cluster(command),
+            Command::Certificates(command) => Ok(match self.change_certificates(command)? {
+                Some(certificates) => Decision::Change(Event::CertificatesChanged { certificates }),
+                None => Decision::Unchanged,
+            }),
             other => self.decide_identity(other),
         }
     }

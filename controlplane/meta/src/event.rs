@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::{Audit, AuditRecord, By};
 use crate::catalogue::Revision;
+use crate::certificates::Certificates;
 use crate::cluster::{Assigned, BrokerRecord, PlacementStatus, ResourceId};
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevocationRecord, ServiceAccountRecord,
@@ -440,6 +441,11 @@ pub enum Event {
     },
     /// The whole cluster was restored from a backup. The ledger's brokers and assignments no longer count.
     ClusterRestored,
+    /// The hosts' authority, names or reports changed.
+    CertificatesChanged {
+        /// Their state now.
+        certificates: Certificates,
+    },
 }
 
 impl Event {
@@ -500,6 +506,7 @@ impl Event {
             | Self::FeaturesEnabled { .. }
             | Self::LedgerRestored { .. }
             | Self::ClusterRestored
+            | Self::CertificatesChanged { .. }
             | Self::ShardsAssigned { .. } => None,
             Self::TemplateSet { template } => Some(&template.tenant_id),
             Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),
@@ -550,6 +557,7 @@ impl Event {
             | Self::ServiceKeyAdded { .. }
             | Self::SessionRefreshed { .. }
             | Self::SessionsExpired { .. }
+            | Self::CertificatesChanged { .. }
             | Self::Audited { .. } => self.withheld(&[]),
             Self::TenantCreated { .. }
             | Self::TenantDeleted { .. }

@@ -12,6 +12,7 @@
 
 pub mod audit;
 mod catalogue;
+mod certificates;
 mod change;
 mod check;
 mod cluster;
@@ -21,6 +22,7 @@ mod event;
 pub mod health;
 pub mod http;
 pub mod identity;
+pub mod installation;
 pub mod limits;
 mod lookup;
 mod recent;
@@ -31,12 +33,16 @@ mod template;
 
 pub use audit::{Audit, AuditRecord, AuditRow, By};
 pub use catalogue::{Catalogue, NamespaceEntry, Revision, Sequences, TenantEntry};
+pub use certificates::{
+    CertificateAuthority, CertificateCommand, Certificates, HostRecord, Rotation, RotationStep,
+};
 pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
     Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
-    ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, Load, Move, MoveReason, Observed,
-    Placement, PlacementStatus, Position, Registration, ResourceId, ShardChange, ShardRequest,
+    ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, INSTALLATION_TENANT, Load, Move,
+    MoveReason, Observed, Placement, PlacementStatus, Position, Registration, ResourceId,
+    ShardChange, ShardRequest,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

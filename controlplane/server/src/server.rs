@@ -18,6 +18,7 @@ use crate::authority::{Authority, StartFailed};
 use crate::config::{Config, ConfigRefused, StorageBackend};
 use crate::housekeeping;
 use crate::http;
+use crate::installation::Installation;
 use crate::ledger::raft::{Core, RaftRefused};
 use crate::ledger::{AddressRefused, MemoryLedger, OpenFailed, PostgresRefused};
 use crate::limits::DRAIN_TIME;
@@ -273,6 +274,12 @@ impl ControlPlane {
     #[must_use]
     pub fn dev_tokens(&self) -> DevTokens {
         DevTokens(self.app.clone())
+    }
+
+    /// Administers the installation, for `felix-host`.
+    #[must_use]
+    pub fn installation(&self) -> Installation {
+        Installation(self.app.clone())
     }
 
     /// Writes down at once what is noted for the audit and would otherwise be written some seconds later.

@@ -11,8 +11,11 @@ pub(super) const SHARD_MOVES: &str = "shard_moves";
 /// Brokers keep and exchange what they need to recover from full, damaged and restored disks.
 pub const DISK_RECOVERY: &str = "disk_recovery";
 
+/// Hosts keep their accounts in the [installation's tenant](crate::installation), and their authority can be rotated.
+pub const INSTALLATION_TENANT: &str = "installation_tenant";
+
 /// The features of this release. A name is never taken back.
-pub const FEATURES: [&str; 2] = [DISK_RECOVERY, SHARD_MOVES];
+pub const FEATURES: [&str; 3] = [DISK_RECOVERY, INSTALLATION_TENANT, SHARD_MOVES];
 
 impl Cluster {
     /// The features in use. A broker that lacks one cannot register.

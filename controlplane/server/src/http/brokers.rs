@@ -154,7 +154,7 @@ pub(crate) struct BrokerPatch {
     lifecycle: String,
 }
 
-/// Starts or ends a drain. Needs `node.manage` over that broker.
+/// Starts or ends a drain. Starting needs `node.manage` over that broker, and ending needs it over the cluster.
 #[utoipa::path(patch, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "update_broker",
     params(("node_id" = String, Path)), request_body = BrokerPatch,
     responses((status = 200, body = Object, description = "node, placement")))]
@@ -164,12 +164,16 @@ pub(crate) async fn update(
     ticket: Ticket,
     body: Raw,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?.must_manage_node(&node)?;
+    let caller = app.caller(&ticket)?;
+    caller.must_manage_node(&node)?;
     let mode = match body.read::<BrokerPatch>()?.lifecycle.as_str() {
         "live" => BrokerMode::Active,
         "draining" => BrokerMode::Draining,
         _ => return Err(Refusal::invalid("`lifecycle` must be `live` or `draining`")),
     };
+    if mode == BrokerMode::Active {
+        caller.must(Action::NodeManage, &Resource::Cluster)?;
+    }
     set_mode(&app, &node, mode).await?;
     show(&app, &node)
 }

@@ -34,7 +34,7 @@ pub(crate) struct ListQuery {
     probe: bool,
 }
 
-/// All members.
+/// All members. Needs `node.view` or `node.manage` over the cluster.
 #[utoipa::path(get, path = "/v1/controlplane/members", tag = "system",
     params(("probe" = Option<bool>, Query, description = "call each member, and add `reachable` to its item")),
     responses((status = 200, body = Object, description = "items: member, address, storage, role, leads, holds"),
@@ -44,7 +44,11 @@ pub(crate) async fn list(
     ticket: Ticket,
     query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Result<Json<Value>, Refusal> {
-    let core = operated(&app, &ticket)?;
+    let caller = app.caller(&ticket)?;
+    if !caller.may(Action::NodeManage, &Resource::Cluster) {
+        caller.must(Action::NodeView, &Resource::Cluster)?;
+    }
+    let core = member(&app)?;
     let Query(query) = query.map_err(|error| Refusal::invalid(error.body_text()))?;
     let reachable = match query.probe {
         true => Some(reachable_members(&core).await),
@@ -117,6 +121,10 @@ const ADDRESS_BYTES_MAX: usize = 260;
 fn operated(app: &App, ticket: &Ticket) -> Result<Arc<Core>, Refusal> {
     app.caller(ticket)?
         .must(Action::NodeManage, &Resource::Cluster)?;
+    member(app)
+}
+
+fn member(app: &App) -> Result<Arc<Core>, Refusal> {
     app.member.as_ref().and_then(Weak::upgrade).ok_or_else(|| {
         Refusal::not_enabled(
             "the ledger of this control plane is not kept by members (storage_backend)",

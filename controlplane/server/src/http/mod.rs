@@ -16,6 +16,7 @@ mod error;
 mod feeds;
 mod fleet;
 mod health;
+mod hosts;
 mod issuers;
 mod keys;
 mod members;
@@ -43,6 +44,7 @@ mod watch;
 
 pub(crate) use bootstrap::router as bootstrap_router;
 pub(crate) use error::Refusal;
+pub use hosts::{Authorized, HostOperation, HostRequest};
 pub(crate) use routes::router as api_router;
 pub(crate) use status::router as status_router;
-pub(crate) use tokens::{dev_token, initialize};
+pub(crate) use tokens::{dev_token, initialize, node_credential};

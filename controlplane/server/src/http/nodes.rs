@@ -5,20 +5,19 @@
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use felix_auth::{Action, Audience, Resource};
-use felix_meta::http::{DevTokenSpec, TokenAnswer};
-use felix_meta::{Command, Policy};
+use felix_auth::{Action, Resource};
+use felix_meta::http::TokenAnswer;
 use felix_model::NodeId;
 
 use super::body::{Unkept, name};
 use super::caller::Ticket;
 use super::error::Refusal;
-use super::tokens::dev_session;
+use super::tokens::node_credential;
 use crate::app::App;
 
 /// Makes a credential for a node: it may then follow the catalogue and speak for itself, and nothing else. Needs
-/// `node.manage` over the node, or over the cluster, and `node.view` over the cluster, which only bootstrap gives; the node's own rules are
-/// written into the caller's tenant.
+/// `node.manage` over the node, or over the cluster, and `node.view` over the cluster. The node's rules are written into
+/// the installation's tenant, or into the caller's if there is none.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/credential", tag = "nodes",
     params(("node_id" = String, Path)), responses((status = 201, body = TokenAnswer)))]
 pub(crate) async fn credential(
@@ -30,26 +29,6 @@ pub(crate) async fn credential(
     caller.must_manage_node(&node)?;
     caller.must(Action::NodeView, &Resource::Cluster)?;
     let node: NodeId = name("node_id", &node)?;
-    let tenant = &caller.principal().tenant;
-    let principal = format!("node:{node}");
-    let rules = [
-        (Action::NodeManage, principal.clone()),
-        (Action::NodeView, "cluster:*".to_owned()),
-    ];
-    for (action, object) in rules {
-        let policy = Policy {
-            subject: principal.clone(),
-            object,
-            action: action.to_string(),
-        };
-        let command = Command::AddPolicy(tenant.clone(), policy);
-        app.authority.submit(command).await?;
-    }
-    let spec = DevTokenSpec {
-        principal,
-        audience: Some(Audience::ControlPlane.name().into()),
-        ..DevTokenSpec::default()
-    };
-    let credential = dev_session(&app, tenant, &spec).await?;
+    let credential = node_credential(&app, &caller.principal().tenant, &node).await?;
     Ok((StatusCode::CREATED, Unkept(credential)))
 }

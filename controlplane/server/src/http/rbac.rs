@@ -1,9 +1,11 @@
 //! Rules and gifts of roles.
 //!
 //! Nobody gives what lies outside his own scope: a rule's object must lie within it, and so must every rule of a role
-//! that is given. The installation and its nodes lie in nobody's scope; rules over them are written at bootstrap only.
+//! that is given. The cluster and its nodes lie in no tenant's scope. Rules over them are written at bootstrap, or by
+//! an administrator in the installation's tenant.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -11,7 +13,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use felix_auth::{Action, Object, Permission, granted};
 use felix_meta::http::Page;
-use felix_meta::{Catalogue, Command, Grouping, Policy};
+use felix_meta::{Catalogue, Command, Grouping, Policy, TenantEntry, installation};
 use felix_model::TenantId;
 use serde::Serialize;
 
@@ -21,6 +23,9 @@ use super::error::Refusal;
 use super::page::{Paging, Window};
 use crate::app::App;
 use crate::clock::now;
+
+const WHERE_OPERATORS_ARE: &str =
+    "rights on the cluster are given to accounts of the tenant felix-system";
 
 /// The rules within the caller's scope: a bare list, or a page when one is asked for.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/rbac/policies", tag = "rbac",
@@ -130,6 +135,7 @@ pub(crate) async fn add_grouping(
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
     let (tenant, grouping) = permitted_grouping(&app, &ticket, &tenant, &body)?;
+    check_not_of_installation(&app.authority.catalogue(), &tenant, &grouping.role)?;
     app.authority
         .submit(Command::AddGrouping(tenant, grouping))
         .await?;
@@ -193,8 +199,13 @@ fn permitted_policy(
         .permissions()
         .holds(Action::RbacPolicyManage, &object)
     {
+        let has_installation = app.authority.catalogue().installation().is_some();
+        let message = "the rule's object lies outside what you may give";
         return Err(Refusal::forbidden(
-            "the rule's object lies outside what you may give",
+            match object.tenant().is_none() && has_installation {
+                true => format!("{message}; {WHERE_OPERATORS_ARE}"),
+                false => message.into(),
+            },
         ));
     }
     Ok((name("tenant_id", tenant)?, policy))
@@ -217,6 +228,26 @@ fn permitted_grouping(
         ));
     }
     Ok((name("tenant_id", tenant)?, grouping))
+}
+
+/// Refuses to give one of the installation's roles in a tenant where it means nothing.
+fn check_not_of_installation(
+    catalogue: &Catalogue,
+    tenant: &TenantId,
+    role: &str,
+) -> Result<(), Refusal> {
+    let is_defined =
+        |entry: &Arc<TenantEntry>| entry.policies.iter().any(|rule| rule.subject == role);
+    let is_reserved = installation::ROLES.iter().any(|(name, _)| *name == role);
+    if is_reserved
+        && catalogue.installation().is_some()
+        && !catalogue.tenant(tenant.as_str()).is_some_and(is_defined)
+    {
+        return Err(Refusal::forbidden(format!(
+            "{role} has no rules in tenant {tenant}; {WHERE_OPERATORS_ARE}"
+        )));
+    }
+    Ok(())
 }
 
 fn viewer(app: &App, ticket: &Ticket, tenant: &str) -> Result<Caller, Refusal> {

@@ -31,6 +31,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
         namespaces_changes, streams_snapshot, streams_changes, caches_snapshot, caches_changes;
     fleet: features, finalize, finalize_one;
     health: report, can_stop, lagging;
+    hosts: authorize;
     issuers: list, set, remove;
     keys: replace, jwks, list, stage, activate, retire;
     members: list, add, remove;

@@ -12,7 +12,7 @@ use felix_meta::http::{
     Hidden, Page, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,
     ServiceKeyItem, ServiceKeySpec, ServiceKeys,
 };
-use felix_meta::{Command, ServiceAccountRecord, ServiceKey};
+use felix_meta::{Command, ServiceAccountRecord, ServiceKey, installation};
 use felix_model::TenantId;
 
 use super::body::{Raw, Unkept, name};
@@ -55,6 +55,7 @@ pub(crate) async fn create(
 ) -> Result<(StatusCode, Json<ServiceAccountItem>), Refusal> {
     let tenant = manager(&app, &ticket, &tenant)?;
     let spec: ServiceAccountSpec = body.read()?;
+    check_not_of_host(&app, &tenant, &spec.name)?;
     let command = Command::CreateServiceAccount {
         tenant_id: tenant.clone(),
         name: spec.name.clone(),
@@ -112,6 +113,10 @@ pub(crate) async fn delete(
     ticket: Ticket,
 ) -> Result<StatusCode, Refusal> {
     let tenant_id = manager(&app, &ticket, &tenant)?;
+    // Deleting an invitation withdraws it.
+    if !name.starts_with(installation::INVITATION_PREFIX) {
+        check_not_of_host(&app, &tenant_id, &name)?;
+    }
     app.authority
         .submit(Command::DeleteServiceAccount {
             tenant_id,
@@ -208,6 +213,18 @@ fn manager(app: &App, ticket: &Ticket, tenant: &str) -> Result<TenantId, Refusal
     let caller = app.caller_of(ticket, tenant)?;
     caller.must(Action::TenantManage, &Resource::Tenant(tenant))?;
     name("tenant_id", tenant)
+}
+
+/// Refuses an account that only hosts may create and delete.
+fn check_not_of_host(app: &App, tenant: &TenantId, account: &str) -> Result<(), Refusal> {
+    let prefixes = [installation::MEMBER_PREFIX, installation::INVITATION_PREFIX];
+    let is_reserved = prefixes.iter().any(|prefix| account.starts_with(prefix));
+    if is_reserved && app.authority.catalogue().is_installation(tenant.as_str()) {
+        return Err(Refusal::forbidden(format!(
+            "the name {account} is reserved for hosts; add or replace one with `felixctl cluster invite`"
+        )));
+    }
+    Ok(())
 }
 
 fn find(app: &App, tenant: &TenantId, account: &str) -> Result<Arc<ServiceAccountRecord>, Refusal> {

@@ -63,7 +63,8 @@ pub(crate) struct BackupQuery {
 }
 
 /// Copies the ledger, private keys included, into a directory of this machine that is empty or does not exist. Only
-/// from this machine, because it names a place on it, and only for who operates the installation.
+/// from this machine, because it names a place on it, and only with `backup.create` over the cluster.
+/// Where the installation has no tenant of its own, `node.manage` is enough.
 #[utoipa::path(post, path = "/v1/system/backup", tag = "system",
     params(("to" = String, Query, description = "an absolute path")),
     responses((status = 200, body = Object, description = "directory, revision, bytes")))]
@@ -72,8 +73,14 @@ pub(crate) async fn backup(
     ticket: Ticket,
     Query(query): Query<BackupQuery>,
 ) -> Result<Json<Value>, Refusal> {
-    app.caller(&ticket)?
-        .must(Action::NodeManage, &Resource::Cluster)?;
+    let caller = app.caller(&ticket)?;
+    if !caller.may(Action::BackupCreate, &Resource::Cluster) {
+        let action = match app.authority.catalogue().installation() {
+            Some(_) => Action::BackupCreate,
+            None => Action::NodeManage,
+        };
+        caller.must(action, &Resource::Cluster)?;
+    }
     if !ticket.is_from_here() {
         return Err(Refusal::forbidden(
             "a backup is asked for on the control plane's own machine",

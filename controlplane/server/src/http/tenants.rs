@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use felix_auth::{Action, Resource};
-use felix_meta::http::Page;
+use felix_meta::http::{InitializeSpec, Page};
 use felix_meta::{Command, TenantRecord};
 
 use super::body::{Raw, name};
@@ -39,7 +39,8 @@ pub(crate) async fn list(
     Ok(Json(window.cut(tenants)))
 }
 
-/// Makes a tenant without keys. An existing one is a conflict.
+/// Makes a tenant. An existing one is a conflict. It gets its first key at once in a cluster of `felix-host`, and from
+/// the bootstrap listener elsewhere.
 #[utoipa::path(post, path = "/v1/tenants", tag = "tenants", request_body = TenantRecord,
     responses((status = 201, body = TenantRecord)))]
 pub(crate) async fn create(
@@ -53,6 +54,13 @@ pub(crate) async fn create(
     app.authority
         .submit(Command::CreateTenant(tenant.clone()))
         .await?;
+    if app.authority.catalogue().installation().is_some() {
+        let spec = InitializeSpec {
+            display_name: tenant.display_name.clone(),
+            ..InitializeSpec::default()
+        };
+        super::initialize(&app, &tenant.tenant_id, spec).await?;
+    }
     Ok((StatusCode::CREATED, Json(tenant)))
 }
 

@@ -6,6 +6,7 @@
     reason = "a test that cannot go on has failed"
 )]
 
+mod access;
 mod accounts;
 mod ages;
 mod audit;
@@ -20,6 +21,7 @@ mod follow;
 mod http;
 #[path = "../../../../auth/tests/oidc/idp.rs"]
 mod idp;
+mod installation;
 mod listings;
 mod login;
 mod quotas;

@@ -55,6 +55,9 @@ fn roles() -> Vec<(&'static str, Vec<Action>)> {
         .map(|(role, on_streams, on_caches)| (role, [on_streams, on_caches].concat()))
         .to_vec();
     roles.push((TENANT_ADMIN_ROLE, actions(&tenant_admin_policies("t"))));
+    for (role, names) in felix_meta::installation::ROLES {
+        roles.push((role, names.iter().flat_map(|name| name.parse()).collect()));
+    }
     roles
 }
 

@@ -51,6 +51,13 @@ pub(crate) async fn exchange(
         };
         let spec: ExchangeSpec = body.read_or_default()?;
         let (wanted, ask) = Wanted::of_exchange(&spec)?;
+        if let Some(installation) = &grounds.installation {
+            if spec.actor_token.is_some() {
+                return Err(Refusal::actor_refused("nobody may act for an operator"));
+            }
+            let operator = (&**installation, &grounds.holder);
+            return super::operator::token(&app, (&tenant, &entry), operator, &wanted);
+        }
         let may_act = actor(&app, &ticket, &tenant, &spec)?;
         let groups_omitted = grounds.groups_omitted;
         let opening = Opening {
@@ -77,6 +84,8 @@ pub(super) struct Grounds {
     /// To be remembered, for display.
     pub(super) principal: Option<PrincipalRecord>,
     pub(super) groups_omitted: bool,
+    /// The installation's tenant, if the account is there and the token is for another tenant.
+    pub(super) installation: Option<Arc<TenantEntry>>,
 }
 
 type Believed = (TenantId, Arc<TenantEntry>, Grounds);
@@ -108,6 +117,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refus
         holder: holder(vouched),
         service_account: None,
         principal: Some(principal),
+        installation: None,
     };
     Ok((tenant, Arc::clone(entry), grounds))
 }
@@ -215,31 +225,38 @@ async fn stranger(app: &App, token: &UpstreamToken) -> Refusal {
     }
 }
 
-/// A program with a key of a service account.
+/// A program with a key of a service account. A key of the installation works for every tenant, whichever tenant its
+/// text names: hosts had theirs before the installation had a tenant.
 async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refusal> {
     let credential = ServiceCredential::from_text(bearer).map_err(|_| {
         app.stats.auth_rejected("service_key_malformed");
         Refusal::unauthorized("not a service account key")
     })?;
     let entry = newest(app, tenant).await?;
-    let found = entry
-        .as_ref()
-        .and_then(|entry| find_key(entry, &credential.key_id));
+    let catalogue = app.authority.catalogue();
+    let find = |entry: Option<&Arc<TenantEntry>>| find_key(entry?, &credential.key_id);
+    let (own, of_operator) = (find(entry.as_ref()), find(catalogue.installation()));
+    let is_operator = of_operator.is_some();
+    let found = of_operator.or(own);
     let digest = found.as_ref().map(|found| found.secret_sha256.as_str());
     // All of it is looked at before any of it decides.
     let fits = credential.secret.fits(digest);
-    let is_for_this_tenant = credential.tenant.as_ref() == tenant;
-    match (entry.as_ref(), found) {
-        (Some(entry), Some(found)) if fits && is_for_this_tenant && found.is_good(now()) => {
+    let is_for_this_tenant = is_operator || credential.tenant.as_ref() == tenant;
+    match (entry.as_ref(), found, tenant.parse()) {
+        (Some(entry), Some(found), Ok(id))
+            if fits && is_for_this_tenant && found.is_good(now()) =>
+        {
+            let is_visitor = is_operator && !catalogue.is_installation(tenant);
             let grounds = Grounds {
                 holder: Holder {
                     principal_id: felix_meta::service_principal(&found.account),
                     ..Holder::default()
                 },
                 service_account: Some(found.account),
+                installation: catalogue.installation().filter(|_| is_visitor).cloned(),
                 ..Grounds::default()
             };
-            Ok((credential.tenant, Arc::clone(entry), grounds))
+            Ok((id, Arc::clone(entry), grounds))
         }
         _ => {
             app.stats.auth_rejected("service_key");

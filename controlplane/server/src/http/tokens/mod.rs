@@ -5,6 +5,8 @@ mod delegate;
 mod exchange;
 mod local;
 mod mint;
+mod node;
+mod operator;
 mod refresh;
 
 use std::future::Future;
@@ -25,6 +27,7 @@ use crate::throttle::TurnedAway;
 pub(crate) use delegate::{__path_delegate, delegate};
 pub(crate) use exchange::{__path_exchange, exchange};
 pub(crate) use local::{dev_session, dev_token, initialize};
+pub(crate) use node::node_credential;
 pub(crate) use refresh::{__path_refresh, __path_revoke, refresh, revoke};
 
 /// The one answer to every credential that may be good for something else.

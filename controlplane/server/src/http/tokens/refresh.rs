@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use felix_auth::{RefreshToken, Secret};
 use felix_meta::http::{RefreshSpec, RevokeTokenSpec, TokenAnswer};
-use felix_meta::{Command, Event, ServiceKey, SessionRecord, TenantEntry};
+use felix_meta::{Command, Event, ServiceKey, SessionRecord, TenantEntry, installation};
 use felix_model::{TenantId, TimeMs};
 
 use super::ask::{Wanted, read_audience};
@@ -90,7 +90,15 @@ struct Found {
 async fn find(app: &App, tenant: &str, text: &str) -> Result<Found, Refusal> {
     let token = RefreshToken::from_text(text).ok();
     // An instance that is a moment behind must not take a token it has not heard of for a stolen one.
-    let entry = newest(app, tenant).await?;
+    let mut entry = newest(app, tenant).await?;
+    // A broker whose session was moved keeps asking under its old tenant.
+    let (catalogue, mut tenant) = (app.authority.catalogue(), tenant);
+    if let (Some(installation), Some(token)) = (catalogue.installation(), &token)
+        && let Some(session) = installation.sessions.get(&token.session_id)
+        && session.principal_id.starts_with(installation::NODE_PREFIX)
+    {
+        (tenant, entry) = (installation::TENANT, Some(Arc::clone(installation)));
+    }
     let held = token.as_ref().zip(entry.as_ref());
     let session = held.and_then(|(token, entry)| entry.sessions.get(&token.session_id));
     let digest = session.map(|session| session.secret_sha256.as_str());
@@ -147,6 +155,9 @@ async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
     if !is_vouched_for(entry, session, at) {
         end(app, found, "nobody vouches for it any more").await?;
         return Err(ended());
+    }
+    if let Some(moved) = super::node::move_session(app, tenant, &session.principal_id).await? {
+        return Ok(moved);
     }
     let holder = Holder {
         principal_id: session.principal_id.clone(),

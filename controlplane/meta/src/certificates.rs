@@ -1,0 +1,237 @@
+//! Which authority signs the certificates of a cluster's hosts, for which names, and how it is rotated.
+//!
+//! Every change gets a new version. Hosts report the version that they serve, and a rotation takes its next step once
+//! all have reported. So it needs no coordinator, and continues after any interruption. Private keys stay on the hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use felix_model::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::catalogue::Catalogue;
+use crate::cluster::BrokerMode;
+use crate::decide::{Conflict, Refused, room};
+
+/// The most names that all hosts can share.
+const NAMES_MAX: usize = 32;
+
+/// The certificates of a cluster's hosts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificates {
+    /// Rises with every change that hosts must act on.
+    pub version: u64,
+    /// Signs new certificates.
+    pub signer: CertificateAuthority,
+    /// The rotation under way.
+    pub rotation: Option<Rotation>,
+    /// The names in every host's certificate, such as that of a load balancer.
+    pub names: BTreeSet<String>,
+    /// The hosts, by name.
+    pub hosts: BTreeMap<NodeId, HostRecord>,
+}
+
+/// The public part of a certificate authority.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateAuthority {
+    /// Names its key on the hosts. A cluster's first authority has the empty id.
+    pub id: String,
+    /// Its certificate.
+    pub pem: String,
+}
+
+/// A rotation. Both authorities are trusted until it ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// The authority that does not sign: first the new one, and while retiring the old one.
+    pub other: CertificateAuthority,
+    /// How far it is.
+    pub step: RotationStep,
+}
+
+/// The steps of a rotation, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RotationStep {
+    /// The operator gives the new authority to clients.
+    Distributing,
+    /// The operator is done, and some host does not trust the new authority yet.
+    Finishing,
+    /// The new authority signs, and some host still has a certificate of the old one.
+    Retiring,
+}
+
+/// One host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRecord {
+    /// The address in its certificate. It is fixed when the host is admitted.
+    pub address: String,
+    /// The version that it serves.
+    pub version: u64,
+}
+
+/// A change to [`Certificates`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CertificateCommand {
+    /// Records the first authority and the shared names, unless there is one.
+    Create(CertificateAuthority, BTreeSet<String>),
+    /// Starts again with this authority and no hosts, after a restore. These names are added to the old ones.
+    Reset(CertificateAuthority, BTreeSet<String>),
+    /// Adds a host with its address, in place of one of that name.
+    Admit(NodeId, String),
+    /// Reports the version that a host serves. The address counts only for a host that has none yet.
+    Report(NodeId, HostRecord),
+    /// Adds shared names and removes others.
+    ChangeNames {
+        /// The names to add.
+        add: BTreeSet<String>,
+        /// The names to remove.
+        remove: BTreeSet<String>,
+    },
+    /// Begins a rotation to this authority.
+    Begin(CertificateAuthority),
+    /// Lets the rotation continue to its end.
+    Finish,
+    /// Gives up the rotation to the authority with this id.
+    Cancel(String),
+}
+
+impl Certificates {
+    /// The certificates of the trusted authorities, as one PEM file.
+    #[must_use]
+    pub fn trusted_pem(&self) -> String {
+        let other = self.rotation.iter().map(|rotation| &rotation.other);
+        let all = [&self.signer].into_iter().chain(other);
+        all.map(|authority| authority.pem.as_str()).collect()
+    }
+
+    /// The authority that will sign once the rotation is finished, if it does not yet.
+    #[must_use]
+    pub fn next(&self) -> Option<&CertificateAuthority> {
+        let rotation = self.rotation.as_ref()?;
+        (rotation.step != RotationStep::Retiring).then_some(&rotation.other)
+    }
+
+    fn change(&mut self, command: &CertificateCommand) -> Result<(), Refused> {
+        let refuse = |why| Err(Conflict::Certificates(why).into());
+        match command {
+            CertificateCommand::Create(..) => {}
+            CertificateCommand::Reset(signer, names) => {
+                self.names.extend(names.iter().cloned());
+                self.hosts.clear();
+                (self.signer, self.rotation) = (signer.clone(), None);
+            }
+            CertificateCommand::Admit(name, address) => {
+                let (address, version) = (address.clone(), 0);
+                self.hosts
+                    .insert(name.clone(), HostRecord { address, version });
+            }
+            CertificateCommand::Report(name, report) => {
+                let host = self.hosts.entry(name.clone());
+                let host = host.or_insert_with(|| report.clone());
+                host.version = host.version.max(report.version).min(self.version);
+            }
+            CertificateCommand::ChangeNames { add, remove } => {
+                if !remove.is_subset(&self.names) {
+                    return refuse("only a name that the hosts share can be removed");
+                }
+                self.names = &(&self.names | add) - remove;
+                room("shared names", self.names.len(), NAMES_MAX + 1)?;
+            }
+            CertificateCommand::Begin(_) if self.rotation.is_some() => {
+                return refuse("a rotation is under way; finish or cancel it first");
+            }
+            CertificateCommand::Begin(next) => {
+                let (other, step) = (next.clone(), RotationStep::Distributing);
+                self.rotation = Some(Rotation { other, step });
+            }
+            CertificateCommand::Finish => match &mut self.rotation {
+                None => return refuse("no rotation is under way"),
+                Some(rotation) if rotation.step == RotationStep::Distributing => {
+                    rotation.step = RotationStep::Finishing;
+                }
+                Some(_) => {}
+            },
+            CertificateCommand::Cancel(id) if self.next().is_some_and(|next| next.id == *id) => {
+                self.rotation = None;
+            }
+            CertificateCommand::Cancel(_) if self.rotation.is_some() => {
+                return refuse("the new authority signs already, so the rotation must finish");
+            }
+            CertificateCommand::Cancel(_) => return refuse("no rotation is under way"),
+        }
+        Ok(())
+    }
+
+    /// Takes the next step of a rotation. Every host must serve the current version.
+    fn advance(&mut self) {
+        let Some(rotation) = &mut self.rotation else {
+            return;
+        };
+        match rotation.step {
+            RotationStep::Distributing => return,
+            RotationStep::Finishing => {
+                std::mem::swap(&mut self.signer, &mut rotation.other);
+                rotation.step = RotationStep::Retiring;
+            }
+            RotationStep::Retiring => self.rotation = None,
+        }
+        self.version += 1;
+    }
+}
+
+impl Catalogue {
+    /// The certificates of the hosts, if this is a cluster of `felix-host`. Nodes do not get them.
+    #[must_use]
+    pub fn certificates(&self) -> Option<&Certificates> {
+        self.certificates.as_deref()
+    }
+
+    /// The hosts that do not serve the current version of `certificates` yet.
+    #[must_use]
+    pub fn hosts_behind(&self, certificates: &Certificates) -> Vec<&NodeId> {
+        let brokers = self.cluster.brokers();
+        brokers
+            .filter(|broker| broker.mode != BrokerMode::Removed)
+            .filter(
+                |broker| match certificates.hosts.get(&broker.spec.node_id) {
+                    Some(host) => host.version < certificates.version,
+                    // A host reports as soon as it runs, so a live broker without a report is not a host.
+                    None => !broker.is_live(),
+                },
+            )
+            .map(|broker| &broker.spec.node_id)
+            .collect()
+    }
+
+    /// The certificates after a command, unless it changes nothing.
+    pub(crate) fn change_certificates(
+        &self,
+        command: &CertificateCommand,
+    ) -> Result<Option<Certificates>, Refused> {
+        let Some(before) = self.certificates() else {
+            let (CertificateCommand::Create(signer, names)
+            | CertificateCommand::Reset(signer, names)) = command
+            else {
+                let why = "this needs `felixctl cluster finalize` first";
+                return Err(Conflict::Certificates(why).into());
+            };
+            room("shared names", names.len(), NAMES_MAX + 1)?;
+            return Ok(Some(Certificates {
+                version: 1,
+                signer: signer.clone(),
+                rotation: None,
+                names: names.clone(),
+                hosts: BTreeMap::new(),
+            }));
+        };
+        let mut after = before.clone();
+        after.change(command)?;
+        if after.names != before.names || after.trusted_pem() != before.trusted_pem() {
+            after.version += 1;
+        }
+        if self.hosts_behind(&after).is_empty() {
+            after.advance();
+        }
+        Ok((after != *before).then_some(after))
+    }
+}

@@ -1,0 +1,113 @@
+//! The tenant that holds a cluster's hosts, invitations and operators, apart from every application.
+//!
+//! Only clusters of `felix-host` have it. Elsewhere, the bootstrap listener decides who has rights on the cluster.
+
+use std::sync::Arc;
+
+use crate::catalogue::{Catalogue, TenantEntry};
+use crate::identity::{RevocationRecord, Revocations, RevokedKind};
+
+/// The id of the installation's tenant.
+pub const TENANT: &str = "felix-system";
+/// Tells it from an application's tenant that had the id first. Display names of tenants never change.
+pub const DISPLAY_NAME: &str = "Hosts and operators of the cluster";
+/// Begins an operator's principal and roles in a token for another tenant.
+pub const OPERATOR_PREFIX: &str = "operator:";
+/// Begins the account of a member of the control plane.
+pub const MEMBER_PREFIX: &str = "member-";
+/// Begins the account of an invitation.
+pub const INVITATION_PREFIX: &str = "join-";
+/// Begins the principal of a broker.
+pub const NODE_PREFIX: &str = "node:";
+
+/// Administers the cluster, its operators and every tenant.
+pub const ADMIN_ROLE: &str = "role:cluster-admin";
+
+/// The installation's roles, with their actions on `cluster:*`.
+pub const ROLES: [(&str, &[&str]); 4] = [
+    ("role:cluster-viewer", &["node.view"]),
+    (
+        "role:operator",
+        &["node.view", "node.manage", "audit.view", "quota.manage"],
+    ),
+    ("role:backup", &["node.view", "backup.create"]),
+    (
+        ADMIN_ROLE,
+        &[
+            "node.view",
+            "node.manage",
+            "audit.view",
+            "quota.manage",
+            "backup.create",
+            "session.manage",
+            "tenant.manage",
+            "rbac.view",
+            "rbac.policy.manage",
+            "rbac.assignment.manage",
+        ],
+    ),
+];
+
+/// A host's default port for native clients. A host with another one moves all its ports by the same amount.
+pub const CLIENT_PORT: u16 = 5000;
+/// The default port of a member's control plane.
+pub const CONTROL_PLANE_PORT: u16 = 8443;
+/// The default port of a host's own routes.
+pub const HOST_PORT: u16 = 8445;
+/// The default port of a host's Kafka listener.
+pub const KAFKA_PORT: u16 = 9092;
+
+/// The URL of the host that runs the broker with these addresses, unless its ports are not those of a host.
+#[must_use]
+pub fn host_url(client_addr: &str, kafka_addr: Option<&str>) -> Option<String> {
+    let (name, port) = client_addr.rsplit_once(':')?;
+    let port: u16 = port.parse().ok()?;
+    let moved = |default: u16| {
+        Some(format!(
+            "{name}:{}",
+            port.checked_add(default - CLIENT_PORT)?
+        ))
+    };
+    let is_host = port == CLIENT_PORT || moved(KAFKA_PORT).as_deref() == kafka_addr;
+    Some(format!("https://{}", moved(HOST_PORT).filter(|_| is_host)?))
+}
+
+impl Catalogue {
+    /// The installation's tenant, if this cluster has one.
+    #[must_use]
+    pub fn installation(&self) -> Option<&Arc<TenantEntry>> {
+        self.tenant(TENANT)
+            .filter(|entry| entry.initialized && entry.display_name == DISPLAY_NAME)
+    }
+
+    /// Whether `tenant` is the installation's.
+    #[must_use]
+    pub fn is_installation(&self, tenant: &str) -> bool {
+        tenant == TENANT && self.installation().is_some()
+    }
+
+    /// Copies the installation's new revocations of accounts and roles to the other tenants, where operators hold
+    /// tokens too.
+    pub(crate) fn revoke_operators(&mut self, before: &Revocations) {
+        let Some(entry) = self.installation() else {
+            return;
+        };
+        let is_new = |record: &&Arc<RevocationRecord>| {
+            let of_operator = record.kind == RevokedKind::Role
+                || record.kind == RevokedKind::Principal && record.id.starts_with("sa:");
+            of_operator && before.get(record.kind, &record.id) != Some(record)
+        };
+        let copy = |record: &Arc<RevocationRecord>| RevocationRecord {
+            id: format!("{OPERATOR_PREFIX}{}", record.id),
+            ..RevocationRecord::clone(record)
+        };
+        let copies: Vec<_> = entry.revocations.iter().filter(is_new).map(copy).collect();
+        if copies.is_empty() {
+            return;
+        }
+        let tenants: Vec<_> = self.tenants.keys().cloned().collect();
+        for tenant in tenants.iter().filter(|tenant| tenant.as_str() != TENANT) {
+            self.change_tenant(tenant, |entry| entry.add_revocations(&copies));
+        }
+    }
+}

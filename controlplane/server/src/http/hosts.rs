@@ -1,0 +1,101 @@
+//! Decides who may use the routes of `felix-host`, and audits what they do there.
+
+use std::net::IpAddr;
+
+use axum::Json;
+use axum::extract::State;
+use felix_auth::{Action, Resource};
+use felix_meta::{AuditRecord, Command};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::body::Raw;
+use super::caller::Ticket;
+use super::error::Refusal;
+use crate::app::App;
+use crate::clock::now;
+use crate::request;
+
+/// Fits the longest name of a shard.
+const TARGET_BYTES_MAX: usize = 1024;
+
+/// What a caller wants from a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HostOperation {
+    /// Read its status. Needs `node.view`, and is not audited.
+    View,
+    /// Download a shard or the ledger. Needs `backup.create`.
+    Download,
+    /// Invite a host that is only a broker. Needs `node.manage`.
+    InviteBroker,
+    /// Invite a member, which gets the authority's key. Needs `tenant.manage`.
+    InviteMember,
+    /// Change the hosts' names or authority, or fetch its key. Needs `tenant.manage`.
+    ManageCertificates,
+}
+
+/// A request that a host has received.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HostRequest {
+    /// What is wanted.
+    pub operation: HostOperation,
+    /// What it is about, for the audit.
+    pub target: String,
+    /// Where the host saw the request come from.
+    #[schema(value_type = Option<String>)]
+    pub from: Option<IpAddr>,
+}
+
+/// The caller of a permitted request.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Authorized {
+    /// The subject of the token.
+    pub principal: String,
+}
+
+/// Checks the caller's token for an operation on a host, and writes the audit row before it answers.
+#[utoipa::path(post, path = "/v1/hosts/authorize", tag = "nodes", request_body = HostRequest,
+    responses((status = 200, body = Authorized)))]
+pub(crate) async fn authorize(
+    State(app): State<App>,
+    ticket: Ticket,
+    body: Raw,
+) -> Result<Json<Authorized>, Refusal> {
+    let caller = app.caller(&ticket)?;
+    caller.must(Action::NodeView, &Resource::Cluster)?;
+    let asked: HostRequest = body.read()?;
+    let principal = caller.principal().subject.to_string();
+    let (action, what) = match asked.operation {
+        HostOperation::View => return Ok(Json(Authorized { principal })),
+        // Until `cluster finalize`, no role has the newer action.
+        HostOperation::Download if app.authority.catalogue().installation().is_none() => {
+            (Action::NodeManage, "downloaded")
+        }
+        HostOperation::Download => (Action::BackupCreate, "downloaded"),
+        HostOperation::InviteBroker => (Action::NodeManage, "broker_invited"),
+        HostOperation::InviteMember => (Action::TenantManage, "member_invited"),
+        HostOperation::ManageCertificates => (Action::TenantManage, "certificates_managed"),
+    };
+    caller.must(action, &Resource::Cluster)?;
+    if asked.target.len() > TARGET_BYTES_MAX || asked.target.chars().any(char::is_control) {
+        return Err(Refusal::invalid(format!(
+            "`target` must be one line of at most {TARGET_BYTES_MAX} bytes"
+        )));
+    }
+    let record = AuditRecord {
+        what: what.into(),
+        principal: principal.clone(),
+        from: asked.from.map(|ip| ip.to_string()).unwrap_or_default(),
+        reason: asked.target,
+        request: request::id().unwrap_or_default(),
+        count: 1,
+        first_ms: now(),
+        last_ms: now(),
+    };
+    let (tenant_id, records) = (None, vec![record]);
+    let command = Command::Audited { tenant_id, records };
+    app.authority.submit(command).await?;
+    Ok(Json(Authorized { principal }))
+}
