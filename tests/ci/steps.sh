@@ -78,6 +78,7 @@ step identity           full  web      20 'programs identity chromium nginx' nod
 step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
 step first-day          full  web      25 'programs hosts' python3 tests/operations/first_day.py "$bin"
 step connecting         full  web      45 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m 'not long'
+step installation       full  web      25 'programs hosts' python3 tests/operations/installation.py "$bin"
 step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
 # Optimised for speed, but with debug assertions and overflow checks.
@@ -103,6 +104,7 @@ step long-pipeline-moves long first    20 'programs kafka' env FELIX_TEST_MOVES=
 step long-client-moves  long  first    30 'programs python bindings faketime' env FELIX_TEST_MOVES=1 "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step long-upgrade       long  first    90 'cc programs hosts' python3 tests/compat/upgrade.py "$bin"
 step long-connecting    long  first    90 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m long
+step long-installation  long  first    30 'programs hosts faketime' python3 tests/operations/installation.py "$bin" long
 step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
 step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
 step long-from-source   long  first   120 'cc hosts' python3 tests/operations/from_source.py "$cache/installed"

@@ -20,6 +20,7 @@ sys.path.insert(0, str(ROOT / "tests/operations"))
 
 from backup import kcat  # noqa: E402
 from hosts import SYSTEM_PATH, Host, Network, main, until  # noqa: E402
+from installation import check_that_a_tenant_reaches_nothing_outside, rotate, traffic  # noqa: E402
 from upgrade_load import CACHE, STREAMS, Load  # noqa: E402
 
 RELEASE = RELEASES[-1]
@@ -137,6 +138,40 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
             await_health(host)
         check("a restart of all hosts")
         load.finish()
+
+
+def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(network: Network) -> None:
+    for name in ("one", "two", "three", "four"):
+        network.add(name, OLD)
+    one, two, three, four = hosts = network.cluster("one", "two", "three", "four")
+    stolen = network.scratch / "stolen.key"
+    one.run(f"felixctl service-account key add member-2 --out {stolen}")
+    invitation = one.run("felixctl cluster invite")
+    for host in (four, one, two, three):
+        host.stop()
+        host.environment["PATH"] = f"{network.programs}:{SYSTEM_PATH}"
+        host.start()
+        until("the host", lambda host=host: host.log.read_text().count("the host is ready") == 2)
+        await_health(one)
+    assert "cluster finalize" in one.attempt("felixctl doctor").stdout
+    one.run(f"felixctl broker ls --service-account-key-file {stolen}")
+
+    # A member that is down moves when it returns.
+    three.stop()
+    with traffic(one, two, four):
+        done = one.attempt("felixctl cluster finalize")
+        assert done.returncode == 0 and "rotate-ca" in done.stderr, done
+        three.start()
+        until("the administrator of the third host", lambda: three.attempt("felixctl broker ls").returncode == 0)
+        one.await_health()
+        one.refused(f"felixctl broker ls --service-account-key-file {stolen}", 4, "")
+        network.add("five").start().refused(invitation, 4, "bad_join_token")
+        rotate(one, hosts)
+    two.run("felixctl cluster connect")
+    check_that_a_tenant_reaches_nothing_outside(two, hosts)
+    four.stop()
+    four.start()
+    one.await_health()
 
 
 if __name__ == "__main__":

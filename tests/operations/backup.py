@@ -62,10 +62,12 @@ def load(host):
         thread.join()
 
 
-def kcat(host, words):
-    token = host.run("felixctl token show").strip()
+def kcat(host, words, client=None):
+    """Calls the Kafka listener of `host`, from that machine unless `client` names another."""
+    client = client or host
+    token = client.run("felixctl token show").strip()
     sasl = f"-X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN -X sasl.username=default -X sasl.password={token}"
-    return host.run(f"kcat -q -b {host.address}:9092 {sasl} -X ssl.ca.location={host.dir}/ca.pem {words}").split()
+    return client.run(f"kcat -q -b {host.address}:9092 {sasl} -X ssl.ca.location={client.dir}/ca.pem {words}").split()
 
 
 def fill(host):

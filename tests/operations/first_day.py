@@ -56,7 +56,7 @@ def test_a_bad_join_changes_nothing(network):
     time.sleep(1)
 
     def state():
-        listings = ("service-account ls", "broker ls", "controlplane members ls")
+        listings = ("--tenant felix-system service-account ls", "broker ls", "controlplane members ls")
         names = [
             [next(iter(item.values())) for item in host.items(f"felixctl {what}")]
             for what in listings

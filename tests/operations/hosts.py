@@ -187,11 +187,15 @@ def isolate(prepare=lambda: None):
 
 
 def main(tests, prepare=lambda: None):
-    """Runs the functions named test_*. The arguments are the directory of the programs and a part of a test's name."""
+    """Runs the functions named test_*. The arguments are the directory of the programs and a part of a test's name.
+
+    Those named test_long_* run only if that part is given.
+    """
     isolate(prepare)
     passed = failed = 0
     for name, test in tests.items():
-        if name.startswith("test_") and "".join(sys.argv[2:]) in name:
+        part = "".join(sys.argv[2:])
+        if name.startswith("test_") and part in name and (part or not name.startswith("test_long_")):
             began = time.monotonic()
             try:
                 with network(Path(sys.argv[1]).resolve()) as made:

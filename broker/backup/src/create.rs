@@ -23,7 +23,6 @@ use crate::manifest::{Manifest, Part, hex};
 use crate::store::Store;
 use crate::{Failure, restore};
 
-const HOST_PORT: u16 = 8445;
 const SHARDS_AT_ONCE: usize = 4;
 /// How long a shard may keep failing, as it does while its leader changes.
 const RETRY_TIME: Duration = Duration::from_secs(60);
@@ -194,10 +193,12 @@ impl Cluster {
         store: &Store,
         object: &str,
     ) -> Result<Part, Failure> {
-        let host = from.spec.client_addr.rsplit_once(':').unwrap_or_default().0;
-        let request = self
-            .http
-            .post(format!("https://{host}:{HOST_PORT}/v1/backup/{kind}"));
+        let spec = &from.spec;
+        let url = felix_meta::installation::host_url(&spec.client_addr, spec.kafka_addr.as_deref());
+        let url = url.ok_or_else(|| {
+            Failure::Unavailable(format!("{} does not run in felix-host", spec.node_id))
+        })?;
+        let request = self.http.post(format!("{url}/v1/backup/{kind}"));
         let mut response = request
             .bearer_auth(self.token().await?)
             .json(body)

@@ -84,6 +84,8 @@ table! {
     dev_token(tenant): POST "/internal/bootstrap/tenants/{tenant}/dev-token" with spec: DevTokenSpec => TokenAnswer;
     host_status(): GET "/v1/status" => Value;
     host_invite(): POST "/v1/invitations" with spec: Value => Value;
+    host_certificates(): GET "/v1/certificates" => Value;
+    host_change_certificates(): POST "/v1/certificates" with change: Value => Value;
     broker_logs(): GET "/shards" => Value;
     broker_backup(to): POST "/backup?to={to}" => Value;
 }

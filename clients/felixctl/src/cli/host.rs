@@ -16,7 +16,14 @@ Examples:
 
 It creates a certificate authority, a tenant (--tenant, or `default`) and a context for its
 administrator, and prints the commands for the next two hosts.")]
-    Init(NewHost),
+    Init {
+        /// This machine.
+        #[command(flatten)]
+        host: NewHost,
+        /// A DNS name or IP address for all hosts, such as a load balancer's; can be repeated
+        #[arg(long, value_name = "NAME")]
+        shared_name: Vec<String>,
+    },
     /// Add this machine to a cluster
     #[command(after_help = "Examples:\n  felixctl cluster join 10.0.0.1 TOKEN --zone b")]
     Join {
@@ -37,9 +44,40 @@ administrator, and prints the commands for the next two hosts.")]
         /// The new machine takes the name and the place of this lost host
         #[arg(long, value_name = "NAME")]
         replace: Option<String>,
-        /// How long the token is valid
+        /// A member also runs the control plane and gets the authority's key [default: member, until there are three]
+        #[arg(long, value_parser = ["member", "broker"], conflicts_with = "replace")]
+        role: Option<String>,
+        /// How long the token is valid, at most 7 days
         #[arg(long, value_parser = crate::parse::duration, default_value = "24h", value_name = "TIME")]
         ttl: Duration,
+    },
+    /// Show or change the names that are in every host's certificate
+    #[command(
+        after_help = "Examples:\n  felixctl cluster names --add felix.example.com\n  felixctl cluster names --remove localhost"
+    )]
+    Names {
+        /// A DNS name or IP address to add; can be repeated
+        #[arg(long, value_name = "NAME")]
+        add: Vec<String>,
+        /// A name to remove; can be repeated
+        #[arg(long, value_name = "NAME")]
+        remove: Vec<String>,
+    },
+    /// Replace the certificate authority without a stop
+    #[command(after_help = "\
+Examples:
+  felixctl cluster rotate-ca
+  felixctl cluster rotate-ca --finish
+
+The first command adds a new authority, and the second retires the old one. Between them, renew
+every credentials file and every copy of ca.pem.")]
+    RotateCa {
+        /// Switch to the new authority, and stop trusting the old one
+        #[arg(long)]
+        finish: bool,
+        /// Discard the new authority
+        #[arg(long, conflicts_with = "finish")]
+        cancel: bool,
     },
     /// Save the administrator's context of this host again
     Connect(HostDir),
@@ -77,7 +115,7 @@ administrator, and prints the commands for the next two hosts.")]
 /// Describes a machine that becomes a host.
 #[derive(Clone, Debug, Args)]
 pub struct NewHost {
-    /// The DNS name or IP address at which clients and other hosts reach this one
+    /// The DNS name or IP address at which clients and other hosts reach this one; NAME:PORT moves all its ports
     #[arg(long, env = "FELIX_HOST_ADDRESS")]
     pub address: Option<String>,
     /// The broker's name [default: the machine's]

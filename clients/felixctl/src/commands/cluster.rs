@@ -1,5 +1,9 @@
 //! `cluster`: sets up hosts through `felix-host`, and backs them up through `felix-backup`.
 
+mod certificates;
+mod finalize;
+
+use std::net::Ipv6Addr;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -8,6 +12,7 @@ use std::time::Duration;
 
 use felix_auth::Audience;
 use felix_controlplane_client::routes;
+use felix_meta::installation::{CLIENT_PORT, CONTROL_PLANE_PORT, HOST_PORT};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -26,12 +31,17 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
     let json = app.output.is_json().then_some("--json");
     match command {
-        ClusterCommand::Init(host) => {
+        ClusterCommand::Init { host, shared_name } => {
             let mut program = launch::find("felix-host")?;
             let tenant = app.global.connection.tenant.iter();
             program
                 .arg("init")
-                .args(tenant.map(|tenant| format!("--tenant={tenant}")));
+                .args(tenant.map(|tenant| format!("--tenant={tenant}")))
+                .args(
+                    shared_name
+                        .iter()
+                        .map(|name| format!("--shared-name={name}")),
+                );
             set_up(app, program, &host).await
         }
         ClusterCommand::Join {
@@ -45,21 +55,13 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
                 .env("FELIX_JOIN_TOKEN", join_token);
             set_up(app, program, &host).await
         }
-        ClusterCommand::Invite { replace, ttl } => invite(app, replace.as_deref(), ttl).await,
+        ClusterCommand::Invite { replace, role, ttl } => invite(app, replace, role, ttl).await,
+        ClusterCommand::Names { add, remove } => certificates::names(app, &add, &remove).await,
+        ClusterCommand::RotateCa { finish: true, .. } => certificates::finish_rotation(app).await,
+        ClusterCommand::RotateCa { cancel: true, .. } => certificates::cancel_rotation(app).await,
+        ClusterCommand::RotateCa { .. } => certificates::begin_rotation(app).await,
         ClusterCommand::Connect(host) => save_context(app, &host.dir),
-        ClusterCommand::Finalize { dry_run } => {
-            const FIELDS: &[Field] = &[
-                Field::plain("dry_run"),
-                Field::plain("enabled"),
-                Field::plain("newly_enabled"),
-                Field::plain("lacking"),
-            ];
-            let api = app.controlplane(&app.settings()?).await?;
-            let answer = api.call(routes::finalize(&dry_run)).await?;
-            Ok(app
-                .output
-                .report(&Report::one("felixctl.cluster.finalize/1", FIELDS, &answer))?)
-        }
+        ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
         ClusterCommand::Backup { to } => {
             let mut program = launch::connected(app, "felix-backup", Audience::ControlPlane)?;
             Err(launch::replace_process(
@@ -83,38 +85,45 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
     }
 }
 
-/// The routes of the `felix-host` at `host`, which accept the control plane's tokens.
-pub(super) async fn host_api(app: &App, settings: &Settings, host: &str) -> Result<Api, Failure> {
-    let token = app
-        .tokens(settings, Audience::ControlPlane)?
-        .token()
-        .await?;
-    let url = format!("https://{host}:8445");
-    Api::new(
-        &url,
-        Some(token),
-        &settings.controlplane_tls()?,
-        app.timeout(),
-        "the host",
-    )
+/// The routes of the `felix-host` at `url`, which accept the control plane's tokens.
+pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Result<Api, Failure> {
+    let tokens = app.tokens(settings, Audience::ControlPlane)?;
+    let (token, tls) = (tokens.token().await?, settings.controlplane_tls()?);
+    Api::new(url, Some(token), &tls, app.timeout(), "the host")
 }
 
-async fn invite(app: &App, replace: Option<&str>, ttl: Duration) -> Result<(), Failure> {
-    let settings = app.settings()?;
-    let url = reqwest::Url::parse(settings.controlplane_url()?)
-        .ok()
-        .filter(|url| url.scheme() == "https");
-    let member = url
-        .as_ref()
-        .and_then(reqwest::Url::host_str)
-        .ok_or_else(|| {
-            Failure::usage("only a cluster made by `felixctl cluster init` can invite hosts")
-        })?;
-    let body = json!({ "replace": replace, "ttl_seconds": ttl.as_secs() });
-    let api = host_api(app, &settings, member).await?;
+/// The routes of the hosts that the context names as its control plane.
+async fn member_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
+    let host_url = |url: &str| {
+        let url = reqwest::Url::parse(url.trim()).ok()?;
+        // A balancer on the port of HTTPS says nothing about the ports of the hosts.
+        let port = url.port().unwrap_or(CONTROL_PLANE_PORT);
+        let port = port.checked_add(HOST_PORT - CONTROL_PLANE_PORT)?;
+        let host = url.host_str().filter(|_| url.scheme() == "https")?;
+        Some(format!("https://{host}:{port}"))
+    };
+    let urls = settings.controlplane_url()?.split(',').map(host_url);
+    let urls = urls.collect::<Option<Vec<_>>>().ok_or_else(|| {
+        Failure::usage("only a cluster made by `felixctl cluster init` has this command")
+    })?;
+    host_api(app, settings, &urls.join(",")).await
+}
+
+async fn invite(
+    app: &App,
+    replace: Option<String>,
+    role: Option<String>,
+    ttl: Duration,
+) -> Result<(), Failure> {
+    let mut body = json!({ "replace": replace, "ttl_seconds": ttl.as_secs() });
+    // Hosts of older releases refuse this field.
+    if let (Some(role), Some(fields)) = (role, body.as_object_mut()) {
+        fields.insert("role".into(), role.into());
+    }
+    let api = member_api(app, &app.settings()?).await?;
     let answer = api.call(routes::host_invite(&body)).await?;
     if app.output.is_json() {
-        const FIELDS: &[Field] = &[Field::plain("command")];
+        const FIELDS: &[Field] = &[Field::plain("command"), Field::plain("role")];
         return Ok(app.output.report(&Report::one(
             "felixctl.cluster.invite/1",
             FIELDS,
@@ -184,7 +193,8 @@ struct Host {
     tenant: String,
 }
 
-/// Copies the host's administrator key and authority beside the contexts, and selects a context with them.
+/// Copies the host's administrator key beside the contexts, and selects a context with it. The authority's file is not
+/// copied, because a rotation changes it.
 fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
     let read = |name: &str| {
         crate::text::read(&dir.join(name), FILE_BYTES_MAX).map_err(|error| {
@@ -198,29 +208,30 @@ fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
         std::path::absolute(app.config_file()?)?,
         format!("cluster-{}", host.name),
     );
-    let beside = |name: &str| file.with_file_name(format!("{context}.{name}"));
-    let address = if host.address.contains(':') {
-        format!("[{}]", host.address)
-    } else {
-        host.address
+    let key_file = file.with_file_name(format!("{context}.{ADMIN_KEY}"));
+    let (name, port) = match host.address.rsplit_once(':') {
+        _ if host.address.parse::<Ipv6Addr>().is_ok() => {
+            (format!("[{}]", host.address), CLIENT_PORT)
+        }
+        Some((name, port)) => (name.to_owned(), port.parse().unwrap_or(CLIENT_PORT)),
+        None => (host.address, CLIENT_PORT),
     };
+    let api_port = port.saturating_add(CONTROL_PLANE_PORT - CLIENT_PORT);
+    let authority = std::path::absolute(dir.join("ca.pem"))?;
     let connection = Connection {
-        brokers: Some(vec![format!("{address}:5000")]),
+        brokers: Some(vec![format!("{name}:{port}")]),
         tenant: Some(host.tenant),
-        service_account_key_file: Some(beside(ADMIN_KEY)),
-        controlplane_url: Some(format!("https://{address}:8443")),
-        controlplane_ca_file: Some(beside("ca.pem")),
-        ca_file: Some(beside("ca.pem")),
-        server_name: Some("localhost".into()),
+        service_account_key_file: Some(key_file.clone()),
+        controlplane_url: Some(format!("https://{name}:{api_port}")),
+        controlplane_ca_file: Some(authority.clone()),
+        ca_file: Some(authority),
         ..Connection::default()
     };
     let mut contexts = Contexts::load(&file)?;
     // This also checks the name, before it is used in a path.
     contexts.add(&context, connection, Taken::Replace)?;
     contexts.select(&context)?;
-    for name in [ADMIN_KEY, "ca.pem"] {
-        write_private(&beside(name), read(name)?.as_bytes())?;
-    }
+    write_private(&key_file, read(ADMIN_KEY)?.as_bytes())?;
     contexts.save(&file)?;
     Ok(app.output.say(&format!(
         "Context {context} is selected. It administers the cluster."

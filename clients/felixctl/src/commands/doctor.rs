@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use felix_controlplane_client::routes;
+use felix_meta::installation::host_url;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -109,7 +110,7 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
         findings.expect(
             "cluster",
             checked,
-            "use a context with node.view and node.manage on the cluster",
+            "use a context with node.view on the cluster",
         );
     }
     let advice = "check that the broker runs and that its UDP port is open";
@@ -133,7 +134,7 @@ async fn check_cluster(
         return Ok(());
     }
     retention::check_brokers(&brokers, findings);
-    // A `felix-host` always has an https control plane and a broker on port 5000.
+    // A `felix-host` always has an https control plane.
     let has_hosts = settings.controlplane_url()?.starts_with("https://");
     let mut hosts = BTreeMap::new();
     for broker in &brokers {
@@ -164,10 +165,13 @@ async fn check_cluster(
         }
         findings.add(Status::Ok, &check, format!("it is live at {endpoint}"), "");
         shards::check_broker(&check, broker, findings);
-        let Some(host) = endpoint.strip_suffix(":5000").filter(|_| has_hosts) else {
+        let kafka = broker
+            .pointer("/node/spec/kafka_addr")
+            .and_then(Value::as_str);
+        let Some(url) = host_url(endpoint, kafka).filter(|_| has_hosts) else {
             continue;
         };
-        let api = host_api(app, settings, host).await?;
+        let api = host_api(app, settings, &url).await?;
         let asked = now_ms();
         match api.call(routes::host_status()).await {
             Ok(status) => {
@@ -190,6 +194,16 @@ async fn check_cluster(
             "versions",
             "the hosts run different releases",
             "finish the upgrade",
+        );
+    }
+    let shares_tenant =
+        |status: &Value| status.get("installation_is_separate") == Some(&false.into());
+    if hosts.values().any(shares_tenant) {
+        findings.add(
+            Status::Warning,
+            "installation",
+            "the hosts' accounts are in a tenant of applications, whose administrators can take over the cluster",
+            "upgrade every host, and run `felixctl cluster finalize`",
         );
     }
     if !hosts.is_empty() {

@@ -1,34 +1,42 @@
-//! The routes of a host, for joining hosts, `felixctl` and `felix-backup`.
+//! The routes of a host, for joining hosts, other hosts, `felixctl` and `felix-backup`.
 //!
-//! An operator is whoever has `node.manage` on the cluster. The control plane judges every token.
+//! The control plane judges every token, and audits everything but reading.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::{HeaderMap, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, FromRequestParts, Request, State};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use felix_broker::ShardCopier;
+use felix_controlplane::{Authorized, HostOperation, HostRequest};
+use felix_meta::installation;
 use felix_model::NodeId;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
+use crate::accounts::now;
+use crate::address::Address;
 use crate::archive;
 use crate::certificates::{self, PublicKey};
-use crate::client::{control_plane, send};
+use crate::client::{call, send};
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
-use crate::registrar::{Application, Grant, Registrar, now};
+use crate::member::Member;
+use crate::registrar::{Application, Grant, Purpose};
+use crate::rotation::{Change, Renewal, Report};
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 /// Each copy for a backup takes room on the broker's disk.
 const COPIES_MAX: usize = 2;
-/// How long a caller who is not yet known may occupy a connection.
-const STRANGER_TIME: Duration = Duration::from_secs(60);
+/// How long a request other than a download may take.
+const REQUEST_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Host {
@@ -37,7 +45,15 @@ pub(crate) struct Host {
     pub(crate) http: reqwest::Client,
     pub(crate) copier: ShardCopier,
     pub(crate) copies: Arc<Semaphore>,
-    registrar: Option<Registrar>,
+    pub(crate) standing: Standing,
+}
+
+/// How a host reaches the control plane.
+#[derive(Debug)]
+pub(crate) enum Standing {
+    Member(Arc<Member>),
+    /// Through the member that it has chosen.
+    Broker(watch::Receiver<Option<Address>>),
 }
 
 impl Host {
@@ -45,7 +61,7 @@ impl Host {
         home: Home,
         settings: Settings,
         http: reqwest::Client,
-        registrar: Option<Registrar>,
+        standing: Standing,
         copier: ShardCopier,
     ) -> Result<Self, Failure> {
         archive::clear_staging(&home)?;
@@ -56,71 +72,131 @@ impl Host {
             http,
             copier,
             copies,
-            registrar,
+            standing,
         })
     }
 
-    pub(crate) fn registrar(&self) -> Result<&Registrar, Failure> {
+    pub(crate) fn member(&self) -> Result<&Member, Failure> {
         let message = "this host is not a member of the control plane; `felixctl controlplane members ls` lists them";
-        self.registrar
-            .as_ref()
-            .ok_or_else(|| Failure::conflict("not_a_member", message))
-    }
-
-    /// Succeeds if the control plane lets this token read `path`.
-    async fn check(&self, token: &str, path: &str) -> Result<(), Failure> {
-        send(self.http.get(control_plane(path)).bearer_auth(token))
-            .await
-            .map(drop)
+        match &self.standing {
+            Standing::Member(member) => Ok(member),
+            Standing::Broker(_) => Err(Failure::conflict("not_a_member", message)),
+        }
     }
 }
 
 pub(crate) fn router(host: Arc<Host>) -> Router {
-    let for_operators = Router::new()
-        .route("/v1/status", get(status))
-        .route("/v1/invitations", post(invite))
-        .route("/v1/backup/shard", post(archive::shard))
-        .route("/v1/backup/ledger", post(archive::ledger))
-        .route_layer(from_fn_with_state(Arc::clone(&host), require_operator));
     Router::new()
-        .route(
-            "/v1/ca",
-            get(async |State(host): State<Arc<Host>>| host.home.read(home::CA)),
-        )
+        .route("/v1/ca", get(authorities))
         .route("/v1/join", post(join))
         .route("/v1/certificate", post(renew))
+        .route("/v1/report", post(report))
+        .route("/v1/status", get(status))
+        .route("/v1/invitations", post(invite))
+        .route("/v1/certificates", get(certificates).post(change))
+        .route("/v1/authority-key", post(authority_key))
         .route_layer(axum::middleware::from_fn(limit_time))
-        .merge(for_operators)
+        .route("/v1/backup/shard", post(archive::shard))
+        .route("/v1/backup/ledger", post(archive::ledger))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(host)
 }
 
-pub(crate) fn bearer(headers: &HeaderMap) -> &str {
-    let value = headers
-        .get(header::AUTHORIZATION)
-        .and_then(|value| value.to_str().ok());
-    value
-        .and_then(|value| value.strip_prefix("Bearer "))
-        .unwrap_or_default()
+/// Somebody with `node.view` on the cluster. It has no `Debug`, because it holds a token.
+pub(crate) struct Caller {
+    pub(crate) token: String,
+    from: Option<IpAddr>,
 }
 
-async fn require_operator(
-    State(host): State<Arc<Host>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, Failure> {
-    let token = bearer(request.headers()).to_owned();
-    host.check(&token, "/v1/controlplane/members").await?;
-    Ok(next.run(request).await)
+impl FromRequestParts<Arc<Host>> for Caller {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, host: &Arc<Host>) -> Result<Self, Failure> {
+        let value = parts.headers.get(header::AUTHORIZATION);
+        let token = value.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();
+        let caller = Self {
+            token: token.unwrap_or_default().to_owned(),
+            from: peer.map(|peer| peer.ip().to_canonical()),
+        };
+        caller.must(host, HostOperation::View, "").await?;
+        Ok(caller)
+    }
+}
+
+impl Caller {
+    /// Succeeds once the control plane has allowed and audited an operation.
+    pub(crate) async fn must(
+        &self,
+        host: &Host,
+        operation: HostOperation,
+        target: &str,
+    ) -> Result<(), Failure> {
+        let (url, from) = (|path| host.settings.address.control_plane(path), self.from);
+        let asked = HostRequest {
+            operation,
+            target: target.to_owned(),
+            from,
+        };
+        let request = host.http.post(url("/v1/hosts/authorize")).json(&asked);
+        let is_audited = operation != HostOperation::View;
+        match call(request.bearer_auth(&self.token)).await {
+            Ok(Authorized { principal }) if is_audited => {
+                tracing::info!(
+                    principal,
+                    ?from,
+                    ?operation,
+                    target,
+                    "a request was allowed"
+                );
+                Ok(())
+            }
+            // A member of an older release lacks the route, but lists the members only with `node.manage`.
+            Err(failure) if failure.status == StatusCode::NOT_FOUND => {
+                let path = match is_audited {
+                    true => "/v1/controlplane/members",
+                    false => "/v1/nodes?limit=1",
+                };
+                let request = host.http.get(url(path)).bearer_auth(&self.token);
+                send(request).await.map(drop)
+            }
+            outcome => outcome.map(drop),
+        }
+    }
+
+    /// The name of the broker whose token this is.
+    fn broker(&self, host: &Host) -> Result<NodeId, Failure> {
+        #[derive(Deserialize)]
+        struct Claims {
+            tid: String,
+            sub: String,
+        }
+        let tenants = [installation::TENANT, host.settings.tenant.as_str()];
+        felix_auth::unverified_claims::<Claims>(&self.token)
+            .filter(|claims| tenants.contains(&claims.tid.as_str()))
+            .and_then(|claims| {
+                claims
+                    .sub
+                    .strip_prefix(installation::NODE_PREFIX)?
+                    .parse()
+                    .ok()
+            })
+            .ok_or_else(|| Failure::refused("forbidden", "this needs the token of a broker"))
+    }
 }
 
 async fn limit_time(request: Request, next: Next) -> Result<Response, Failure> {
-    let answer = tokio::time::timeout(STRANGER_TIME, next.run(request)).await;
+    let answer = tokio::time::timeout(REQUEST_TIME, next.run(request)).await;
     answer.map_err(|_| Failure::unavailable("the request took too long"))
 }
 
-async fn status(State(host): State<Arc<Host>>) -> Result<Json<Value>, Failure> {
+async fn authorities(State(host): State<Arc<Host>>) -> Result<String, Failure> {
+    host.home.read(home::CA)
+}
+
+async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>, Failure> {
     let disk = rustix::fs::statvfs(host.home.path(home::BROKER)).map_err(Failure::failed)?;
+    let is_separate = |member: &Member| member.is_separate(&member.authority().catalogue());
     Ok(Json(json!({
         "name": host.settings.name,
         "member": host.settings.member,
@@ -129,6 +205,7 @@ async fn status(State(host): State<Arc<Host>>) -> Result<Json<Value>, Failure> {
         "certificate_days_left": certificates::days_left(&host.home)?,
         "disk_free_bytes": disk.f_bavail.saturating_mul(disk.f_frsize),
         "disk_bytes": disk.f_blocks.saturating_mul(disk.f_frsize),
+        "installation_is_separate": host.member().ok().map(is_separate),
     })))
 }
 
@@ -136,19 +213,42 @@ async fn status(State(host): State<Arc<Host>>) -> Result<Json<Value>, Failure> {
 #[serde(deny_unknown_fields)]
 struct Invitation {
     replace: Option<NodeId>,
+    role: Option<InvitedRole>,
     ttl_seconds: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum InvitedRole {
+    Member,
+    Broker,
 }
 
 async fn invite(
     State(host): State<Arc<Host>>,
+    caller: Caller,
     Json(asked): Json<Invitation>,
 ) -> Result<Json<Value>, Failure> {
-    let life = Duration::from_secs(asked.ttl_seconds);
-    let command = host
-        .registrar()?
-        .invite(asked.replace.as_ref(), life)
-        .await?;
-    Ok(Json(json!({ "command": command })))
+    let (member, life) = (host.member()?, Duration::from_secs(asked.ttl_seconds));
+    let catalogue = member.catalogue().await?;
+    let purpose = match (asked.replace, asked.role) {
+        (Some(_), Some(_)) => {
+            return Err(Failure::invalid("a replacement keeps the lost host's role"));
+        }
+        (Some(name), None) => Purpose::Replace(name),
+        (None, Some(InvitedRole::Member)) => Purpose::Member,
+        (None, None) if member.needs_members(&catalogue) => Purpose::Member,
+        (None, _) => Purpose::Broker,
+    };
+    member.check_invitation(&catalogue, &purpose, life)?;
+    let (operation, role) = match member.makes_member(&catalogue, &purpose) {
+        true => (HostOperation::InviteMember, "member"),
+        false => (HostOperation::InviteBroker, "broker"),
+    };
+    let target = format!("{}, within {} s", purpose.text(), life.as_secs());
+    caller.must(&host, operation, &target).await?;
+    let command = member.invite(&purpose, life).await?;
+    Ok(Json(json!({ "command": command, "role": role })))
 }
 
 async fn join(
@@ -156,29 +256,55 @@ async fn join(
     Json(application): Json<Application>,
 ) -> Result<Json<Grant>, Failure> {
     // Its own task, so that a caller who hangs up does not leave a replacement half done.
-    let admitting = tokio::spawn(async move { host.registrar()?.admit(application).await });
+    let admitting = tokio::spawn(async move { host.member()?.admit(application).await });
     admitting.await.map_err(Failure::failed)?.map(Json)
 }
 
-/// Renews the certificate of the broker whose token this is.
+/// Renews the certificate of a host of an older release.
 async fn renew(
     State(host): State<Arc<Host>>,
-    headers: HeaderMap,
+    caller: Caller,
     Json(key): Json<PublicKey>,
 ) -> Result<Json<String>, Failure> {
-    let token = bearer(&headers);
-    host.check(token, "/v1/nodes?limit=1").await?;
-    let of_hosts =
-        felix_auth::claimed_tenant(token).is_ok_and(|tenant| tenant == host.settings.tenant);
-    let subject = subject(token).filter(|_| of_hosts).unwrap_or_default();
-    let name = subject.strip_prefix("node:");
-    let name =
-        name.ok_or_else(|| Failure::refused("forbidden", "this needs the token of a broker"))?;
-    host.registrar()?.renew(name, &key).map(Json)
+    let name = caller.broker(&host)?;
+    host.member()?.renew(&name, &key).map(Json)
 }
 
-/// The subject of a token that was verified already.
-fn subject(token: &str) -> Option<String> {
-    let claims: Value = felix_auth::unverified_claims(token)?;
-    Some(claims.get("sub")?.as_str()?.to_owned())
+async fn report(
+    State(host): State<Arc<Host>>,
+    caller: Caller,
+    Json(report): Json<Report>,
+) -> Result<Json<Option<Renewal>>, Failure> {
+    let name = caller.broker(&host)?;
+    host.member()?
+        .take_report(Some(&name), &report)
+        .await
+        .map(Json)
+}
+
+async fn certificates(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>, Failure> {
+    host.member()?.describe_certificates().await.map(Json)
+}
+
+async fn change(
+    State(host): State<Arc<Host>>,
+    caller: Caller,
+    Json(change): Json<Change>,
+) -> Result<Json<Value>, Failure> {
+    let (member, operation) = (host.member()?, HostOperation::ManageCertificates);
+    caller.must(&host, operation, change.text()).await?;
+    member.apply(change).await?;
+    member.describe_certificates().await.map(Json)
+}
+
+async fn authority_key(
+    State(host): State<Arc<Host>>,
+    caller: Caller,
+    Json(id): Json<String>,
+) -> Result<Json<Option<String>>, Failure> {
+    let (member, operation) = (host.member()?, HostOperation::ManageCertificates);
+    caller
+        .must(&host, operation, "fetch the new authority's key")
+        .await?;
+    member.next_key(&id).map(Json)
 }

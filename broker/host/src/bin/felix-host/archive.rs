@@ -9,19 +9,19 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
+use felix_controlplane::HostOperation;
 use felix_meta::ResourceId;
 use felix_model::ShardIndex;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use crate::api::{Host, bearer};
-use crate::client::{control_plane, send};
+use crate::api::{Caller, Host};
+use crate::client::send;
 use crate::failure::Failure;
 use crate::home::{self, Home};
 
-/// The file beside the ledger that names the tenant of the hosts.
+/// The file beside the ledger that names the first tenant for applications.
 pub(crate) const TENANT: &str = "tenant.json";
 /// Gives the rough size of the archive, from which an upload chooses the size of its parts.
 const SIZE_HEADER: &str = "x-felix-log-bytes";
@@ -38,8 +38,11 @@ pub(crate) struct Shard {
 
 pub(crate) async fn shard(
     State(host): State<Arc<Host>>,
+    caller: Caller,
     Json(asked): Json<Shard>,
 ) -> Result<Response, Failure> {
+    let target = format!("shard {} of {}", asked.shard.0, asked.resource);
+    caller.must(&host, HostOperation::Download, &target).await?;
     let copier = host.copier.clone();
     archive(&host, move |to| async move {
         let copied = copier.copy(&asked.resource, asked.shard, to).await;
@@ -50,18 +53,22 @@ pub(crate) async fn shard(
 
 pub(crate) async fn ledger(
     State(host): State<Arc<Host>>,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, Failure> {
-    host.registrar()?;
+    host.member()?;
+    caller
+        .must(&host, HostOperation::Download, "the ledger")
+        .await?;
+    let url = host.settings.address.control_plane("/v1/system/backup");
     let tenant = serde_json::to_vec(&host.settings.tenant).map_err(Failure::failed)?;
     let http = host.http.clone();
     archive(&host, move |to| async move {
         let query = [("to", to.join(home::CONTROL_PLANE).display().to_string())];
-        let url = reqwest::Url::parse_with_params(&control_plane("/v1/system/backup"), query);
+        let url = reqwest::Url::parse_with_params(&url, query);
         let request = http
             .post(url.map_err(Failure::failed)?)
             .timeout(Duration::from_secs(3600));
-        send(request.bearer_auth(bearer(&headers))).await?;
+        send(request.bearer_auth(caller.token)).await?;
         fs::write(to.join(TENANT), tenant)?;
         Ok(0)
     })

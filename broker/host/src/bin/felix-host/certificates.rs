@@ -1,25 +1,28 @@
-//! The cluster's certificate authority, and the certificates that it issues to hosts.
+//! Creates certificate authorities, and issues the certificates of hosts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use felix_meta::{CertificateAuthority, Certificates};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SignatureAlgorithm,
 };
 use serde::{Deserialize, Serialize};
 
+use crate::address::{Address, MEMBER_PREFIX};
 use crate::failure::Failure;
-use crate::home::{self, Address, Home};
+use crate::home::{self, Home};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A host renews its certificate at every start and once a day.
-pub(crate) const HOST_DAYS: u32 = 90;
+const HOST_DAYS: u32 = 90;
 const AUTHORITY_DAYS: u32 = 20 * 365;
+/// Certificates are dated this far back, because the issuer's clock may be ahead.
+const BACKDATED_DAYS: u32 = 30;
 
-/// Every host's certificate has this name, because a client checks all brokers against one name.
-pub(crate) const SHARED_NAME: &str = "localhost";
-/// Members of the control plane know each other by this name and their number.
-pub(crate) const MEMBER_PREFIX: &str = "felix-raft-";
+/// Hosts share this name until an operator removes it, because older clients check every broker against it.
+const DEFAULT_SHARED_NAME: &str = "localhost";
 
 /// A host's P-256 public key. The private key never leaves the host.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,39 +48,98 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-pub(crate) fn create_authority(home: &Home) -> Result<(), Failure> {
-    let key = KeyPair::generate()?;
-    home.write(home::CA_KEY, &key.serialize_pem())?;
-    home.write(home::CA, &authority().self_signed(&key)?.pem())
+/// What a host needs of the cluster's [`Certificates`]. It keeps a copy, because it needs one before it can ask.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    /// 0 in a cluster that has no record of its certificates yet.
+    pub(crate) version: u64,
+    /// The id of the authority that signs.
+    pub(crate) signer: String,
+    pub(crate) names: BTreeSet<String>,
+    pub(crate) trusted_pem: String,
 }
 
-/// Issues a host's certificate with the authority in `home`.
-pub(crate) fn issue(
-    home: &Home,
-    key: &PublicKey,
-    address: &Address,
-    member: Option<u64>,
-) -> Result<String, Failure> {
-    let mut names = vec![
-        address.to_string(),
-        SHARED_NAME.to_owned(),
-        Address::loopback().to_string(),
-    ];
-    names.extend(member.map(|number| format!("{MEMBER_PREFIX}{number}")));
-    let mut params = valid_for(CertificateParams::new(names)?, HOST_DAYS);
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "Felix host");
-    params.use_authority_key_identifier_extension = true;
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    params
-        .extended_key_usages
-        .extend(member.map(|_| ExtendedKeyUsagePurpose::ClientAuth));
-    // The default serial number comes from the key, which a renewal keeps.
-    let serial = felix_auth::random_id().map_err(Failure::failed)?;
-    params.serial_number = Some(serial.bytes().take(19).collect::<Vec<u8>>().into());
-    let issuer = Issuer::new(authority(), KeyPair::from_pem(&home.read(home::CA_KEY)?)?);
-    Ok(params.signed_by(key, &issuer)?.pem())
+impl Terms {
+    /// The terms of a cluster with only its first authority.
+    pub(crate) fn first(trusted_pem: String) -> Self {
+        Self {
+            version: 0,
+            signer: String::new(),
+            names: [DEFAULT_SHARED_NAME.to_owned()].into(),
+            trusted_pem,
+        }
+    }
+
+    pub(crate) fn of(certificates: &Certificates) -> Self {
+        Self {
+            version: certificates.version,
+            signer: certificates.signer.id.clone(),
+            names: certificates.names.clone(),
+            trusted_pem: certificates.trusted_pem(),
+        }
+    }
+
+    pub(crate) fn saved(home: &Home) -> Result<Self, Failure> {
+        match home.path(home::TERMS).exists() {
+            true => home.read_json(home::TERMS),
+            false => Ok(Self::first(home.read(home::CA)?)),
+        }
+    }
+
+    /// Saves the terms with a certificate that was issued on them. After a crash in between, the older terms remain and
+    /// the host renews again.
+    pub(crate) fn save(&self, home: &Home, certificate: &str) -> Result<(), Failure> {
+        home.write(home::CA, &self.trusted_pem)?;
+        home.write(home::CERTIFICATE, certificate)?;
+        home.write_json(home::TERMS, self)
+    }
+
+    /// Issues a host's certificate with the authority's key in `home`.
+    pub(crate) fn issue(
+        &self,
+        home: &Home,
+        key: &PublicKey,
+        address: &Address,
+        member: Option<u64>,
+    ) -> Result<String, Failure> {
+        let mut names = self.names.clone();
+        names.insert(address.name.to_string());
+        let mut usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        if let Some(number) = member {
+            // Every host reaches the control plane at the loopback address, so only a member may answer to it.
+            names.insert(address.loopback().name.to_string());
+            names.insert(format!("{MEMBER_PREFIX}{number}"));
+            usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        }
+        let mut params = valid_for(CertificateParams::new(Vec::from_iter(names))?, HOST_DAYS);
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Felix host");
+        params.use_authority_key_identifier_extension = true;
+        params.extended_key_usages = usages;
+        // The default serial number comes from the key, which a renewal keeps.
+        let serial = felix_auth::random_id().map_err(Failure::failed)?;
+        params.serial_number = Some(serial.bytes().take(19).collect::<Vec<u8>>().into());
+        let signer = KeyPair::from_pem(&home.read(&key_file(&self.signer))?)?;
+        let issuer = Issuer::new(authority(&self.signer), signer);
+        Ok(params.signed_by(key, &issuer)?.pem())
+    }
+}
+
+/// The file in which a member keeps an authority's key.
+pub(crate) fn key_file(id: &str) -> String {
+    match id {
+        "" => "ca.key".to_owned(),
+        _ => format!("ca-{id}.key"),
+    }
+}
+
+/// Makes an authority, and saves its key.
+pub(crate) fn create_authority(home: &Home, id: String) -> Result<CertificateAuthority, Failure> {
+    let key = KeyPair::generate()?;
+    home.write(&key_file(&id), &key.serialize_pem())?;
+    let pem = authority(&id).self_signed(&key)?.pem();
+    Ok(CertificateAuthority { id, pem })
 }
 
 /// How long this host's certificate remains valid. Its file is written when it is issued.
@@ -87,11 +149,13 @@ pub(crate) fn days_left(home: &Home) -> Result<u64, Failure> {
     Ok(u64::from(HOST_DAYS).saturating_sub(age.as_secs() / DAY.as_secs()))
 }
 
-fn authority() -> CertificateParams {
+fn authority(id: &str) -> CertificateParams {
     let mut params = valid_for(CertificateParams::default(), AUTHORITY_DAYS);
+    // Some TLS libraries try only the first trusted authority of a name.
+    let name = format!("Felix cluster CA {id}");
     params
         .distinguished_name
-        .push(DnType::CommonName, "Felix cluster CA");
+        .push(DnType::CommonName, name.trim_end());
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
@@ -99,8 +163,7 @@ fn authority() -> CertificateParams {
 
 fn valid_for(mut params: CertificateParams, days: u32) -> CertificateParams {
     let now = rcgen::date_time_ymd(1970, 1, 1) + felix_process::unix_time();
-    // Another machine's clock may be behind.
-    params.not_before = now - DAY;
+    params.not_before = now - DAY * BACKDATED_DAYS;
     params.not_after = now + DAY * days;
     params
 }

@@ -1,12 +1,14 @@
 //! Calls other hosts and the control plane over HTTPS.
 
+use std::path::Path;
 use std::time::Duration;
 
+use felix_process::tls::{ReloadingRoots, client_config};
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response};
 use serde::de::DeserializeOwned;
 
+use crate::address::{Address, port};
 use crate::failure::Failure;
-use crate::home::{Address, port};
 use crate::token::{JoinToken, fingerprint};
 
 const CA_BYTES_MAX: u64 = 16 * 1024;
@@ -14,8 +16,16 @@ const CA_BYTES_MAX: u64 = 16 * 1024;
 /// A client that trusts the cluster's authority and no other.
 pub(crate) fn trusting(ca: &str) -> Result<Client, Failure> {
     Ok(builder()
-        .tls_certs_only([Certificate::from_pem(ca.as_bytes())?])
+        .tls_certs_only(Certificate::from_pem_bundle(ca.as_bytes())?)
         .build()?)
+}
+
+/// A client that trusts the authorities in a file, which a rotation changes.
+pub(crate) fn trusting_file(file: &Path) -> Result<Client, Failure> {
+    let roots = ReloadingRoots::new(file).map_err(Failure::failed)?;
+    let config = client_config(rustls::RootCertStore::empty(), None).map_err(Failure::failed)?;
+    let config = roots.trusted_by(config);
+    Ok(builder().tls_backend_preconfigured(config).build()?)
 }
 
 /// Fetches the authority's certificate. The connection cannot be verified yet, so nothing secret is sent, and the
@@ -25,7 +35,16 @@ pub(crate) async fn fetch_authority(
     token: &JoinToken,
 ) -> Result<String, Failure> {
     let client = builder().tls_danger_accept_invalid_certs(true).build()?;
-    let response = client.get(member.url(port::HOST, "/v1/ca")).send().await?;
+    let response = client.get(member.url(port::HOST, "/v1/ca")).send().await;
+    let response = response.map_err(|error| {
+        let first: &dyn std::error::Error = &error;
+        let causes = std::iter::successors(Some(first), |error| error.source());
+        Failure::unavailable(format!(
+            "cannot reach {}: {}; run `felixctl doctor` on that host, and open the TCP port to this one",
+            member.with_port(port::HOST),
+            causes.last().unwrap_or(first)
+        ))
+    })?;
     if response
         .content_length()
         .is_some_and(|bytes| bytes <= CA_BYTES_MAX)
@@ -35,13 +54,11 @@ pub(crate) async fn fetch_authority(
             return Ok(ca);
         }
     }
-    let message = format!("{member} is not in the cluster that made this token; check the address");
+    let message = format!(
+        "{member} is not in the cluster that made this token, or its authority was rotated since; \
+         check the address, or run `felixctl cluster invite` again"
+    );
     Err(Failure::refused("wrong_cluster", message))
-}
-
-/// The URL of a control plane route on this machine, where a member or a forwarder listens.
-pub(crate) fn control_plane(path: &str) -> String {
-    Address::loopback().url(port::CONTROL_PLANE, path)
 }
 
 pub(crate) async fn send(request: RequestBuilder) -> Result<Response, Failure> {

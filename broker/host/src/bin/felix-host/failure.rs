@@ -37,6 +37,12 @@ impl Failure {
         Self::new(StatusCode::CONFLICT, code, message)
     }
 
+    pub(crate) fn unknown_host(name: &str) -> Self {
+        Self::invalid(format!(
+            "the cluster has no host named {name}; `felixctl broker ls` lists them"
+        ))
+    }
+
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
     }

@@ -8,48 +8,92 @@ use felix_controlplane_client::Held;
 use felix_meta::http::Page;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
+use crate::address::{Address, port};
 use crate::api::Host;
-use crate::client::{call, control_plane};
+use crate::client::{call, send};
 use crate::failure::Failure;
-use crate::home::{self, Address, Home, port};
+use crate::home::{self, Home};
 
 const CONNECT_TIME: Duration = Duration::from_secs(5);
-const LEARN_INTERVAL: Duration = Duration::from_secs(30);
+const LEARN_INTERVAL: Duration = Duration::from_secs(5);
+/// These two leave time for a heartbeat through another member before the broker is marked down, after 1.5 s.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+const PROBE_PATIENCE: Duration = Duration::from_millis(400);
 
-pub(crate) async fn serve(socket: TcpListener, home: Home) {
+/// Keeps choosing a member that is ready. The chosen one stays until it fails to answer and another one does.
+pub(crate) async fn choose(
+    chosen: watch::Sender<Option<Address>>,
+    home: Home,
+    http: reqwest::Client,
+) {
+    let probe = |peer: Address| {
+        let request = http.get(peer.url(port::CONTROL_PLANE, "/v1/system/ready"));
+        async { send(request.timeout(CONNECT_TIME)).await.map(|_| peer) }
+    };
+    loop {
+        let (current, mut probes) = (chosen.borrow().clone(), JoinSet::new());
+        if let Some(current) = &current {
+            probes.spawn(probe(current.clone()));
+        }
+        let answer = timeout(PROBE_PATIENCE, probes.join_next()).await;
+        if !matches!(answer, Ok(Some(Ok(Ok(_))))) {
+            // Only members listen for other machines on that port.
+            match home.read_json::<Vec<Address>>(home::PEERS) {
+                Ok(peers) => peers
+                    .into_iter()
+                    .for_each(|peer| drop(probes.spawn(probe(peer)))),
+                Err(error) => tracing::error!(%error, "the list of hosts cannot be read"),
+            }
+            while let Some(answer) = probes.join_next().await {
+                if let Ok(Ok(ready)) = answer {
+                    if current.as_ref() != Some(&ready) {
+                        tracing::info!(member = %ready, "using this member of the control plane");
+                        chosen.send_replace(Some(ready));
+                    }
+                    break;
+                }
+            }
+        }
+        drop(probes);
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn serve(socket: TcpListener, chosen: watch::Receiver<Option<Address>>) {
     let mut connections = JoinSet::new();
     loop {
         match socket.accept().await {
-            Ok((local, _)) => drop(connections.spawn(forward(local, home.clone()))),
-            Err(_) => tokio::time::sleep(felix_process::http::ACCEPT_RETRY).await,
+            Ok((local, _)) => drop(connections.spawn(forward(local, chosen.clone()))),
+            Err(_) => sleep(felix_process::http::ACCEPT_RETRY).await,
         }
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn forward(mut local: TcpStream, home: Home) -> Result<(), Failure> {
-    // Only members listen for other machines, so the first host that accepts is a running member.
-    let mut attempts = JoinSet::new();
-    for peer in home.read_json::<Vec<Address>>(home::PEERS)? {
-        attempts.spawn(tokio::time::timeout(
-            CONNECT_TIME,
-            TcpStream::connect(peer.with_port(port::CONTROL_PLANE)),
-        ));
+/// Passes a connection to the chosen member, and ends it when another is chosen.
+async fn forward(
+    mut local: TcpStream,
+    mut chosen: watch::Receiver<Option<Address>>,
+) -> std::io::Result<()> {
+    let Some(address) = chosen.borrow_and_update().clone() else {
+        return Ok(());
+    };
+    let relay = async {
+        let connect = TcpStream::connect(address.with_port(port::CONTROL_PLANE));
+        let mut member = timeout(CONNECT_TIME, connect).await??;
+        local.set_nodelay(true)?;
+        member.set_nodelay(true)?;
+        let copied = tokio::io::copy_bidirectional(&mut local, &mut member).await;
+        copied.map(drop)
+    };
+    tokio::select! {
+        outcome = relay => outcome,
+        _ = chosen.changed() => Ok(()),
     }
-    while let Some(attempt) = attempts.join_next().await {
-        if let Ok(Ok(Ok(mut member))) = attempt {
-            drop(attempts);
-            local.set_nodelay(true)?;
-            member.set_nodelay(true)?;
-            tokio::io::copy_bidirectional(&mut local, &mut member).await?;
-            return Ok(());
-        }
-    }
-    Err(Failure::unavailable(
-        "no member of the control plane accepts connections",
-    ))
 }
 
 /// Keeps the addresses of the other hosts on disk, for the next connection and the next start.
@@ -58,15 +102,22 @@ pub(crate) async fn learn_peers(host: Arc<Host>, token: Held) {
         if let Err(error) = save_peers(&host, &token).await {
             tracing::warn!(%error, "the list of hosts was not updated");
         }
-        tokio::time::sleep(LEARN_INTERVAL).await;
+        sleep(LEARN_INTERVAL).await;
     }
 }
 
 async fn save_peers(host: &Host, token: &Held) -> Result<(), Failure> {
-    let request = host.http.get(control_plane("/v1/nodes?limit=1000"));
+    let request = host
+        .http
+        .get(host.settings.address.control_plane("/v1/nodes?limit=1000"));
     let brokers: Page<Value> = call(request.bearer_auth(token.token())).await?;
-    let address =
-        |broker: &Value| Address::of_endpoint(broker.pointer("/node/spec/client_addr")?.as_str()?);
+    let address = |broker: &Value| {
+        broker
+            .pointer("/node/spec/client_addr")?
+            .as_str()?
+            .parse()
+            .ok()
+    };
     let peers: Vec<Address> = brokers
         .items
         .iter()

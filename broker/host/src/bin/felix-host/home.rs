@@ -1,40 +1,30 @@
-//! A host's directory, its settings and its ports.
+//! A host's directory and its settings.
 
 use std::fmt;
 use std::fs::{self, File};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
+use felix_meta::http::TokenAnswer;
 use felix_model::{NodeId, TenantId};
-use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::address::Address;
 use crate::failure::Failure;
-
-/// Every host uses the same ports.
-pub(crate) mod port {
-    pub(crate) const CLIENTS: u16 = 5000;
-    pub(crate) const PEERS: u16 = 5001;
-    pub(crate) const CONTROL_PLANE: u16 = 8443;
-    pub(crate) const RAFT: u16 = 8444;
-    pub(crate) const HOST: u16 = 8445;
-    pub(crate) const KAFKA: u16 = 9092;
-}
 
 /// The settings. A setup writes them last, so they also say that it is complete.
 pub(crate) const SETTINGS: &str = "host.json";
 pub(crate) const CA: &str = "ca.pem";
+/// The terms on which the certificate was issued. Older releases did not write them.
+pub(crate) const TERMS: &str = "certificate.json";
 pub(crate) const CERTIFICATE: &str = "host.pem";
 pub(crate) const KEY: &str = "host.key";
 pub(crate) const NODE_TOKEN: &str = "node.token";
 pub(crate) const NODE_REFRESH_TOKEN: &str = "node.refresh";
 pub(crate) const BROKER: &str = "broker";
-/// The next three exist only on members.
+/// The next two exist only on members, like the keys of the authority.
 pub(crate) const CONTROL_PLANE: &str = "controlplane";
-pub(crate) const CA_KEY: &str = "ca.key";
 pub(crate) const ADMIN_KEY: &str = "admin.key";
 /// On other hosts: the addresses at which to look for members.
 pub(crate) const PEERS: &str = "peers.json";
@@ -54,6 +44,7 @@ pub(crate) struct Settings {
     pub(crate) name: NodeId,
     pub(crate) address: Address,
     pub(crate) zone: Option<String>,
+    /// The first tenant for applications. Until `cluster finalize`, an upgraded cluster keeps its hosts there too.
     pub(crate) tenant: TenantId,
     /// Its number in the control plane.
     pub(crate) member: Option<u64>,
@@ -114,6 +105,13 @@ impl Home {
         self.read_json(SETTINGS)
     }
 
+    /// Saves the broker's credential.
+    pub(crate) fn save_credential(&self, credential: &TokenAnswer) -> Result<(), Failure> {
+        let refresh_token = credential.refresh_token.as_deref();
+        self.write(NODE_REFRESH_TOKEN, refresh_token.unwrap_or_default())?;
+        self.write(NODE_TOKEN, &credential.felix_token)
+    }
+
     /// Takes a lock, unless another process holds it.
     pub(crate) fn try_lock(&self, name: &str) -> Result<Option<File>, Failure> {
         let path = self.path(name);
@@ -124,108 +122,4 @@ impl Home {
 
 fn in_file(file: &Path, error: impl fmt::Display) -> Failure {
     Failure::failed(format!("{}: {error}", file.display()))
-}
-
-/// The DNS name or IP address of a host, without a port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String")]
-pub(crate) struct Address(String);
-
-impl Address {
-    /// The host of a `host:port`.
-    pub(crate) fn of_endpoint(endpoint: &str) -> Option<Self> {
-        endpoint
-            .rsplit_once(':')?
-            .0
-            .trim_matches(['[', ']'])
-            .parse()
-            .ok()
-    }
-
-    pub(crate) fn loopback() -> Self {
-        Self(Ipv4Addr::LOCALHOST.to_string())
-    }
-
-    pub(crate) fn with_port(&self, port: u16) -> String {
-        match self.0.parse() {
-            Ok(ip) => SocketAddr::new(ip, port).to_string(),
-            Err(_) => format!("{self}:{port}"),
-        }
-    }
-
-    pub(crate) fn url(&self, port: u16, path: &str) -> String {
-        format!("https://{}{path}", self.with_port(port))
-    }
-
-    /// Where a host with this address listens. That is on every interface, because the address may be translated.
-    pub(crate) fn listen(&self, port: u16) -> SocketAddr {
-        let any: IpAddr = match self.0.parse::<Ipv6Addr>() {
-            Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
-            Err(_) => Ipv4Addr::UNSPECIFIED.into(),
-        };
-        SocketAddr::new(any, port)
-    }
-}
-
-impl FromStr for Address {
-    type Err = Failure;
-
-    fn from_str(text: &str) -> Result<Self, Failure> {
-        let name = text.trim_end_matches('.').to_ascii_lowercase();
-        // A certificate for such a name would pass for a member of the control plane.
-        let reserved = name.starts_with(crate::certificates::MEMBER_PREFIX);
-        let unspecified = name.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-        if reserved || unspecified || ServerName::try_from(name.as_str()).is_err() {
-            return Err(Failure::invalid(format!(
-                "{text:?} cannot be a host's address; give a DNS name or IP address without a port"
-            )));
-        }
-        Ok(Self(name))
-    }
-}
-
-impl TryFrom<String> for Address {
-    type Error = Failure;
-
-    fn try_from(text: String) -> Result<Self, Failure> {
-        text.parse()
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_survives_the_trip_through_an_endpoint() {
-        for text in ["10.0.0.1", "fd00::1", "felix-0.felix.default.svc"] {
-            let address: Address = text.parse().unwrap();
-            assert_eq!(
-                Address::of_endpoint(&address.with_port(5000)),
-                Some(address)
-            );
-        }
-    }
-
-    #[test]
-    fn ports_paths_wildcards_and_the_names_of_members_are_no_addresses() {
-        for text in [
-            "",
-            "a:5000",
-            "a/b",
-            "*.example.org",
-            "0.0.0.0",
-            "Felix-Raft-2",
-            "a b",
-            "a,2=b",
-        ] {
-            assert!(text.parse::<Address>().is_err(), "{text}");
-        }
-    }
 }

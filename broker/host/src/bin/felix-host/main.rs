@@ -3,6 +3,8 @@
 //! Every host runs a broker and its Kafka listener. The first three are also *members* of the control plane: they hold
 //! the certificate authority and admit other hosts. Begin with `setup` for the first day and `run` for every other.
 
+mod accounts;
+mod address;
 mod api;
 mod archive;
 mod certificates;
@@ -11,10 +13,14 @@ mod failure;
 mod forward;
 mod home;
 mod listener;
+mod member;
+mod migration;
 mod registrar;
+mod rotation;
 mod run;
 mod setup;
 mod token;
+mod upkeep;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,8 +28,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use felix_model::TenantId;
 
+use address::{Address, Name};
 use failure::Failure;
-use home::{Address, Home};
+use home::Home;
 
 /// Runs one machine of a Felix cluster.
 #[derive(Debug, Parser)]
@@ -51,9 +58,12 @@ enum Command {
     Init {
         #[command(flatten)]
         host: setup::NewHost,
-        /// The first tenant, which also holds the accounts of the hosts
+        /// The first tenant, which is for applications
         #[arg(long, default_value = "default")]
         tenant: TenantId,
+        /// A DNS name or IP address for all hosts, such as a load balancer's; can be repeated
+        #[arg(long, value_name = "NAME")]
+        shared_name: Vec<Name>,
     },
     /// Add this host to a cluster; `felixctl cluster join` also saves a context
     Join {
@@ -104,8 +114,18 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Command::Run(files) => Box::pin(run::host(Home::open(&cli.dir)?, &files)).await,
         Command::Broker(files) => Box::pin(run::broker_only(&files)).await,
-        Command::Init { host, tenant } => {
-            Box::pin(setup::init(&Home::open(&cli.dir)?, host, tenant)).await
+        Command::Init {
+            host,
+            tenant,
+            shared_name,
+        } => {
+            Box::pin(setup::init(
+                &Home::open(&cli.dir)?,
+                host,
+                tenant,
+                &shared_name,
+            ))
+            .await
         }
         Command::Join {
             member,

@@ -1,44 +1,57 @@
 //! Invites and admits hosts. It runs on every member of the control plane.
-//!
-//! Its state is service accounts in the catalogue, so that all members agree on it:
-//!
-//! | account | display name | meaning |
-//! |---|---|---|
-//! | `join-ID` | says which host it replaces, if any | an invitation; deleting it succeeds only once |
-//! | `member-N` | the host's name | reserves member N, and administers the cluster from that host |
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use felix_auth::{Audience, Secret, ServiceCredential, TENANT_ADMIN_ROLE, random_id};
-use felix_controlplane::{Authority, ControlPlane, DevTokens, WriteFailed};
-use felix_meta::http::{DevTokenSpec, TokenAnswer};
+use felix_auth::random_id;
+use felix_meta::http::TokenAnswer;
+use felix_meta::installation::{INVITATION_PREFIX, MEMBER_PREFIX, NODE_PREFIX};
 use felix_meta::{
-    Catalogue, Command, Grouping, Policy, RevokedKind, ServiceAccountRecord, ServiceKey,
-    service_principal,
+    Catalogue, CertificateAuthority, CertificateCommand, Command, RevokedKind,
+    ServiceAccountRecord, ServiceKey,
 };
 use felix_model::{NodeId, TenantId, TimeMs};
 use serde::{Deserialize, Serialize};
 
-use crate::certificates::{self, PublicKey};
-use crate::client::{self, call, control_plane, send};
+use crate::accounts::{member_account, member_number, new_key, now};
+use crate::address::{Address, port};
+use crate::certificates::{DAY, PublicKey, Terms, key_file};
+use crate::client::send;
 use crate::failure::Failure;
-use crate::home::{self, Address, Home, Settings};
+use crate::home;
+use crate::member::Member;
 use crate::token::{JoinToken, fingerprint};
 
 const MEMBERS: usize = 3;
-const INVITATION: &str = "join-";
-const MEMBER: &str = "member-";
-const REPLACES: &str = "Replaces ";
-const OPERATOR_ROLE: &str = "role:operator";
-const OPERATOR_ACTIONS: [&str; 6] = [
-    "tenant.manage",
-    "node.view",
-    "node.manage",
-    "audit.view",
-    "session.manage",
-    "quota.manage",
-];
+const INVITATION_DAYS_MAX: u32 = 7;
+
+/// What an invitation admits. It is stored as the display name of its account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A member, or only a broker if there are enough members by then.
+    Member,
+    Broker,
+    /// The successor of a lost host, in the same role.
+    Replace(NodeId),
+}
+
+impl Purpose {
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Self::Member => "Adds a host".to_owned(),
+            Self::Broker => "Adds a broker".to_owned(),
+            Self::Replace(name) => format!("Replaces {name}"),
+        }
+    }
+
+    fn of(invitation: &ServiceAccountRecord) -> Self {
+        let text = &invitation.display_name;
+        match text.strip_prefix("Replaces ").map(str::parse) {
+            Some(Ok(name)) => Self::Replace(name),
+            _ if *text == Self::Member.text() => Self::Member,
+            _ => Self::Broker,
+        }
+    }
+}
 
 /// A host's request to join. It has no `Debug`, because it holds a secret.
 #[derive(Serialize, Deserialize)]
@@ -56,6 +69,9 @@ pub(crate) struct Grant {
     pub(crate) name: NodeId,
     pub(crate) certificate: String,
     pub(crate) role: Role,
+    /// Older releases send neither of these.
+    pub(crate) terms: Option<Terms>,
+    pub(crate) tenant: Option<TenantId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,86 +85,88 @@ pub(crate) enum Role {
     Broker(TokenAnswer),
 }
 
-#[derive(Debug)]
-pub(crate) struct Registrar {
-    home: Home,
-    settings: Settings,
-    authority: Authority,
-    tokens: DevTokens,
-    http: reqwest::Client,
-}
-
-impl Registrar {
-    /// The control plane cannot shut down until this is dropped.
-    pub(crate) fn new(
-        home: &Home,
-        settings: &Settings,
-        control_plane: &ControlPlane,
-    ) -> Result<Self, Failure> {
-        Ok(Self {
-            home: home.clone(),
-            settings: settings.clone(),
-            authority: control_plane.authority().clone(),
-            tokens: control_plane.dev_tokens(),
-            http: client::trusting(&home.read(home::CA)?)?,
-        })
-    }
-
-    /// Makes this host the only member, and returns its administrator's key. The members and invitations of a restored
+impl Member {
+    /// Makes this host the only member, and returns its administrator's key. The hosts and invitations of a restored
     /// catalogue are deleted.
-    pub(crate) async fn found(&self) -> Result<String, Failure> {
-        for action in OPERATOR_ACTIONS {
-            let policy = Policy {
-                subject: OPERATOR_ROLE.into(),
-                object: "cluster:*".into(),
-                action: action.into(),
-            };
-            self.authority
-                .submit(Command::AddPolicy(self.tenant(), policy))
-                .await?;
-        }
-        let catalogue = self.catalogue().await?;
-        for account in self
-            .accounts(&catalogue, MEMBER)
-            .chain(self.accounts(&catalogue, INVITATION))
-        {
-            self.delete_account(&account.name).await?;
+    pub(crate) async fn found(&self, terms: Terms) -> Result<String, Failure> {
+        self.installation.create().await.map_err(Failure::failed)?;
+        self.remove_old_hosts().await?;
+        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        for prefix in [MEMBER_PREFIX, INVITATION_PREFIX] {
+            for account in accounts.list(&catalogue, prefix) {
+                accounts.delete(&account.name).await?;
+            }
         }
         for broker in catalogue.cluster().brokers() {
             self.revoke_broker(&broker.spec.node_id).await?;
         }
-        self.create_account(&member_account(1), self.settings.name.as_str())
-            .await?;
-        self.make_administrator(1).await
+        let (id, pem) = (terms.signer, terms.trusted_pem);
+        let reset = CertificateCommand::Reset(CertificateAuthority { id, pem }, terms.names);
+        self.change_certificates(reset).await?;
+        let (name, key) = (self.settings.name.as_str(), new_key(&self.settings.tenant)?);
+        accounts.create(&member_account(1), name).await?;
+        accounts.make_administrator(1, &key).await?;
+        Ok(key.to_text())
+    }
+
+    /// Whether an invitation would give its holder the authority's key.
+    pub(crate) fn makes_member(&self, catalogue: &Catalogue, purpose: &Purpose) -> bool {
+        match purpose {
+            Purpose::Member => true,
+            Purpose::Broker => false,
+            Purpose::Replace(name) => self.member_named(catalogue, name).is_some(),
+        }
+    }
+
+    pub(crate) fn needs_members(&self, catalogue: &Catalogue) -> bool {
+        self.accounts().list(catalogue, MEMBER_PREFIX).len() < MEMBERS
+    }
+
+    /// Refuses an invitation that cannot be made.
+    pub(crate) fn check_invitation(
+        &self,
+        catalogue: &Catalogue,
+        purpose: &Purpose,
+        life: Duration,
+    ) -> Result<(), Failure> {
+        if life.is_zero() || life > DAY * INVITATION_DAYS_MAX {
+            return Err(Failure::invalid(format!(
+                "an invitation lasts from a second to {INVITATION_DAYS_MAX} days; give another --ttl"
+            )));
+        }
+        match purpose {
+            Purpose::Replace(name) => self.check_lost(catalogue, name),
+            Purpose::Member if !self.needs_members(catalogue) => Err(Failure::conflict(
+                "enough_members",
+                format!("the cluster has {MEMBERS} members; invite a broker, or use --replace"),
+            )),
+            Purpose::Member | Purpose::Broker => Ok(()),
+        }
     }
 
     /// Returns the command with which one host can join.
     pub(crate) async fn invite(
         &self,
-        replaces: Option<&NodeId>,
+        purpose: &Purpose,
         life: Duration,
     ) -> Result<String, Failure> {
-        let catalogue = self.catalogue().await?;
-        if let Some(name) = replaces {
-            self.check_lost(&catalogue, name)?;
+        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        for account in accounts.list(&catalogue, INVITATION_PREFIX) {
+            if !account.keys.is_empty() && !account.keys.iter().any(is_valid) {
+                accounts.delete(&account.name).await?;
+            }
         }
-        let expired = |account: &&ServiceAccountRecord| {
-            !account.keys.is_empty() && !account.keys.iter().any(is_valid)
-        };
-        for account in self.accounts(&catalogue, INVITATION).filter(expired) {
-            self.delete_account(&account.name).await?;
-        }
-        let account = format!("{INVITATION}{}", random_id().map_err(Failure::failed)?);
-        let purpose = replaces.map_or_else(
-            || "Adds a host".to_owned(),
-            |name| format!("{REPLACES}{name}"),
-        );
-        self.create_account(&account, &purpose).await?;
+        let id = random_id().map_err(Failure::failed)?;
+        let account = format!("{INVITATION_PREFIX}{id}");
+        accounts.create(&account, &purpose.text()).await?;
         let expires = TimeMs(now().0.saturating_add(life.as_secs().saturating_mul(1000)));
         let token = JoinToken {
             fingerprint: fingerprint(&self.home.read(home::CA)?),
-            key: self.add_key(&account, Some(expires)).await?,
+            key: new_key(&accounts.tenant)?,
         };
+        accounts
+            .add_key(&account, &token.key, Some(expires))
+            .await?;
         Ok(format!(
             "felixctl cluster join {} {}",
             self.settings.address,
@@ -158,82 +176,53 @@ impl Registrar {
 
     /// Admits a host. Everything is checked before the invitation is spent, so a refusal changes nothing.
     pub(crate) async fn admit(&self, application: Application) -> Result<Grant, Failure> {
-        let Application {
-            token,
-            name,
-            address,
-            public_key,
-        } = application;
-        let catalogue = self.catalogue().await?;
-        let invitation = self
-            .invitation(&catalogue, &token.parse()?)
-            .ok_or_else(bad_token)?;
-        let lost: Option<NodeId> = invitation
-            .display_name
-            .strip_prefix(REPLACES)
-            .and_then(|name| name.parse().ok());
-        match &lost {
-            Some(lost) => self.check_lost(&catalogue, lost)?,
-            None if self.is_known(&catalogue, &name) => {
-                let message = format!(
-                    "the cluster has a host named {name}; choose another --name, or use `felixctl cluster invite --replace {name}`"
-                );
-                return Err(Failure::conflict("name_in_use", message));
-            }
-            None => {}
-        }
-        let name = lost.clone().unwrap_or(name);
-        check_address(&catalogue, &name, &address)?;
-        if !self.delete_account(&invitation.name).await? {
+        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        let invitation = self.invitation(&catalogue, &application.token.parse()?);
+        let invitation = invitation.ok_or_else(bad_token)?;
+        let (purpose, address) = (Purpose::of(invitation), &application.address);
+        let name = self.name_for(&catalogue, &purpose, application.name)?;
+        self.check_address(&catalogue, &name, address)?;
+        let terms = self.terms()?;
+        let ca_key = self.home.read(&key_file(&terms.signer))?;
+        if !accounts.delete(&invitation.name).await? {
             return Err(bad_token());
         }
         // A number is never used twice, so the lost member's account stays until the new one exists.
-        let lost_member = lost
-            .as_ref()
-            .and_then(|lost| self.member_named(&catalogue, lost));
-        if let Some(lost) = &lost {
+        let lost_member = self.member_named(&catalogue, &name);
+        if let Purpose::Replace(lost) = &purpose {
             self.expel(lost, lost_member).await?;
         }
-        let member = self.reserve_member(&name, lost_member).await?;
+        let member = match self.makes_member(&catalogue, &purpose) {
+            true => self.reserve_member(&name, lost_member).await?,
+            false => None,
+        };
         if let Some(number) = lost_member {
-            self.delete_account(&member_account(number)).await?;
+            accounts.delete(&member_account(number)).await?;
+        }
+        if catalogue.certificates().is_some() {
+            let admit = CertificateCommand::Admit(name.clone(), address.to_string());
+            self.change_certificates(admit).await?;
         }
         let role = match member {
-            Some(number) => Role::Member {
-                number,
-                ca_key: self.home.read(home::CA_KEY)?,
-                admin_key: self.make_administrator(number).await?,
-            },
+            Some(number) => {
+                let key = new_key(&self.settings.tenant)?;
+                accounts.make_administrator(number, &key).await?;
+                Role::Member {
+                    number,
+                    ca_key,
+                    admin_key: key.to_text(),
+                }
+            }
             None => Role::Broker(self.credential(&name).await?),
         };
         tracing::info!(%name, %address, member, "a host was admitted");
-        let certificate = certificates::issue(&self.home, &public_key, &address, member)?;
         Ok(Grant {
+            certificate: terms.issue(&self.home, &application.public_key, address, member)?,
             name,
-            certificate,
             role,
+            terms: Some(terms),
+            tenant: Some(self.settings.tenant.clone()),
         })
-    }
-
-    /// A new credential for the broker of a host.
-    pub(crate) async fn credential(&self, name: &NodeId) -> Result<TokenAnswer, Failure> {
-        let request = self
-            .http
-            .post(control_plane(&format!("/v1/nodes/{name}/credential")));
-        call(request.bearer_auth(self.token()?)).await
-    }
-
-    /// Renews the certificate of a host that is no member.
-    pub(crate) fn renew(&self, name: &str, key: &PublicKey) -> Result<String, Failure> {
-        let catalogue = self.authority.catalogue();
-        let broker = catalogue.cluster().broker_named(name);
-        let address = broker.and_then(|broker| Address::of_endpoint(&broker.spec.client_addr));
-        certificates::issue(
-            &self.home,
-            key,
-            &address.ok_or_else(|| unknown_host(name))?,
-            None,
-        )
     }
 
     fn invitation<'a>(
@@ -241,19 +230,36 @@ impl Registrar {
         catalogue: &'a Catalogue,
         token: &JoinToken,
     ) -> Option<&'a ServiceAccountRecord> {
-        let accounts = &catalogue
-            .tenant(self.settings.tenant.as_str())?
-            .service_accounts;
+        let tenant = self.accounts().tenant;
+        let accounts = &catalogue.tenant(tenant.as_str())?.service_accounts;
         let (account, key) = accounts.find_key(&token.key.key_id)?;
-        let fits = token.key.secret.fits(Some(&key.secret_sha256))
-            && token.key.tenant == self.settings.tenant;
-        (fits && is_valid(key) && !account.disabled && account.name.starts_with(INVITATION))
+        let fits = token.key.secret.fits(Some(&key.secret_sha256)) && token.key.tenant == tenant;
+        (fits && is_valid(key) && !account.disabled && account.name.starts_with(INVITATION_PREFIX))
             .then_some(account)
+    }
+
+    /// The name that a joining host gets.
+    fn name_for(
+        &self,
+        catalogue: &Catalogue,
+        purpose: &Purpose,
+        asked: NodeId,
+    ) -> Result<NodeId, Failure> {
+        if let Purpose::Replace(lost) = purpose {
+            return self.check_lost(catalogue, lost).map(|()| lost.clone());
+        }
+        if self.is_known(catalogue, &asked) {
+            let message = format!(
+                "the cluster has a host named {asked}; choose another --name, or use `felixctl cluster invite --replace {asked}`"
+            );
+            return Err(Failure::conflict("name_in_use", message));
+        }
+        Ok(asked)
     }
 
     fn check_lost(&self, catalogue: &Catalogue, name: &NodeId) -> Result<(), Failure> {
         if !self.is_known(catalogue, name) {
-            return Err(unknown_host(name.as_str()));
+            return Err(Failure::unknown_host(name.as_str()));
         }
         let broker = catalogue.cluster().broker_named(name.as_str());
         if broker.is_some_and(|broker| broker.is_live()) {
@@ -265,24 +271,42 @@ impl Registrar {
         Ok(())
     }
 
+    /// Refuses an address with whose certificate the new host could pass for another, or for a member.
+    pub(crate) fn check_address(
+        &self,
+        catalogue: &Catalogue,
+        name: &NodeId,
+        address: &Address,
+    ) -> Result<(), Failure> {
+        let endpoint = address.with_port(port::CLIENTS);
+        let mut specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
+        let other = specs.find(|spec| spec.node_id != *name && spec.client_addr == endpoint);
+        let is_loopback = |address: &Address| *address == address.loopback();
+        let owner = match other {
+            Some(other) => other.node_id.as_str(),
+            None if is_loopback(address) && !is_loopback(&self.settings.address) => "every member",
+            None => return Ok(()),
+        };
+        let message = format!("{address} is the address of {owner}; give another --address");
+        Err(Failure::conflict("address_in_use", message))
+    }
+
     fn is_known(&self, catalogue: &Catalogue, name: &NodeId) -> bool {
         catalogue.cluster().broker_named(name.as_str()).is_some()
             || self.member_named(catalogue, name).is_some()
     }
 
-    fn member_named(&self, catalogue: &Catalogue, name: &NodeId) -> Option<u64> {
-        let mut accounts = self.accounts(catalogue, MEMBER);
-        accounts
-            .find(|account| account.display_name == name.as_str())
-            .and_then(member_number)
+    pub(crate) fn member_named(&self, catalogue: &Catalogue, name: &NodeId) -> Option<u64> {
+        let mut members = self.accounts().list(catalogue, MEMBER_PREFIX).into_iter();
+        let account = members.find(|account| account.display_name == name.as_str());
+        account.and_then(member_number)
     }
 
     /// Takes away a lost host's vote and its broker's credential.
     async fn expel(&self, name: &NodeId, member: Option<u64>) -> Result<(), Failure> {
         if let Some(number) = member {
-            let request = self
-                .http
-                .delete(control_plane(&format!("/v1/controlplane/members/{number}")));
+            let path = format!("/v1/controlplane/members/{number}");
+            let request = self.http.delete(self.settings.address.control_plane(&path));
             match send(request.bearer_auth(self.token()?)).await {
                 Err(failure) if failure.status != reqwest::StatusCode::NOT_FOUND => {
                     return Err(failure);
@@ -293,17 +317,29 @@ impl Registrar {
         self.revoke_broker(name).await
     }
 
+    /// A broker that was down during the migration still has its session in the applications' tenant.
     async fn revoke_broker(&self, name: &NodeId) -> Result<(), Failure> {
-        let now_ms = now();
-        let command = Command::Revoke {
-            tenant_id: self.tenant(),
-            kind: RevokedKind::Principal,
-            id: format!("node:{name}"),
-            not_before_ms: now_ms,
-            reason: "the host was replaced".into(),
-            now_ms,
-        };
-        Ok(self.authority.submit(command).await.map(drop)?)
+        let mut tenants = vec![self.accounts().tenant, self.old_accounts().tenant];
+        tenants.dedup();
+        tenants.retain(|tenant| {
+            self.authority()
+                .catalogue()
+                .tenant(tenant.as_str())
+                .is_some()
+        });
+        for tenant_id in tenants {
+            let now_ms = now();
+            let command = Command::Revoke {
+                tenant_id,
+                kind: RevokedKind::Principal,
+                id: format!("{NODE_PREFIX}{name}"),
+                not_before_ms: now_ms,
+                reason: "the host was replaced".into(),
+                now_ms,
+            };
+            self.authority().submit(command).await?;
+        }
+        Ok(())
     }
 
     /// The next member's number, unless there are enough members.
@@ -314,150 +350,25 @@ impl Registrar {
     ) -> Result<Option<u64>, Failure> {
         // Each lost race means that another host became a member.
         for _ in 0..=MEMBERS {
-            let catalogue = self.catalogue().await?;
-            let numbers: Vec<u64> = self
-                .accounts(&catalogue, MEMBER)
-                .filter_map(member_number)
-                .collect();
-            if numbers
-                .iter()
-                .filter(|number| Some(**number) != lost)
-                .count()
-                >= MEMBERS
-            {
+            let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+            let members = accounts.list(&catalogue, MEMBER_PREFIX).into_iter();
+            let numbers: Vec<u64> = members.filter_map(member_number).collect();
+            let others = numbers.iter().filter(|number| Some(**number) != lost);
+            if others.count() >= MEMBERS {
                 return Ok(None);
             }
-            let next = numbers
-                .iter()
-                .max()
-                .map_or(1, |last| last.saturating_add(1));
-            match self
-                .create_account(&member_account(next), name.as_str())
-                .await
+            let last = numbers.iter().max();
+            let next = last.map_or(1, |last| last.saturating_add(1));
+            if accounts
+                .create(&member_account(next), name.as_str())
+                .await?
             {
-                Ok(true) => return Ok(Some(next)),
-                Ok(false) | Err(WriteFailed::Refused(_)) => {}
-                Err(error) => return Err(error.into()),
+                return Ok(Some(next));
             }
         }
         Err(Failure::failed(
             "no service account can be created for a new member",
         ))
-    }
-
-    async fn make_administrator(&self, member: u64) -> Result<String, Failure> {
-        let account = member_account(member);
-        for role in [TENANT_ADMIN_ROLE, OPERATOR_ROLE] {
-            let grouping = Grouping {
-                user: service_principal(&account),
-                role: role.into(),
-            };
-            self.authority
-                .submit(Command::AddGrouping(self.tenant(), grouping))
-                .await?;
-        }
-        Ok(self.add_key(&account, None).await?.to_text())
-    }
-
-    async fn add_key(
-        &self,
-        account: &str,
-        expires_at_ms: Option<TimeMs>,
-    ) -> Result<ServiceCredential, Failure> {
-        let credential = ServiceCredential {
-            tenant: self.tenant(),
-            key_id: random_id().map_err(Failure::failed)?,
-            secret: Secret::generate().map_err(Failure::failed)?,
-        };
-        let key = ServiceKey {
-            key_id: credential.key_id.clone(),
-            secret_sha256: credential.secret.digest(),
-            created_at_ms: now(),
-            expires_at_ms,
-        };
-        let command = Command::AddServiceKey {
-            tenant_id: self.tenant(),
-            name: account.into(),
-            key,
-        };
-        self.authority.submit(command).await?;
-        Ok(credential)
-    }
-
-    /// Whether this call created it.
-    async fn create_account(&self, name: &str, display_name: &str) -> Result<bool, WriteFailed> {
-        let command = Command::CreateServiceAccount {
-            tenant_id: self.tenant(),
-            name: name.into(),
-            display_name: display_name.into(),
-        };
-        Ok(self.authority.submit(command).await?.is_some())
-    }
-
-    /// Whether this call deleted it.
-    async fn delete_account(&self, name: &str) -> Result<bool, WriteFailed> {
-        let command = Command::DeleteServiceAccount {
-            tenant_id: self.tenant(),
-            name: name.into(),
-            now_ms: now(),
-        };
-        match self.authority.submit(command).await {
-            Err(WriteFailed::Refused(_)) => Ok(false),
-            outcome => outcome.map(|_| true),
-        }
-    }
-
-    fn accounts<'a>(
-        &self,
-        catalogue: &'a Catalogue,
-        prefix: &'a str,
-    ) -> impl Iterator<Item = &'a ServiceAccountRecord> + use<'a> {
-        let tenant = catalogue.tenant(self.settings.tenant.as_str());
-        let accounts = tenant
-            .into_iter()
-            .flat_map(|tenant| tenant.service_accounts.iter());
-        accounts
-            .map(|(_, account)| &**account)
-            .filter(move |account| account.name.starts_with(prefix))
-    }
-
-    /// A short-lived token of this member's account, for routes of the control plane.
-    fn token(&self) -> Result<String, Failure> {
-        let spec = DevTokenSpec {
-            principal: service_principal(&member_account(self.settings.member.unwrap_or_default())),
-            audience: Some(Audience::ControlPlane.name().into()),
-            ..DevTokenSpec::default()
-        };
-        let answer = self.tokens.mint(&self.settings.tenant, &spec);
-        Ok(answer.map_err(Failure::failed)?.felix_token)
-    }
-
-    async fn catalogue(&self) -> Result<Arc<Catalogue>, Failure> {
-        let confirmed = self.authority.confirmed().await;
-        confirmed.map_err(|error| Failure::unavailable(error.to_string()))
-    }
-
-    fn tenant(&self) -> TenantId {
-        self.settings.tenant.clone()
-    }
-}
-
-pub(crate) fn now() -> TimeMs {
-    TimeMs(felix_process::unix_ms())
-}
-
-fn check_address(catalogue: &Catalogue, name: &NodeId, address: &Address) -> Result<(), Failure> {
-    let endpoint = address.with_port(home::port::CLIENTS);
-    let mut specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
-    match specs.find(|spec| spec.node_id != *name && spec.client_addr == endpoint) {
-        Some(other) => {
-            let message = format!(
-                "{address} is the address of {}; give another --address",
-                other.node_id
-            );
-            Err(Failure::conflict("address_in_use", message))
-        }
-        None => Ok(()),
     }
 }
 
@@ -465,23 +376,9 @@ fn is_valid(key: &ServiceKey) -> bool {
     key.expires_at_ms.is_some_and(|expires| expires > now())
 }
 
-fn member_account(number: u64) -> String {
-    format!("{MEMBER}{number}")
-}
-
-fn member_number(account: &ServiceAccountRecord) -> Option<u64> {
-    account.name.strip_prefix(MEMBER)?.parse().ok()
-}
-
 fn bad_token() -> Failure {
     Failure::refused(
         "bad_join_token",
         "the token is wrong, used or expired; get another with `felixctl cluster invite`",
     )
-}
-
-fn unknown_host(name: &str) -> Failure {
-    Failure::invalid(format!(
-        "the cluster has no host named {name}; `felixctl broker ls` lists them"
-    ))
 }

@@ -1,4 +1,4 @@
-//! Starts a host's servers in order, keeps its certificate fresh, and stops them.
+//! Starts a host's servers in order, and stops them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,22 +10,23 @@ use std::time::Duration;
 use felix_controlplane::{ControlPlane, RaftState, StorageBackend};
 use felix_controlplane_client::{Exchanger, Held, wait_for_control_plane};
 use felix_host::Broker;
-use felix_meta::http::{ExchangeSpec, Page, TokenAnswer};
+use felix_meta::http::{ExchangeSpec, Page};
 use felix_process::stop_signal;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::api::{self, Host};
-use crate::certificates::{self, PublicKey, SHARED_NAME};
+use crate::address::{Address, port};
+use crate::api::{self, Host, Standing};
+use crate::certificates::{PublicKey, Terms};
 use crate::client::{self, call, send};
 use crate::failure::Failure;
-use crate::home::{self, Address, Home, Settings, port};
-use crate::registrar::Registrar;
-use crate::{forward, listener};
+use crate::home::{self, Home, Settings};
+use crate::member::Member;
+use crate::{forward, listener, upkeep};
 
 const POLL: Duration = Duration::from_millis(200);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The servers' own configuration files. `run` overrides their addresses, directories and credentials.
 #[derive(Debug, clap::Args)]
@@ -86,14 +87,6 @@ pub(crate) async fn host(home: Home, files: &ConfigFiles) -> Result<(), Failure>
     started.and(stopped)
 }
 
-pub(crate) fn save_credential(home: &Home, credential: &TokenAnswer) -> Result<(), Failure> {
-    home.write(home::NODE_TOKEN, &credential.felix_token)?;
-    home.write(
-        home::NODE_REFRESH_TOKEN,
-        credential.refresh_token.as_deref().unwrap_or_default(),
-    )
-}
-
 /// The parts that have started so far.
 #[derive(Default)]
 struct Servers {
@@ -113,45 +106,15 @@ impl Servers {
             sleep(POLL).await;
         }
         let settings = home.settings()?;
-        let http = client::trusting(&home.read(home::CA)?)?;
-        let registrar = match settings.member {
-            Some(member) => {
-                renew_own_certificate(home, &settings)?;
-                let config = member_config(home, &settings, member, files, broker.metrics_listen)?;
-                let control_plane = ControlPlane::start(config).await.map_err(Failure::failed)?;
-                let registrar =
-                    Registrar::new(home, &settings, self.control_plane.insert(control_plane))?;
-                if let Some(sponsor) = &settings.sponsor {
-                    retry("a vote in the control plane", || {
-                        get_vote(home, &settings, sponsor, &http)
-                    })
-                    .await;
-                    home.write_json(
-                        home::SETTINGS,
-                        &Settings {
-                            sponsor: None,
-                            ..settings.clone()
-                        },
-                    )?;
-                }
-                // A new credential at every start lets a member return after any time away.
-                let credential =
-                    retry("the control plane", || registrar.credential(&settings.name)).await;
-                save_credential(home, &credential)?;
-                Some(registrar)
-            }
-            None => {
-                let local =
-                    listener::bind(SocketAddr::from(([127, 0, 0, 1], port::CONTROL_PLANE))).await?;
-                self.tasks.spawn(forward::serve(local, home.clone()));
-                retry("the control plane", || {
-                    send(http.get(client::control_plane("/v1/system/ready")))
-                })
-                .await;
-                None
-            }
-        };
+        let http = client::trusting_file(&home.path(home::CA))?;
         connect_configs(home, &settings, &mut broker, &mut kafka);
+        let standing = match settings.member {
+            Some(number) => {
+                let config = member_config(home, &settings, number, files, broker.metrics_listen)?;
+                Standing::Member(self.start_member(home, &settings, config).await?.into())
+            }
+            None => Standing::Broker(self.start_forwarder(home, &settings, &http).await?),
+        };
         let token = Held::new(&home.read(home::NODE_TOKEN)?);
         let copier = self
             .broker
@@ -159,20 +122,68 @@ impl Servers {
             .broker
             .copier();
         let socket = listener::bind(settings.address.listen(port::HOST)).await?;
-        let host = Arc::new(Host::new(home.clone(), settings, http, registrar, copier)?);
+        let host = Arc::new(Host::new(home.clone(), settings, http, standing, copier)?);
         self.tasks.spawn(listener::serve(
             socket,
             home,
             api::router(Arc::clone(&host)),
         )?);
-        if host.settings.member.is_none() {
-            self.tasks
-                .spawn(forward::learn_peers(Arc::clone(&host), token.clone()));
-        }
-        self.tasks.spawn(keep_certificate(host, token));
+        match &host.standing {
+            Standing::Member(member) => self
+                .tasks
+                .spawn(upkeep::keep_member(Arc::clone(member), token.clone())),
+            Standing::Broker(_) => self
+                .tasks
+                .spawn(forward::learn_peers(Arc::clone(&host), token.clone())),
+        };
+        self.tasks.spawn(upkeep::keep_certificate(host, token));
         self.ready = Some(lock(home, home::READY_LOCK).await?);
         tracing::info!("the host is ready");
         Ok(())
+    }
+
+    async fn start_member(
+        &mut self,
+        home: &Home,
+        settings: &Settings,
+        config: felix_controlplane::Config,
+    ) -> Result<Member, Failure> {
+        // The certificate may have expired, and other members accept no call without one.
+        let (terms, key) = (Terms::saved(home)?, PublicKey::of_host(home)?);
+        let certificate = terms.issue(home, &key, &settings.address, settings.member)?;
+        home.write(home::CERTIFICATE, &certificate)?;
+        let control_plane = ControlPlane::start(config).await.map_err(Failure::failed)?;
+        let member = Member::new(home, settings, self.control_plane.insert(control_plane))?;
+        if let Some(sponsor) = &settings.sponsor {
+            let vote = || get_vote(home, settings, sponsor, &member.http);
+            retry("a vote in the control plane", vote).await;
+            let settings = Settings {
+                sponsor: None,
+                ..settings.clone()
+            };
+            home.write_json(home::SETTINGS, &settings)?;
+        }
+        // A new credential at every start lets a member return after any time away.
+        let credential = retry("the control plane", || member.credential(&settings.name)).await;
+        home.save_credential(&credential)?;
+        Ok(member)
+    }
+
+    /// Returns the member that the forwarder uses, once the control plane answers through it.
+    async fn start_forwarder(
+        &mut self,
+        home: &Home,
+        settings: &Settings,
+        http: &reqwest::Client,
+    ) -> Result<watch::Receiver<Option<Address>>, Failure> {
+        let local = SocketAddr::from(([127, 0, 0, 1], settings.address.port(port::CONTROL_PLANE)));
+        let (socket, (choose, chosen)) = (listener::bind(local).await?, watch::channel(None));
+        self.tasks
+            .spawn(forward::choose(choose, home.clone(), http.clone()));
+        self.tasks.spawn(forward::serve(socket, chosen.clone()));
+        let ready = settings.address.control_plane("/v1/system/ready");
+        retry("the control plane", || send(http.get(&ready))).await;
+        Ok(chosen)
     }
 
     /// The broker stops first, because it needs the control plane to hand its shards over.
@@ -247,13 +258,16 @@ fn connect_configs(
     let (address, file) = (&settings.address, |name| Some(home.path(name)));
     broker.node_id = settings.name.to_string();
     broker.zone.clone_from(&settings.zone);
+    if broker.metrics_listen.port() == port::METRICS {
+        broker.metrics_listen.set_port(address.port(port::METRICS));
+    }
     broker.data_dir = file(home::BROKER);
     broker.listen = address.listen(port::CLIENTS);
     broker.advertise = Some(address.with_port(port::CLIENTS));
     broker.peer_listen = Some(address.listen(port::PEERS));
     broker.peer_advertise = Some(address.with_port(port::PEERS));
     broker.kafka_advertise = Some(address.with_port(port::KAFKA));
-    broker.controlplane_url = client::control_plane("");
+    broker.controlplane_url = address.control_plane("");
     broker.controlplane_ca = file(home::CA);
     // The broker renews the token, which the listener shares.
     broker.node_token_file = file(home::NODE_TOKEN);
@@ -263,9 +277,9 @@ fn connect_configs(
     kafka.listen = address.listen(port::KAFKA);
     kafka.advertise.clone_from(&broker.kafka_advertise);
     kafka.metrics_listen = ports_above(broker.metrics_listen, 2);
-    kafka.controlplane_url = client::control_plane("");
+    kafka.controlplane_url = address.control_plane("");
     kafka.broker_ca = file(home::CA);
-    kafka.broker_name = Some(SHARED_NAME.to_owned());
+    kafka.broker_name = None;
     kafka.node_refresh_token_file = None;
     (kafka.tls_cert, kafka.tls_key) = (file(home::CERTIFICATE), file(home::KEY));
 }
@@ -313,40 +327,6 @@ async fn get_vote(
         }
         sleep(POLL).await;
     }
-}
-
-/// The servers notice the new file by themselves.
-async fn keep_certificate(host: Arc<Host>, token: Held) {
-    loop {
-        retry("a new certificate", || renew_certificate(&host, &token)).await;
-        sleep(RENEWAL_INTERVAL).await;
-    }
-}
-
-async fn renew_certificate(host: &Host, token: &Held) -> Result<(), Failure> {
-    if host.settings.member.is_some() {
-        return renew_own_certificate(&host.home, &host.settings);
-    }
-    let key = PublicKey::of_host(&host.home)?;
-    let mut failure = Failure::unavailable("no member is known");
-    for peer in host.home.read_json::<Vec<Address>>(home::PEERS)? {
-        let request = host.http.post(peer.url(port::HOST, "/v1/certificate"));
-        match call::<String>(request.bearer_auth(token.token()).json(&key)).await {
-            Ok(certificate) => return host.home.write(home::CERTIFICATE, &certificate),
-            Err(next) => failure = next,
-        }
-    }
-    Err(failure)
-}
-
-fn renew_own_certificate(home: &Home, settings: &Settings) -> Result<(), Failure> {
-    let certificate = certificates::issue(
-        home,
-        &PublicKey::of_host(home)?,
-        &settings.address,
-        settings.member,
-    )?;
-    home.write(home::CERTIFICATE, &certificate)
 }
 
 async fn retry<T, F: Future<Output = Result<T, Failure>>>(

@@ -8,15 +8,17 @@ use std::time::{Duration, Instant};
 use felix_controlplane::{ControlPlane, StorageBackend};
 use felix_journal::{DataDir, RealDisk};
 use felix_meta::http::InitializeSpec;
-use felix_meta::{ClusterCommand, Command, NamespaceSpec};
+use felix_meta::{ClusterCommand, Command, NamespaceSpec, installation};
 use felix_model::{NodeId, TenantId};
 use rcgen::KeyPair;
 
-use crate::certificates::{self, PublicKey};
+use crate::address::{Address, Name, port};
+use crate::certificates::{self, PublicKey, Terms, key_file};
 use crate::client;
 use crate::failure::Failure;
-use crate::home::{self, Address, Home, Settings, port};
-use crate::registrar::{Application, Grant, Registrar, Role};
+use crate::home::{self, Home, Settings};
+use crate::member::Member;
+use crate::registrar::{Application, Grant, Purpose, Role};
 use crate::token::JoinToken;
 
 const FIRST_INVITATIONS_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -24,7 +26,7 @@ const START_TIME: Duration = Duration::from_secs(180);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NewHost {
-    /// The DNS name or IP address at which clients and other hosts reach this one
+    /// The DNS name or IP address at which clients and other hosts reach this one; NAME:PORT moves all its ports
     #[arg(long, env = "FELIX_HOST_ADDRESS")]
     address: Option<Address>,
     /// The broker's name [default: the machine's]
@@ -35,7 +37,16 @@ pub(crate) struct NewHost {
     zone: Option<NodeId>,
 }
 
-pub(crate) async fn init(home: &Home, host: NewHost, tenant: TenantId) -> Result<(), Failure> {
+pub(crate) async fn init(
+    home: &Home,
+    host: NewHost,
+    tenant: TenantId,
+    shared_names: &[Name],
+) -> Result<(), Failure> {
+    if tenant.as_str() == installation::TENANT {
+        let message = format!("the tenant {tenant} is reserved for hosts; give another --tenant");
+        return Err(Failure::invalid(message));
+    }
     let restoring = home.path(home::RESTORED).exists();
     let _lock = begin(home, if restoring { &[] } else { &[home::BROKER] })?;
     let no_address = || Failure::invalid("say where other machines reach this one, with --address");
@@ -51,19 +62,20 @@ pub(crate) async fn init(home: &Home, host: NewHost, tenant: TenantId) -> Result
     if restoring {
         settings.tenant = adopt_backup(home, &settings.name)?;
     }
+    let mut terms = Terms::first(certificates::create_authority(home, String::new())?.pem);
+    terms.names.extend(shared_names.iter().map(Name::to_string));
     let key = KeyPair::generate()?;
-    certificates::create_authority(home)?;
     home.write(home::KEY, &key.serialize_pem())?;
-    let certificate = certificates::issue(
+    let certificate = terms.issue(
         home,
         &PublicKey::of(&key),
         &settings.address,
         settings.member,
     )?;
-    home.write(home::CERTIFICATE, &certificate)?;
+    terms.save(home, &certificate)?;
 
     let control_plane = start_private_control_plane(home).await?;
-    let invitations = found(home, &settings, &control_plane).await;
+    let invitations = found(home, &settings, terms, &control_plane).await;
     control_plane.shutdown().await;
     let [first, second] = invitations?;
     home.write_json(home::SETTINGS, &settings)?;
@@ -93,21 +105,21 @@ pub(crate) async fn join(
     };
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
-    home.write(home::CA, &ca)?;
+    let terms = grant.terms.unwrap_or_else(|| Terms::first(ca));
     home.write(home::KEY, &key.serialize_pem())?;
-    home.write(home::CERTIFICATE, &grant.certificate)?;
+    terms.save(home, &grant.certificate)?;
     let number = match grant.role {
         Role::Member {
             number,
             ca_key,
             admin_key,
         } => {
-            home.write(home::CA_KEY, &ca_key)?;
+            home.write(&key_file(&terms.signer), &ca_key)?;
             home.write(home::ADMIN_KEY, &admin_key)?;
             Some(number)
         }
         Role::Broker(credential) => {
-            crate::run::save_credential(home, &credential)?;
+            home.save_credential(&credential)?;
             home.write_json(home::PEERS, &[&member])?;
             None
         }
@@ -117,7 +129,7 @@ pub(crate) async fn join(
         name: grant.name,
         address: application.address,
         zone: host.zone.map(|zone| zone.to_string()),
-        tenant: token.key.tenant.clone(),
+        tenant: grant.tenant.unwrap_or_else(|| token.key.tenant.clone()),
         member: number,
         sponsor: number.map(|_| member),
     };
@@ -154,7 +166,7 @@ fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     }
 }
 
-/// Moves a restored backup into place, and returns the tenant of its hosts. It can be repeated after a crash.
+/// Moves a restored backup into place, and returns its first tenant. It can be repeated after a crash.
 fn adopt_backup(home: &Home, name: &NodeId) -> Result<TenantId, Failure> {
     let (restored, broker) = (home.path(home::RESTORED), home.path(home::BROKER));
     let cluster = felix_controlplane::Config::default().cluster_id;
@@ -185,10 +197,11 @@ async fn start_private_control_plane(home: &Home) -> Result<ControlPlane, Failur
     ControlPlane::start(config).await.map_err(Failure::failed)
 }
 
-/// Creates the tenant and its administrator, and returns two invitations.
+/// Creates the tenants and the administrator, and returns two invitations.
 async fn found(
     home: &Home,
     settings: &Settings,
+    terms: Terms,
     control_plane: &ControlPlane,
 ) -> Result<[String; 2], Failure> {
     let (tenant, authority) = (&settings.tenant, control_plane.authority());
@@ -201,8 +214,8 @@ async fn found(
     {
         return Err(Failure::failed(refused));
     }
-    let registrar = Registrar::new(home, settings, control_plane)?;
-    home.write(home::ADMIN_KEY, &registrar.found().await?)?;
+    let member = Member::new(home, settings, control_plane)?;
+    home.write(home::ADMIN_KEY, &member.found(terms).await?)?;
     if home.path(home::RESTORED).exists() {
         authority
             .submit(Command::Cluster(ClusterCommand::Restore))
@@ -217,7 +230,7 @@ async fn found(
             .submit(Command::CreateNamespace(tenant.clone(), spec))
             .await?;
     }
-    let invite = || registrar.invite(None, FIRST_INVITATIONS_LIFE);
+    let invite = || member.invite(&Purpose::Member, FIRST_INVITATIONS_LIFE);
     Ok([invite().await?, invite().await?])
 }
 
@@ -271,7 +284,12 @@ fn address_towards(other: &Address) -> Result<Address, Failure> {
         .to_socket_addrs()?
         .next()
         .ok_or_else(unknown)?;
-    let socket = UdpSocket::bind(target.ip().to_string().parse::<Address>()?.listen(0))?;
+    let any = target
+        .ip()
+        .to_string()
+        .parse::<Address>()?
+        .listen(port::HOST);
+    let socket = UdpSocket::bind((any.ip(), 0))?;
     socket.connect(target)?;
     socket.local_addr()?.ip().to_string().parse()
 }

@@ -1,0 +1,100 @@
+//! What a host that is a member of the control plane can do beyond running a broker.
+//!
+//! `registrar` admits hosts with it, `rotation` manages their certificates, and `migration` moves an upgraded cluster's
+//! hosts into the installation's tenant.
+
+use std::sync::Arc;
+
+use felix_auth::Audience;
+use felix_controlplane::{Authority, ControlPlane, Installation};
+use felix_meta::http::{DevTokenSpec, TokenAnswer};
+use felix_meta::{Catalogue, installation, service_principal};
+use felix_model::{NodeId, TenantId};
+
+use crate::accounts::{Accounts, member_account};
+use crate::certificates::Terms;
+use crate::client;
+use crate::failure::Failure;
+use crate::home::{self, Home, Settings};
+
+/// The control plane cannot shut down until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) home: Home,
+    pub(crate) settings: Settings,
+    pub(crate) number: u64,
+    pub(crate) installation: Installation,
+    pub(crate) http: reqwest::Client,
+    installation_id: TenantId,
+}
+
+impl Member {
+    pub(crate) fn new(
+        home: &Home,
+        settings: &Settings,
+        control_plane: &ControlPlane,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            home: home.clone(),
+            settings: settings.clone(),
+            number: settings.member.unwrap_or_default(),
+            installation: control_plane.installation(),
+            http: client::trusting_file(&home.path(home::CA))?,
+            installation_id: installation::TENANT.parse().map_err(Failure::failed)?,
+        })
+    }
+
+    pub(crate) const fn authority(&self) -> &Authority {
+        self.installation.authority()
+    }
+
+    /// The catalogue with every write that any member has acknowledged.
+    pub(crate) async fn catalogue(&self) -> Result<Arc<Catalogue>, Failure> {
+        let confirmed = self.authority().confirmed().await;
+        confirmed.map_err(|error| Failure::unavailable(error.to_string()))
+    }
+
+    /// The accounts of hosts: in the installation's tenant if there is one, and else in the applications'.
+    pub(crate) fn accounts(&self) -> Accounts<'_> {
+        let mut accounts = self.old_accounts();
+        if self.authority().catalogue().installation().is_some() {
+            accounts.tenant = self.installation_id.clone();
+        }
+        accounts
+    }
+
+    /// The accounts of the applications' tenant, where older releases kept those of hosts.
+    pub(crate) fn old_accounts(&self) -> Accounts<'_> {
+        Accounts {
+            authority: self.authority(),
+            tenant: self.settings.tenant.clone(),
+        }
+    }
+
+    /// The cluster's terms for certificates. This member's catalogue is older than its files for a moment after a start.
+    pub(crate) fn terms(&self) -> Result<Terms, Failure> {
+        let (saved, catalogue) = (Terms::saved(&self.home)?, self.authority().catalogue());
+        let newer = catalogue.certificates();
+        let newer = newer.filter(|certificates| certificates.version > saved.version);
+        Ok(newer.map_or(saved, Terms::of))
+    }
+
+    /// A new credential for the broker of a host.
+    pub(crate) async fn credential(&self, name: &NodeId) -> Result<TokenAnswer, Failure> {
+        self.catalogue().await?;
+        let tenant = &self.settings.tenant;
+        let credential = self.installation.node_credential(tenant, name).await;
+        credential.map_err(|error| Failure::unavailable(error.to_string()))
+    }
+
+    /// A short-lived token of this member's account, for the control plane and other hosts.
+    pub(crate) fn token(&self) -> Result<String, Failure> {
+        let spec = DevTokenSpec {
+            principal: service_principal(&member_account(self.number)),
+            audience: Some(Audience::ControlPlane.name().into()),
+            ..DevTokenSpec::default()
+        };
+        let answer = self.installation.token(&self.accounts().tenant, &spec);
+        Ok(answer.map_err(Failure::failed)?.felix_token)
+    }
+}

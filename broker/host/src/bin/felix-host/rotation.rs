@@ -1,0 +1,247 @@
+//! Renews the certificates of hosts, and carries out changes of their names and authority.
+//!
+//! The steps of a rotation are decided in [`felix_meta::Certificates`]. Members add only what needs a private key.
+
+use felix_controlplane::WriteFailed;
+use felix_meta::installation::MEMBER_PREFIX;
+use felix_meta::{Catalogue, CertificateCommand, Command, Decision, HostRecord};
+use felix_model::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::address::{Address, Name, port};
+use crate::certificates::{self, PublicKey, Terms, key_file};
+use crate::client::call;
+use crate::failure::Failure;
+use crate::member::Member;
+use crate::token::fingerprint;
+
+/// A host's regular report. It also asks for a new certificate when the terms have changed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) public_key: PublicKey,
+    /// The version of the terms in its files.
+    pub(crate) saved: u64,
+    /// The version that all its servers have loaded.
+    pub(crate) served: u64,
+    /// Asks for a new certificate on the same terms.
+    pub(crate) renew: bool,
+}
+
+/// A new certificate, and the terms on which it was issued.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Renewal {
+    pub(crate) terms: Terms,
+    pub(crate) certificate: String,
+}
+
+/// What an operator can change.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "change", deny_unknown_fields)]
+pub(crate) enum Change {
+    Names { add: Vec<Name>, remove: Vec<Name> },
+    BeginRotation {},
+    FinishRotation {},
+    CancelRotation {},
+}
+
+impl Change {
+    /// Names it in the audit, whose next row has the details.
+    pub(crate) const fn text(&self) -> &'static str {
+        match self {
+            Self::Names { .. } => "change the shared names",
+            Self::BeginRotation {} => "begin a rotation",
+            Self::FinishRotation {} => "finish the rotation",
+            Self::CancelRotation {} => "cancel the rotation",
+        }
+    }
+}
+
+impl Member {
+    /// Takes the report of another host, or this one's own if `other` is `None`.
+    pub(crate) async fn take_report(
+        &self,
+        other: Option<&NodeId>,
+        report: &Report,
+    ) -> Result<Option<Renewal>, Failure> {
+        let catalogue = self.authority().catalogue();
+        let (name, address) = match other {
+            Some(name) => (name, self.address_of_broker(&catalogue, name)?),
+            None => (&self.settings.name, self.settings.address.clone()),
+        };
+        let record = HostRecord {
+            address: address.to_string(),
+            version: report.served,
+        };
+        let command = Command::Certificates(CertificateCommand::Report(name.clone(), record));
+        // Most reports change nothing, and this needs no word with the other members.
+        if let Ok(Decision::Change(_)) = catalogue.decide(&command) {
+            self.authority().submit(command).await?;
+        }
+        let terms = self.terms()?;
+        if terms.version < report.saved {
+            return Err(Failure::unavailable("this member has not caught up yet"));
+        }
+        if terms.version == report.saved && !report.renew {
+            return Ok(None);
+        }
+        let member = other.is_none().then_some(self.number);
+        let certificate = terms.issue(&self.home, &report.public_key, &address, member)?;
+        Ok(Some(Renewal { terms, certificate }))
+    }
+
+    /// Renews the certificate of a host of an older release.
+    pub(crate) fn renew(&self, name: &NodeId, key: &PublicKey) -> Result<String, Failure> {
+        let address = self.address_of_broker(&self.authority().catalogue(), name)?;
+        self.terms()?.issue(&self.home, key, &address, None)
+    }
+
+    /// The shared names, the authorities, and the hosts that have yet to act on the last change.
+    pub(crate) async fn describe_certificates(&self) -> Result<Value, Failure> {
+        let catalogue = self.catalogue().await?;
+        let certificates = catalogue.certificates().ok_or_else(not_finalized)?;
+        let rotation = certificates.rotation.as_ref();
+        Ok(json!({
+            "names": certificates.names,
+            "authority": fingerprint(&certificates.signer.pem),
+            "rotation": rotation.map(|rotation| rotation.step),
+            "next_authority_pem": certificates.next().map(|next| &next.pem),
+            "waiting_for": catalogue.hosts_behind(certificates),
+        }))
+    }
+
+    pub(crate) async fn apply(&self, change: Change) -> Result<(), Failure> {
+        let catalogue = self.catalogue().await?;
+        let certificates = catalogue.certificates().ok_or_else(not_finalized)?;
+        let texts = |names: Vec<Name>| names.iter().map(Name::to_string).collect();
+        let command = match change {
+            Change::Names { add, remove } => {
+                add.iter()
+                    .try_for_each(|name| self.check_shared(&catalogue, name))?;
+                let (add, remove) = (texts(add), texts(remove));
+                CertificateCommand::ChangeNames { add, remove }
+            }
+            // The operator may repeat a command that was interrupted.
+            Change::BeginRotation {} if certificates.rotation.is_some() => return Ok(()),
+            Change::BeginRotation {} => {
+                let id = felix_auth::random_id().map_err(Failure::failed)?;
+                let id = id.chars().take(8).collect();
+                CertificateCommand::Begin(certificates::create_authority(&self.home, id)?)
+            }
+            Change::FinishRotation {} => CertificateCommand::Finish,
+            Change::CancelRotation {} => {
+                let next = certificates.next().map(|next| next.id.clone());
+                CertificateCommand::Cancel(next.unwrap_or_default())
+            }
+        };
+        self.change_certificates(command).await
+    }
+
+    pub(crate) async fn change_certificates(
+        &self,
+        command: CertificateCommand,
+    ) -> Result<(), Failure> {
+        match self
+            .authority()
+            .submit(Command::Certificates(command))
+            .await
+        {
+            Err(WriteFailed::Refused(why)) => Err(Failure::conflict("conflict", why.to_string())),
+            outcome => Ok(outcome.map(drop)?),
+        }
+    }
+
+    /// The key of the authority that a rotation leads to, for another member.
+    pub(crate) fn next_key(&self, id: &str) -> Result<Option<String>, Failure> {
+        let catalogue = self.authority().catalogue();
+        let next = catalogue.certificates().and_then(|all| all.next());
+        if next.is_none_or(|next| next.id != id) {
+            return Err(Failure::conflict(
+                "conflict",
+                "no rotation leads to this authority",
+            ));
+        }
+        let file = key_file(id);
+        let key = self
+            .home
+            .path(&file)
+            .exists()
+            .then(|| self.home.read(&file));
+        key.transpose()
+    }
+
+    /// Fetches the key of the authority that a rotation leads to. If the only member that had it was replaced, the
+    /// rotation is cancelled.
+    pub(crate) async fn fetch_next_key(&self) -> Result<(), Failure> {
+        let catalogue = self.authority().catalogue();
+        let next = catalogue.certificates().and_then(|all| all.next());
+        let Some(next) = next.filter(|next| !self.home.path(&key_file(&next.id)).exists()) else {
+            return Ok(());
+        };
+        let mut failure = None;
+        for account in self.accounts().list(&catalogue, MEMBER_PREFIX) {
+            if account.display_name == self.settings.name.as_str() {
+                continue;
+            }
+            let fetch = async {
+                let address = address_of(&catalogue, &account.display_name)?;
+                let request = self.http.post(address.url(port::HOST, "/v1/authority-key"));
+                call::<Option<String>>(request.bearer_auth(self.token()?).json(&next.id)).await
+            };
+            match fetch.await {
+                Ok(Some(key)) => return self.home.write(&key_file(&next.id), &key),
+                Ok(None) => {}
+                Err(error) => failure = Some(error),
+            }
+        }
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
+        tracing::error!(
+            "no member has the new authority's key, so the rotation is cancelled; begin it again"
+        );
+        self.change_certificates(CertificateCommand::Cancel(next.id.clone()))
+            .await
+    }
+
+    /// The address for the certificate of a host that is no member. An operator can make a token for any broker, so this
+    /// refuses the names of members, and the addresses of other hosts.
+    fn address_of_broker(&self, catalogue: &Catalogue, name: &NodeId) -> Result<Address, Failure> {
+        if self.member_named(catalogue, name).is_some() {
+            let message = format!("{name} is a member, and issues its own certificate");
+            return Err(Failure::refused("forbidden", message));
+        }
+        let address = address_of(catalogue, name.as_str())?;
+        self.check_address(catalogue, name, &address)?;
+        Ok(address)
+    }
+
+    /// Refuses a shared name with which any host could pass for a certain one.
+    fn check_shared(&self, catalogue: &Catalogue, name: &Name) -> Result<(), Failure> {
+        let hosts = catalogue.certificates().into_iter();
+        let hosts = hosts.flat_map(|certificates| certificates.hosts.values());
+        let addresses = hosts.filter_map(|host| host.address.parse::<Address>().ok());
+        let mut taken = addresses.chain([self.settings.address.loopback()]);
+        match taken.any(|address| address.name == *name) {
+            true => Err(Failure::conflict(
+                "address_in_use",
+                format!("{name} is the address of a single host, so hosts cannot share it"),
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The address that a host was admitted with. One that is older than that record has the address that it registered.
+fn address_of(catalogue: &Catalogue, name: &str) -> Result<Address, Failure> {
+    let hosts = catalogue.certificates().map(|all| &all.hosts);
+    let admitted = hosts.and_then(|hosts| Some(&hosts.get(name)?.address));
+    let registered = || Some(&catalogue.cluster().broker_named(name)?.spec.client_addr);
+    let address = admitted.or_else(registered);
+    address.ok_or_else(|| Failure::unknown_host(name))?.parse()
+}
+
+fn not_finalized() -> Failure {
+    let message = "this needs every host on this release, and then `felixctl cluster finalize`";
+    Failure::conflict("not_finalized", message)
+}

@@ -1,0 +1,141 @@
+//! Keeps a running host's certificate and credential current, and runs its part of a migration.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use felix_controlplane_client::Held;
+use felix_process::tls::RELOAD_INTERVAL;
+use felix_process::unix_time;
+use reqwest::StatusCode;
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use crate::address::{Address, port};
+use crate::api::{Host, Standing};
+use crate::certificates::{DAY, PublicKey, Terms};
+use crate::client::call;
+use crate::failure::Failure;
+use crate::member::Member;
+use crate::rotation::{Renewal, Report};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A member that hangs must not keep a host from the others for long.
+const REPORT_TIME: Duration = Duration::from_secs(5);
+/// How long after its files were written every server of the host has loaded them.
+const LOAD_TIME: Duration = RELOAD_INTERVAL.saturating_add(Duration::from_secs(2));
+/// How long a migration waits for the keys of other members that run.
+const KEYS_TIME: Duration = Duration::from_secs(60);
+
+/// Repeats `step` for ever. A lasting failure is logged once a minute.
+async fn repeat(what: &str, mut step: impl AsyncFnMut() -> Result<(), Failure>) {
+    let mut failures = 0_u64;
+    loop {
+        match step().await {
+            Ok(()) => failures = 0,
+            Err(error) => {
+                // One failure is usual while another host starts or stops.
+                if failures % 60 == 2 {
+                    tracing::warn!(%error, "cannot {what}; trying again");
+                }
+                failures += 1;
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Renews the certificate at once, then daily and whenever the terms change. The servers notice the files by themselves.
+pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
+    // The wall clock, so that a certificate is also replaced when the clock was wrong and is corrected.
+    let mut issued = Duration::ZERO;
+    let (mut written, mut served) = (Instant::now(), 0);
+    let step = async move || {
+        let saved = Terms::saved(&host.home)?.version;
+        if written.elapsed() > LOAD_TIME {
+            served = saved;
+        }
+        let report = Report {
+            public_key: PublicKey::of_host(&host.home)?,
+            saved,
+            served,
+            renew: unix_time().abs_diff(issued) > DAY,
+        };
+        let renewal = match &host.standing {
+            Standing::Member(member) => {
+                member.fetch_next_key().await?;
+                member.take_report(None, &report).await?
+            }
+            Standing::Broker(chosen) => {
+                let member = chosen.borrow().clone();
+                let member = member.ok_or_else(|| Failure::unavailable("no member is ready"))?;
+                report_to(&member, &host, &token, &report).await?
+            }
+        };
+        if let Some(Renewal { terms, certificate }) = renewal {
+            terms.save(&host.home, &certificate)?;
+            (issued, written) = (unix_time(), Instant::now());
+        }
+        Ok(())
+    };
+    repeat("renew the host's certificate", step).await;
+}
+
+async fn report_to(
+    member: &Address,
+    host: &Host,
+    token: &Held,
+    report: &Report,
+) -> Result<Option<Renewal>, Failure> {
+    let post = |path| {
+        let request = host.http.post(member.url(port::HOST, path));
+        request.bearer_auth(token.token()).timeout(REPORT_TIME)
+    };
+    match call(post("/v1/report").json(report)).await {
+        // The member runs an older release.
+        Err(failure) if failure.status == StatusCode::NOT_FOUND && report.renew => {
+            let certificate = call(post("/v1/certificate").json(&report.public_key)).await?;
+            let terms = Terms::saved(&host.home)?;
+            Ok(Some(Renewal { terms, certificate }))
+        }
+        Err(failure) if failure.status == StatusCode::NOT_FOUND => Ok(None),
+        outcome => outcome,
+    }
+}
+
+/// Keeps a member's broker signed in, and migrates the cluster once that is allowed.
+pub(crate) async fn keep_member(member: Arc<Member>, token: Held) {
+    let mut began = None;
+    let step = async move || {
+        let is_migrating = member.is_migrating(&member.authority().catalogue());
+        if is_migrating {
+            member.copy_hosts().await?;
+        }
+        keep_session(&member, &token).await?;
+        if is_migrating {
+            let waited = began.get_or_insert_with(Instant::now).elapsed();
+            if waited > KEYS_TIME || !member.awaits_keys(&*member.catalogue().await?) {
+                member.remove_old_hosts().await?;
+            }
+        }
+        Ok(())
+    };
+    repeat("update the host's accounts", step).await;
+}
+
+/// Gives the broker a new credential if its session has ended, or is not in the tenant of the hosts.
+async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
+    #[derive(Deserialize)]
+    struct Claims {
+        sid: String,
+    }
+    let claims: Option<Claims> = felix_auth::unverified_claims(&token.token());
+    let catalogue = member.authority().catalogue();
+    let entry = catalogue.tenant(member.accounts().tenant.as_str());
+    let found = entry.zip(claims);
+    if found.is_none_or(|(entry, claims)| entry.sessions.get(&claims.sid).is_none()) {
+        let credential = member.credential(&member.settings.name).await?;
+        member.home.save_credential(&credential)?;
+        token.replace(&credential.felix_token);
+    }
+    Ok(())
+}

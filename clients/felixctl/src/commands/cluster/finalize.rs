@@ -1,0 +1,64 @@
+//! `cluster finalize`: turns on the features that need every broker, and waits for the migration that one of them starts.
+
+use std::time::{Duration, Instant};
+
+use felix_controlplane_client::routes;
+use felix_meta::INSTALLATION_TENANT;
+use serde_json::Value;
+
+use super::member_api;
+use crate::commands::App;
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report};
+
+const CHECK_AGAIN: Duration = Duration::from_millis(500);
+const MIGRATION_TIME: Duration = Duration::from_secs(120);
+
+pub(super) async fn run(app: &App, dry_run: bool) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[
+        Field::plain("dry_run"),
+        Field::plain("enabled"),
+        Field::plain("newly_enabled"),
+        Field::plain("lacking"),
+    ];
+    // Brokers that are deployed without `felix-host` have nothing to migrate.
+    let migrates = is_separate(app)
+        .await
+        .is_ok_and(|found| found == Some(false));
+    let api = app.controlplane(&app.settings()?).await?;
+    let answer = api.call(routes::finalize(&dry_run)).await?;
+    let report = Report::one("felixctl.cluster.finalize/1", FIELDS, &answer);
+    app.output.report(&report)?;
+    let enabled = answer.get("enabled").and_then(Value::as_array);
+    if migrates && enabled.is_some_and(|all| all.contains(&INSTALLATION_TENANT.into())) {
+        await_migration(app).await?;
+    }
+    Ok(())
+}
+
+async fn await_migration(app: &App) -> Result<(), Failure> {
+    let began = Instant::now();
+    // The migration revokes this command's token, so a failure on the way is expected.
+    while !matches!(is_separate(app).await, Ok(Some(true))) {
+        if began.elapsed() > MIGRATION_TIME {
+            let message = "the hosts have not moved to the tenant felix-system yet";
+            let hint = "they keep trying; `journalctl -u felix` on a member says why";
+            return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
+        }
+        tokio::time::sleep(CHECK_AGAIN).await;
+    }
+    app.output.note(
+        "The hosts have moved to the tenant felix-system, and their keys that no host holds are revoked. Until now, any \
+         administrator of their old tenant could take the certificate authority's key. Replace it with \
+         `felixctl cluster rotate-ca`.",
+    );
+    Ok(())
+}
+
+async fn is_separate(app: &App) -> Result<Option<bool>, Failure> {
+    let api = member_api(app, &app.settings()?).await?;
+    let status = api.call(routes::host_status()).await?;
+    Ok(status
+        .get("installation_is_separate")
+        .and_then(Value::as_bool))
+}
