@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use axum::extract::FromRef;
-use felix_controlplane_client::BadEndpoint;
+use felix_controlplane_client::{BadEndpoint, Trust};
 use felix_model::TenantId;
 use felix_process::{text, tls};
 use rustls::pki_types::CertificateDer;
@@ -55,7 +55,7 @@ pub(crate) struct Auth {
     pub(crate) identity: Identity,
     tenant: TenantId,
     /// PEM.
-    roots: Option<Vec<u8>>,
+    trust: Trust,
 }
 
 impl Auth {
@@ -66,7 +66,7 @@ impl Auth {
     pub(crate) fn open(config: &Config, trusted_proxies: usize) -> Result<Self, AuthRefused> {
         let tenant = TenantId::new(&config.tenant).map_err(AuthRefused::Tenant)?;
         let roots = config.broker_ca.as_deref().map(read_roots).transpose()?;
-        let (pem, provider_roots) = roots.unzip();
+        let (trust, provider_roots) = roots.unwrap_or_default();
         let client_secret = config.oidc_client_secret_file.as_deref();
         let origins = Origins::new(config.public_url.as_deref(), &config.origins)?;
         let sign_in = SignIn::new(sign_in::Settings {
@@ -74,17 +74,17 @@ impl Auth {
             client_id: config.oidc_client_id.clone(),
             client_secret: client_secret.map(read_secret).transpose()?,
             scopes: config.oidc_scopes.clone(),
-            provider_roots: provider_roots.clone().unwrap_or_default(),
+            provider_roots: provider_roots.clone(),
             origins: origins.clone(),
             trusted_proxies,
         })?;
         let settings = identity::Settings {
             tenant: tenant.clone(),
             controlplane_url: config.controlplane_url.clone(),
-            controlplane_roots: pem.clone(),
+            controlplane_trust: trust.clone(),
             issuer: config.oidc_issuer.clone(),
             client_id: config.oidc_client_id.clone(),
-            provider_roots: provider_roots.unwrap_or_default(),
+            provider_roots,
             credential: config.credential_file.clone(),
         };
         let identity = Identity::new(settings, sign_in.sessions())?;
@@ -94,7 +94,7 @@ impl Auth {
             identity,
             sign_in: Arc::new(sign_in),
             tenant,
-            roots: pem,
+            trust,
         })
     }
 
@@ -103,8 +103,7 @@ impl Auth {
     /// # Errors
     /// When the control plane's address cannot be used.
     pub(crate) fn console(&self, config: &Config) -> Result<Console, AuthRefused> {
-        let roots = self.roots.as_deref();
-        Ok(Console::new(config, self.tenant.clone(), roots)?)
+        Ok(Console::new(config, self.tenant.clone(), &self.trust)?)
     }
 }
 
@@ -114,7 +113,7 @@ impl FromRef<App> for Arc<SignIn> {
     }
 }
 
-fn read_roots(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), AuthRefused> {
+fn read_roots(path: &Path) -> Result<(Trust, Vec<CertificateDer<'static>>), AuthRefused> {
     let unusable = |why: String| AuthRefused::File {
         key: "broker_ca",
         path: path.to_owned(),
@@ -122,7 +121,8 @@ fn read_roots(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), Au
     };
     let pem = tls::read_pem(path).map_err(|error| unusable(error.to_string()))?;
     let roots = tls::parse_certificates(&pem).map_err(unusable)?;
-    Ok((pem, roots))
+    let trust = Trust::roots_file(path).map_err(|error| unusable(error.to_string()))?;
+    Ok((trust, roots))
 }
 
 fn read_secret(path: &Path) -> Result<Secret, AuthRefused> {

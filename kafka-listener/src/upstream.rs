@@ -9,7 +9,7 @@ use felix_controlplane_client::{
     Api as ControlPlane, BadEndpoint, Credential, Given, NoCredential, TokenSource, Trust,
 };
 use felix_model::TenantId;
-use felix_process::tls::{converted_identity, read_pem};
+use felix_process::tls::{converted_identity, is_plain_pem, read_pem};
 
 use crate::config::Config;
 
@@ -18,6 +18,8 @@ use crate::config::Config;
 pub(crate) struct Upstream {
     brokers: Vec<String>,
     broker_ca: Option<Vec<u8>>,
+    /// Takes the place of `broker_ca` if clients can follow the file themselves.
+    broker_ca_file: Option<PathBuf>,
     broker_name: Option<String>,
     /// Certificate chain and key that are presented, as files.
     identity: Option<(PathBuf, PathBuf)>,
@@ -64,6 +66,7 @@ impl Upstream {
         Ok(Self {
             brokers: config.brokers.clone(),
             broker_ca,
+            broker_ca_file: config.broker_ca.clone().filter(|file| is_plain_pem(file)),
             broker_name: config.broker_name.clone(),
             identity,
             trust,
@@ -91,7 +94,9 @@ impl Upstream {
             .brokers(self.brokers.iter().cloned())
             .tenant(tenant.as_str())
             .token(token);
-        if let Some(pem) = &self.broker_ca {
+        if let Some(file) = &self.broker_ca_file {
+            builder = builder.ca_file(file);
+        } else if let Some(pem) = &self.broker_ca {
             builder = builder.ca_pem(pem.clone());
         }
         if let Some(name) = &self.broker_name {

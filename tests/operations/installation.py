@@ -63,7 +63,7 @@ def check_that_a_tenant_reaches_nothing_outside(host, hosts):
     assert "member-1" not in [row["name"] for row in host.items(f"{tenant_admin} service-account ls")]
     for line in ("broker ls", "cluster invite", "rbac policy add sa:owner cluster:* node.view"):
         host.refused(f"{tenant_admin} {line}", 4, "")
-    host.refused(f"{tenant_admin} --tenant felix-system service-account key add member-1", 4, "not accepted")
+    host.refused(f"{tenant_admin} --tenant felix-system service-account key add member-1", 2, "not felix-system")
     forged = host.log.with_name("forged.key")
     host.run(f"{tenant_admin} service-account create join-x --expires-in 1h --out {forged}")
     body = JOIN | {"token": f"felix1.0.{forged.read_text().strip()}"}
@@ -118,7 +118,7 @@ def test_each_credential_has_only_its_own_rights(network):
     assert ("sa:backup", "the ledger", one.address) in downloads, downloads
     assert any(row["principal"] == "sa:operator" for row in audit(one, "broker_invited"))
     assert "sa:backup" in one.log.read_text()
-    one.refused("felixctl service-account create app --role role:operator", 4, "felix-system")
+    one.refused("felixctl service-account create app --role role:operator", 2, "felix-system")
 
     one.run("felixctl tenant create acme")
     one.run("felixctl --tenant acme namespace create default")

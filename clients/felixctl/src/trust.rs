@@ -84,11 +84,7 @@ pub(crate) fn trust_brokers(
     let pem = pem
         .and_then(|pem| tls::parse_roots(&pem).map(|_| pem))
         .map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
-    // The client follows changes to a regular file, but it reads only plain PEM.
-    let is_plain = file.is_file()
-        && std::fs::read(file)
-            .is_ok_and(|raw| tls::parse_certificates(&raw) == tls::parse_certificates(&pem));
-    Ok(match is_plain {
+    Ok(match tls::is_plain_pem(file) {
         true => client.ca_file(file),
         false => client.ca_pem(pem),
     })

@@ -23,7 +23,15 @@ impl Exchanger {
     /// # Errors
     /// [`BadEndpoint`] when the address or the roots cannot be used.
     pub fn new(url: &str, tenant: TenantId, roots: Option<&[u8]>) -> Result<Self, BadEndpoint> {
-        let caller = Caller::new(url, TokenSource::None, &Trust::roots(roots))?;
+        Self::with_trust(url, tenant, &Trust::roots(roots))
+    }
+
+    /// As [`Exchanger::new`], with everything that TLS needs.
+    ///
+    /// # Errors
+    /// [`BadEndpoint`] when the address, or what is trusted or presented, cannot be used.
+    pub fn with_trust(url: &str, tenant: TenantId, trust: &Trust) -> Result<Self, BadEndpoint> {
+        let caller = Caller::new(url, TokenSource::None, trust)?;
         Ok(Self { caller, tenant })
     }
 

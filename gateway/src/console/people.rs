@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use felix_auth::Audience;
 use felix_client::{Builder, Client, TokenSource};
-use felix_controlplane_client::{Api, BadEndpoint, TokenSource as ApiToken};
+use felix_controlplane_client::{Api, BadEndpoint, TokenSource as ApiToken, Trust};
 use felix_model::TenantId;
 use felix_process::Slots;
 use parking_lot::{Mutex, MutexGuard};
@@ -88,13 +88,9 @@ impl Console {
     pub(crate) fn new(
         config: &Config,
         tenant: TenantId,
-        roots: Option<&[u8]>,
+        trust: &Trust,
     ) -> Result<Self, BadEndpoint> {
-        let url = &config.controlplane_url;
-        let api = match roots {
-            Some(roots) => Api::trusting(url, ApiToken::None, roots)?,
-            None => Api::new(url, ApiToken::None)?,
-        };
+        let api = Api::with_trust(&config.controlplane_url, ApiToken::None, trust)?;
         Ok(Self {
             tenant,
             api,
@@ -419,7 +415,7 @@ mod tests {
 
     fn console() -> Console {
         let tenant = "t".parse().unwrap();
-        Console::new(&Config::default(), tenant, None).unwrap()
+        Console::new(&Config::default(), tenant, &Trust::default()).unwrap()
     }
 
     fn comes(console: &Console, via: Via, number: usize) -> [u8; 32] {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use felix_auth::{Permission, Permissions};
 use felix_client::TokenSource;
-use felix_controlplane_client::{BadEndpoint, Exchanger};
+use felix_controlplane_client::{BadEndpoint, Exchanger, Trust};
 use felix_model::{TenantId, TimeMs};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -59,7 +59,7 @@ pub(crate) struct Settings {
     pub(crate) tenant: TenantId,
     pub(crate) controlplane_url: String,
     /// PEM.
-    pub(crate) controlplane_roots: Option<Vec<u8>>,
+    pub(crate) controlplane_trust: Trust,
     pub(crate) issuer: String,
     pub(crate) client_id: String,
     /// Trusted for the provider beside the machine's own.
@@ -93,8 +93,8 @@ impl Identity {
     /// # Errors
     /// [`BadEndpoint`] when the control plane's address cannot be used.
     pub(crate) fn new(settings: Settings, sessions: Arc<Sessions>) -> Result<Self, BadEndpoint> {
-        let roots = settings.controlplane_roots.as_deref();
-        let exchanger = Exchanger::new(&settings.controlplane_url, settings.tenant, roots)?;
+        let (url, trust) = (&settings.controlplane_url, &settings.controlplane_trust);
+        let exchanger = Exchanger::with_trust(url, settings.tenant, trust)?;
         let actor = settings
             .credential
             .map(|credential| Actor::new(exchanger.clone(), credential));

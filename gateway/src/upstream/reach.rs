@@ -14,6 +14,8 @@ pub(crate) struct Reach {
     brokers: Vec<String>,
     server_name: String,
     roots: Option<Vec<u8>>,
+    /// Takes the place of `roots` if clients can follow the file themselves.
+    roots_file: Option<PathBuf>,
     tenant: String,
     /// Connections of the gateway that all share; `None` where every session has its own.
     slots: Option<Slots>,
@@ -40,6 +42,10 @@ impl Reach {
             brokers: config.brokers.clone(),
             server_name: config.broker_name.clone(),
             roots: roots.transpose()?,
+            roots_file: config
+                .broker_ca
+                .clone()
+                .filter(|file| tls::is_plain_pem(file)),
             tenant: config.tenant.clone(),
             slots: None,
         };
@@ -82,9 +88,10 @@ impl Reach {
             .brokers(self.brokers.iter().cloned())
             .server_name(self.server_name.as_str())
             .tenant(self.tenant.as_str());
-        match &self.roots {
-            Some(roots) => builder.ca_pem(roots.clone()),
-            None => builder,
+        match (&self.roots_file, &self.roots) {
+            (Some(file), _) => builder.ca_file(file),
+            (None, Some(roots)) => builder.ca_pem(roots.clone()),
+            (None, None) => builder,
         }
     }
 }

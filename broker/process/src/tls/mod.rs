@@ -13,7 +13,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-pub use self::pem::{converted_identity, parse_certificates, parse_key, parse_roots, read_pem};
+pub use self::pem::{
+    converted_identity, is_plain_pem, parse_certificates, parse_key, parse_roots, read_pem,
+};
 pub use self::reloading::{RELOAD_INTERVAL, Reloading};
 pub use self::roots::ReloadingRoots;
 

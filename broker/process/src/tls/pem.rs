@@ -64,6 +64,14 @@ pub fn converted_identity(cert: &Path, key: &Path) -> Option<(Vec<u8>, Vec<u8>)>
     (!plain).then_some((cert, key))
 }
 
+/// Whether `felix-client` can be given the name of this file of authorities, so that it follows a rotation. It reads only
+/// plain PEM, and reads it again and again.
+#[must_use]
+pub fn is_plain_pem(file: &Path) -> bool {
+    let parse = |pem: io::Result<Vec<u8>>| parse_certificates(&pem.ok()?).ok();
+    file.is_file() && parse(read_bytes(file)) == parse(read_pem(file))
+}
+
 /// Parses one or more certificates from plain PEM.
 pub fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {

@@ -102,7 +102,7 @@ async fn member_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
         let host = url.host_str().filter(|_| url.scheme() == "https")?;
         Some(format!("https://{host}:{port}"))
     };
-    let urls = settings.controlplane_url()?.split(',').map(host_url);
+    let urls = settings.controlplane_urls()?.split(',').map(host_url);
     let urls = urls.collect::<Option<Vec<_>>>().ok_or_else(|| {
         Failure::usage("only a cluster made by `felixctl cluster init` has this command")
     })?;

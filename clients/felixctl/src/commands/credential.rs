@@ -14,9 +14,6 @@ use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::settings::{Credential, Settings, read_token, trimmed};
 
-/// The keys of this tenant also work in others.
-const SYSTEM_TENANT: &str = "felix-system";
-
 /// Whether a command that a broker refused can simply run again. One that read its input cannot.
 #[expect(
     clippy::wildcard_enum_match_arm,
@@ -91,12 +88,6 @@ impl App {
     /// Where the tokens of a key are kept. A container without a home exchanges its key for each command.
     fn key_store(&self, settings: &Settings, key: &ServiceKey) -> Result<Option<Store>, Failure> {
         let tenant = settings.tenant()?;
-        if key.tenant != tenant && key.tenant != SYSTEM_TENANT {
-            return Err(Failure::usage(format!(
-                "the service account's key is for tenant {}, not {tenant}",
-                key.tenant
-            )));
-        }
         let name = format!("key-{tenant}.{}", key.key_id);
         let file = self.config_file().ok();
         Ok(file.map(|file| Store::beside(&file, &name)))

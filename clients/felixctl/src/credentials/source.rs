@@ -183,7 +183,22 @@ impl Source {
             (_, Holder::ServiceAccount(file)) => ServiceKey::read(file)?,
             (_, Holder::CredentialsFile(file)) => ServiceKey::from_credentials(file)?,
         };
-        self.exchange.exchange(&key.text, self.audience).await
+        // Only the control plane knows whether this is an operator's key, which works in every tenant.
+        let (issued, tenant) = (
+            self.exchange.exchange(&key.text, self.audience).await,
+            &self.exchange.tenant,
+        );
+        issued.map_err(|failure| {
+            let is_foreign =
+                key.tenant != *tenant && key.tenant != felix_meta::installation::TENANT;
+            match failure.exit == Exit::Refused && is_foreign {
+                true => Failure::usage(format!(
+                    "the service account's key is for tenant {}, not {tenant}",
+                    key.tenant
+                )),
+                false => failure,
+            }
+        })
     }
 
     fn no_session(&self, held: Option<&Issued>) -> Failure {

@@ -15,6 +15,8 @@ const TABLE: &str = include_str!("access.txt");
 fn admitted(who: &str) -> Vec<&'static str> {
     let names = match who {
         "nobody" => "",
+        "tenant-and-cluster" => "visitor",
+        "user" => "tenant-admin visitor application",
         "tenant" => "tenant-admin visitor",
         "sessions" => "tenant-admin visitor admin",
         "quotas" => "tenant-admin visitor admin operator",

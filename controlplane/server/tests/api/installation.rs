@@ -47,7 +47,7 @@ async fn only_an_administrator_gets_rights_inside_a_tenant_and_a_tenants_key_get
     let world = with_installation().await;
     let key = operator(&world, "ada", "role:operator").await;
     let visiting = exchange(&world, "acme", &key).await;
-    for (path, status) in [("/v1/nodes", 200), ("/v1/tenants/acme/namespaces", 403)] {
+    for (path, status) in [("/v1/nodes", 200), ("/v1/tenants/acme/signing-keys", 403)] {
         let answer = world.call("GET", path, &visiting, None).await;
         assert_eq!(answer.status, status, "{path}");
     }

@@ -28,8 +28,7 @@ pub(crate) mod port {
 const CLIENT_PORT_MAX: u16 = u16::MAX - (port::KAFKA - port::CLIENTS);
 
 /// A DNS name or IP address that a host's certificate may hold.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Name(String);
 
 impl FromStr for Name {
@@ -46,14 +45,6 @@ impl FromStr for Name {
             )));
         }
         Ok(Self(name))
-    }
-}
-
-impl TryFrom<String> for Name {
-    type Error = Failure;
-
-    fn try_from(text: String) -> Result<Self, Failure> {
-        text.parse()
     }
 }
 

@@ -142,13 +142,8 @@ impl Caller {
         let is_audited = operation != HostOperation::View;
         match call(request.bearer_auth(&self.token)).await {
             Ok(Authorized { principal }) if is_audited => {
-                tracing::info!(
-                    principal,
-                    ?from,
-                    ?operation,
-                    target,
-                    "a request was allowed"
-                );
+                let from = from.map(tracing::field::display);
+                tracing::info!(principal, from, ?operation, target, "a request was allowed");
                 Ok(())
             }
             // A member of an older release lacks the route, but lists the members only with `node.manage`.

@@ -39,7 +39,10 @@ pub(crate) struct Renewal {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "change", deny_unknown_fields)]
 pub(crate) enum Change {
-    Names { add: Vec<Name>, remove: Vec<Name> },
+    Names {
+        add: Vec<String>,
+        remove: Vec<String>,
+    },
     BeginRotation {},
     FinishRotation {},
     CancelRotation {},
@@ -113,12 +116,14 @@ impl Member {
     pub(crate) async fn apply(&self, change: Change) -> Result<(), Failure> {
         let catalogue = self.catalogue().await?;
         let certificates = catalogue.certificates().ok_or_else(not_finalized)?;
-        let texts = |names: Vec<Name>| names.iter().map(Name::to_string).collect();
         let command = match change {
             Change::Names { add, remove } => {
-                add.iter()
-                    .try_for_each(|name| self.check_shared(&catalogue, name))?;
-                let (add, remove) = (texts(add), texts(remove));
+                let shared = |text: &String| self.shared_name(&catalogue, &text.parse()?);
+                let add = add.iter().map(shared).collect::<Result<_, _>>()?;
+                let remove = remove
+                    .iter()
+                    .map(|name| name.to_ascii_lowercase())
+                    .collect();
                 CertificateCommand::ChangeNames { add, remove }
             }
             // The operator may repeat a command that was interrupted.
@@ -217,7 +222,7 @@ impl Member {
     }
 
     /// Refuses a shared name with which any host could pass for a certain one.
-    fn check_shared(&self, catalogue: &Catalogue, name: &Name) -> Result<(), Failure> {
+    fn shared_name(&self, catalogue: &Catalogue, name: &Name) -> Result<String, Failure> {
         let hosts = catalogue.certificates().into_iter();
         let hosts = hosts.flat_map(|certificates| certificates.hosts.values());
         let addresses = hosts.filter_map(|host| host.address.parse::<Address>().ok());
@@ -227,7 +232,7 @@ impl Member {
                 "address_in_use",
                 format!("{name} is the address of a single host, so hosts cannot share it"),
             )),
-            false => Ok(()),
+            false => Ok(name.to_string()),
         }
     }
 }

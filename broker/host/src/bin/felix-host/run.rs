@@ -15,11 +15,10 @@ use felix_process::stop_signal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::address::{Address, port};
 use crate::api::{self, Host, Standing};
-use crate::certificates::{PublicKey, Terms};
 use crate::client::{self, call, send};
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
@@ -27,6 +26,7 @@ use crate::member::Member;
 use crate::{forward, listener, upkeep};
 
 const POLL: Duration = Duration::from_millis(200);
+const CHOICE_TIME: Duration = Duration::from_secs(5);
 
 /// The servers' own configuration files. `run` overrides their addresses, directories and credentials.
 #[derive(Debug, clap::Args)]
@@ -111,7 +111,12 @@ impl Servers {
         let standing = match settings.member {
             Some(number) => {
                 let config = member_config(home, &settings, number, files, broker.metrics_listen)?;
-                Standing::Member(self.start_member(home, &settings, config).await?.into())
+                let start = Box::pin(self.start_member(home, &settings, config));
+                Standing::Member(
+                    upkeep::with_own_certificate(home, &settings, start)
+                        .await?
+                        .into(),
+                )
             }
             None => Standing::Broker(self.start_forwarder(home, &settings, &http).await?),
         };
@@ -148,10 +153,6 @@ impl Servers {
         settings: &Settings,
         config: felix_controlplane::Config,
     ) -> Result<Member, Failure> {
-        // The certificate may have expired, and other members accept no call without one.
-        let (terms, key) = (Terms::saved(home)?, PublicKey::of_host(home)?);
-        let certificate = terms.issue(home, &key, &settings.address, settings.member)?;
-        home.write(home::CERTIFICATE, &certificate)?;
         let control_plane = ControlPlane::start(config).await.map_err(Failure::failed)?;
         let member = Member::new(home, settings, self.control_plane.insert(control_plane))?;
         if let Some(sponsor) = &settings.sponsor {
@@ -181,6 +182,8 @@ impl Servers {
         self.tasks
             .spawn(forward::choose(choose, home.clone(), http.clone()));
         self.tasks.spawn(forward::serve(socket, chosen.clone()));
+        // If no member answers, the calls below keep saying so.
+        let _ = timeout(CHOICE_TIME, chosen.clone().wait_for(Option::is_some)).await;
         let ready = settings.address.control_plane("/v1/system/ready");
         retry("the control plane", || send(http.get(&ready))).await;
         Ok(chosen)

@@ -8,13 +8,14 @@ use felix_process::tls::RELOAD_INTERVAL;
 use felix_process::unix_time;
 use reqwest::StatusCode;
 use serde::Deserialize;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::address::{Address, port};
 use crate::api::{Host, Standing};
 use crate::certificates::{DAY, PublicKey, Terms};
 use crate::client::call;
 use crate::failure::Failure;
+use crate::home::{self, Home, Settings};
 use crate::member::Member;
 use crate::rotation::{Renewal, Report};
 
@@ -44,10 +45,31 @@ async fn repeat(what: &str, mut step: impl AsyncFnMut() -> Result<(), Failure>) 
     }
 }
 
+/// Runs a member's `start` with a certificate that it issues itself, because other members accept no call without a
+/// valid one. The start waits while the clock is wrong, so the certificate is issued again when the clock jumps.
+pub(crate) async fn with_own_certificate<T>(
+    home: &Home,
+    settings: &Settings,
+    mut start: impl Future<Output = Result<T, Failure>> + Unpin,
+) -> Result<T, Failure> {
+    let mut issued = Duration::MAX;
+    loop {
+        if unix_time().abs_diff(issued) > DAY {
+            let (terms, key) = (Terms::saved(home)?, PublicKey::of_host(home)?);
+            issued = unix_time();
+            let certificate = terms.issue(home, &key, &settings.address, settings.member)?;
+            home.write(home::CERTIFICATE, &certificate)?;
+        }
+        if let Ok(started) = timeout(INTERVAL, &mut start).await {
+            return started;
+        }
+    }
+}
+
 /// Renews the certificate at once, then daily and whenever the terms change. The servers notice the files by themselves.
 pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
     // The wall clock, so that a certificate is also replaced when the clock was wrong and is corrected.
-    let mut issued = Duration::ZERO;
+    let mut issued = Duration::MAX;
     let (mut written, mut served) = (Instant::now(), 0);
     let step = async move || {
         let saved = Terms::saved(&host.home)?.version;

@@ -2,7 +2,7 @@
 
 use felix_auth::Action;
 use felix_controlplane_client::routes::TenantRoutes;
-use felix_meta::Policy;
+use felix_meta::{Policy, installation};
 use felix_model::close_matches;
 use serde_json::Value;
 
@@ -57,6 +57,11 @@ impl Roles {
         let mut known: Vec<&str> = defined.iter().map(String::as_str).chain(ready).collect();
         if known.contains(&role) {
             return Ok(());
+        }
+        if installation::ROLES.iter().any(|(name, _)| *name == role) {
+            let hint = format!("run the command with `--tenant {}`", installation::TENANT);
+            let message = format!("{role} is a role of the cluster, and not of this tenant");
+            return Err(Failure::usage(message).with_hint(hint));
         }
         known.sort_unstable();
         known.dedup();
