@@ -79,6 +79,7 @@ step browsers           full  web      30 'programs identity typescript chromium
 step first-day          full  web      25 'programs hosts' python3 tests/operations/first_day.py "$bin"
 step connecting         full  web      45 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m 'not long'
 step installation       full  web      25 'programs hosts' python3 tests/operations/installation.py "$bin"
+step console-on-hosts   full  web      15 'programs hosts' python3 tests/operations/console.py "$bin"
 step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
 # Optimised for speed, but with debug assertions and overflow checks.

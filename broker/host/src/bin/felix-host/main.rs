@@ -11,6 +11,7 @@ mod certificates;
 mod client;
 mod failure;
 mod forward;
+mod gateway;
 mod home;
 mod listener;
 mod member;
@@ -101,11 +102,14 @@ fn main() -> ExitCode {
 /// Logs to standard error from here on, beginning with the variables that a host ignores.
 fn start_logging() {
     felix_process::log_to_stderr();
-    let own = ["FELIX_HOST_", "FELIX_JOIN_"].map(String::from).to_vec();
+    let own = ["FELIX_HOST_", "FELIX_JOIN_", "FELIX_GATEWAY_CONFIG"]
+        .map(String::from)
+        .to_vec();
     let known = [
         own,
         felix_host::server_variables(),
         felix_kafka::Config::variables(),
+        felix_gateway::Config::variables(),
     ];
     felix_process::variables::warn_of_unknown(&known.concat());
 }

@@ -40,6 +40,9 @@ pub(crate) struct ConfigFiles {
     /// The control plane's TOML file
     #[arg(long, env = "FELIX_CONTROLPLANE_CONFIG", value_name = "FILE")]
     controlplane_config: Option<PathBuf>,
+    /// The gateway's TOML file; with one, `run` also serves the gateway and the console
+    #[arg(long, env = "FELIX_GATEWAY_CONFIG", value_name = "FILE")]
+    gateway_config: Option<PathBuf>,
 }
 
 impl ConfigFiles {
@@ -91,6 +94,7 @@ pub(crate) async fn host(home: Home, files: &ConfigFiles) -> Result<(), Failure>
 #[derive(Default)]
 struct Servers {
     ready: Option<File>,
+    gateway: Option<felix_gateway::Running>,
     broker: Option<Broker>,
     tasks: JoinSet<()>,
     control_plane: Option<ControlPlane>,
@@ -120,6 +124,8 @@ impl Servers {
             }
             None => Standing::Broker(self.start_forwarder(home, &settings, &http).await?),
         };
+        let file = files.gateway_config.as_deref();
+        self.gateway = crate::gateway::start(file, &settings.tenant, &broker).await?;
         let token = Held::new(&home.read(home::NODE_TOKEN)?);
         let copier = self
             .broker
@@ -192,6 +198,9 @@ impl Servers {
     /// The broker stops first, because it needs the control plane to hand its shards over.
     async fn stop(mut self) -> Result<(), Failure> {
         drop(self.ready);
+        if let Some(gateway) = self.gateway {
+            gateway.shutdown().await;
+        }
         let stopped = match self.broker {
             Some(broker) => broker.stop().await.map_err(Failure::failed),
             None => Ok(()),
