@@ -86,14 +86,17 @@ async fn controlplane(app: &App, settings: &Settings) -> Result<(Api, TokenSourc
 
 fn trust(settings: &Settings) -> Result<Trust, Failure> {
     let files = settings.controlplane_tls()?;
-    let mut roots = match &files.ca_file {
-        Some(file) => read_certificates(file)?.concat().into_bytes(),
-        None => Vec::new(),
+    let trust = match &files.ca_file {
+        // This follows the file through a rotation of the authority.
+        Some(file) if !files.system_roots => {
+            Trust::roots_file(file).map_err(|error| Failure::usage(error.to_string()))?
+        }
+        file => {
+            let own = file.as_deref().map(read_certificates).transpose()?;
+            let own = own.unwrap_or_default().concat().into_bytes();
+            Trust::roots(Some(&[own, system_roots()].concat()))
+        }
     };
-    if files.system_roots {
-        roots.extend(system_roots());
-    }
-    let trust = Trust::roots(Some(&roots));
     Ok(match &files.identity {
         Some(own) => trust.presenting(
             tls::read_pem(&own.cert_file)?,
