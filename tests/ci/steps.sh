@@ -22,6 +22,7 @@ step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOCFLAGS=-
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
 step dashboards         quick cpu       5 'python promtool' "$python" tests/compose/catalogue.py
 step linters            full  cpu      15 'linters go' tests/lint/run
+step chart              full  cpu       5 helm python3 tests/operations/chart.py
 step licences           full  cpu      10 deny cargo deny --locked --log-level error check licenses bans sources
 step compat-rust        full  cpu      40 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
 step compat-typescript  full  cpu       5 'python typescript bindings' "$python" tests/compat/typescript_api.py
@@ -108,6 +109,7 @@ step long-connecting    long  first    90 'programs hosts cluster bindings' "$ca
 step long-installation  long  first    30 'programs hosts faketime' python3 tests/operations/installation.py "$bin" long
 step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
 step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
+step long-kubernetes    long  first    60 'programs hosts kubernetes' python3 tests/operations/kubernetes.py "$bin"
 step long-from-source   long  first   120 'cc hosts' python3 tests/operations/from_source.py "$cache/installed"
 step long-outage        long  first    70 'programs cluster' python3 tests/cluster/recovery.py "$bin" --only control_plane --outage 3600
 step long-bindings      long  first    90 'programs bindings' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin" --from-source

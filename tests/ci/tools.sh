@@ -83,7 +83,12 @@ tool_cluster() {
 }
 
 tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl && debian openssl openssl; }
-tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && conda_forge helm 4.2.0 kubernetes-helm; }
+tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && tool_helm; }
+tool_helm() { conda_forge helm 4.2.0 kubernetes-helm; }
+tool_kubernetes() {
+  tool_helm && conda_forge etcd 3.4.16 && conda_forge kube-apiserver 1.34.3 kubernetes-server &&
+    ln -sf "$cache/kube-apiserver-1.34.3/bin/kube-controller-manager" "$cache/bin/"
+}
 tool_seaweedfs() { conda_forge weed 4.18 seaweedfs; }
 
 # Identity providers and browser drivers.

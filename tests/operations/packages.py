@@ -99,7 +99,7 @@ def test_the_image_runs_a_host_without_privileges(network):
 
 def test_the_chart_and_the_units_pass_their_linters(network):
     chart = build(network, "chart", "*.tgz")
-    shell(f"helm lint --strict {chart} --set metrics=true --set env.RUST_LOG=debug --set storage.className=fast")
+    shell(f"helm --kubeconfig {os.devnull} lint --strict {chart} --set metrics=true --set storage.className=fast")
     for unit in (ROOT / "deploy/packages/systemd").iterdir():
         copy = network.scratch / unit.name
         copy.write_text(unit.read_text().replace("/usr/bin", str(network.programs)))

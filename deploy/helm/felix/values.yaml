@@ -19,8 +19,48 @@ resources:
 
 clusterDomain: cluster.local
 
+# true: no pod founds a cluster. Use it to restore a backup into a new release.
+manualInit: false
+
+# More DNS names or IP addresses for every host's certificate, such as a load balancer's.
+sharedNames: []
+
+external:
+  # Gives each pod a LoadBalancer and the address POD.DOMAIN, which clients and other hosts then use.
+  domain: ""
+  # The networks that may connect, including those of the pods.
+  sourceRanges: []
+  annotations: {}
+
+# Spreads pods and copies over the nodes' zones. It adds a ClusterRole that reads nodes.
+zones: false
+
+# Every host serves the console, behind the Service RELEASE-console.
+console:
+  enabled: false
+  issuer: ""
+  clientId: ""
+  # The URL of your TLS proxy for that Service.
+  publicUrl: ""
+  # A Secret with the key client-secret, if the provider wants one.
+  secretName: ""
+
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # Either s3://BUCKET/PREFIX, or a PersistentVolumeClaim of yours.
+  url: ""
+  claimName: ""
+  # A Secret with variables such as AWS_ACCESS_KEY_ID.
+  envSecretName: ""
+  resources: {}
+
 # Serves metrics on ports 8080 to 8082 of each pod. They have no authentication.
 metrics: false
+# For the Prometheus Operator. It turns the metrics on.
+serviceMonitor:
+  enabled: false
+  labels: {}
 
 # More environment variables for felix-host, as NAME: value.
 env: {}

@@ -1,3 +1,22 @@
+{{- /* `helm upgrade --reuse-values` leaves newer values unset, so each is off when it is missing. */}}
+{{- $console := .Values.console | default dict }}
+{{- $domain := (.Values.external).domain | default (printf "%s.%s.svc.%s" .Release.Name .Release.Namespace .Values.clusterDomain) }}
+{{- $env := dict "FELIX_HOST_ADDRESS" (printf "$(POD_NAME).%s" $domain) }}
+{{- if or .Values.metrics (.Values.serviceMonitor).enabled }}
+{{- $_ := set $env "FELIX_BROKER_METRICS_BIND" "0.0.0.0:8080" }}
+{{- end }}
+{{- if $console.enabled }}
+{{- $_ := set $env "GATEWAY_LISTEN" "0.0.0.0:8787" }}
+{{- $_ := set $env "GATEWAY_OIDC_ISSUER" (required "set console.issuer to your provider's URL" $console.issuer) }}
+{{- $_ := set $env "GATEWAY_OIDC_CLIENT_ID" (required "set console.clientId to the console's client at your provider" $console.clientId) }}
+{{- $_ := set $env "GATEWAY_PUBLIC_URL" (required "set console.publicUrl to the URL that browsers open" $console.publicUrl) }}
+{{- if $console.secretName }}
+{{- $_ := set $env "GATEWAY_OIDC_CLIENT_SECRET_FILE" "/run/felix/console/client-secret" }}
+{{- end }}
+{{- end }}
+{{- range $name, $value := .Values.env }}
+{{- $_ := set $env $name $value }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +27,7 @@ spec:
   replicas: {{ .Values.replicas }}
   # No host is ready until most members of the control plane run.
   podManagementPolicy: Parallel
-  # Lets a restarted host catch up before the next one stops.
+  # Lets a restarted host catch up even while the others run a release without health reports.
   minReadySeconds: 30
   selector:
     matchLabels: {{- include "felix.labels" . | nindent 6 }}
@@ -17,13 +36,10 @@ spec:
       labels: {{- include "felix.labels" . | nindent 8 }}
       annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
-      # A service named felix would otherwise set variables that start with FELIX_.
-      enableServiceLinks: false
+      serviceAccountName: {{ .Release.Name }}-host
+      automountServiceAccountToken: true
       terminationGracePeriodSeconds: 120
-      imagePullSecrets: {{- toYaml .Values.imagePullSecrets | nindent 8 }}
-      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      {{- include "felix.pod" . | nindent 6 }}
       {{- if .Values.oneHostPerNode }}
       affinity:
         podAntiAffinity:
@@ -32,28 +48,44 @@ spec:
               labelSelector:
                 matchLabels: {{- include "felix.labels" . | nindent 18 }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        # Changing every file at each start would make the broker take its disk for a copy.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      {{- if .Values.zones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{- include "felix.labels" . | nindent 14 }}
+      {{- end }}
       containers:
         - name: felix
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "felix.image" . | nindent 10 }}
+          args:
+            - felix-host
+            - pod
+            - --release={{ .Release.Name }}
+            - --name=$(POD_NAME)
+            - --founders={{ if .Values.manualInit }}0{{ else }}{{ min 3 .Values.replicas }}{{ end }}
+            - --shared-name={{ .Release.Name }}-client
+            - --shared-name={{ .Release.Name }}-client.{{ .Release.Namespace }}
+            - --shared-name={{ include "felix.service" . }}
+            - --shared-name={{ include "felix.service" . }}.{{ .Values.clusterDomain }}
+            {{- range .Values.sharedNames }}
+            - {{ printf "--shared-name=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.zones }}
+            - --zone-of=$(NODE_NAME)
+            {{- end }}
+            {{- if (.Values.backup).enabled }}
+            - --backup-key
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: FELIX_HOST_ADDRESS
-              value: "$(POD_NAME).{{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}"
-            {{- if .Values.metrics }}
-            - { name: FELIX_BROKER_METRICS_BIND, value: "0.0.0.0:8080" }
-            {{- end }}
-            {{- range $name, $value := .Values.env }}
-            - { name: {{ $name | quote }}, value: {{ $value | quote }} }
+            - name: NODE_NAME
+              valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+            - { name: FELIX_HOST_ADDRESS, value: {{ $env.FELIX_HOST_ADDRESS | quote }} }
+            {{- range $name, $value := omit $env "FELIX_HOST_ADDRESS" }}
+            - { name: {{ $name | quote }}, value: {{ include "felix.text" $value | quote }} }
             {{- end }}
           ports:
             - { name: clients, containerPort: 5000, protocol: UDP }
@@ -61,21 +93,30 @@ spec:
             - { name: controlplane, containerPort: 8443 }
             - { name: raft, containerPort: 8444 }
             - { name: host, containerPort: 8445 }
+            - { name: probes, containerPort: 8446 }
             - { name: kafka, containerPort: 9092 }
-          # This port opens last.
+          # A host is ready once its copies are current.
           readinessProbe:
-            tcpSocket: { port: host }
+            httpGet: { path: /ready, port: probes }
             periodSeconds: 5
+          # A host that waits for others, or repairs its logs, is live.
+          livenessProbe:
+            httpGet: { path: /live, port: probes }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/felix }
             - { name: tmp, mountPath: /tmp }
+            {{- if and $console.enabled $console.secretName }}
+            - { name: console, mountPath: /run/felix/console, readOnly: true }
+            {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
+        {{- if and $console.enabled $console.secretName }}
+        - { name: console, secret: { secretName: {{ $console.secretName | quote }}, defaultMode: 0440 } }
+        {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

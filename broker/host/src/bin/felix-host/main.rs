@@ -16,6 +16,7 @@ mod home;
 mod listener;
 mod member;
 mod migration;
+mod pod;
 mod registrar;
 mod rotation;
 mod run;
@@ -53,6 +54,13 @@ struct Cli {
 enum Command {
     /// Serve; a new host first waits for `felixctl cluster init` or `felixctl cluster join`
     Run(run::ConfigFiles),
+    /// Serve as a pod of the Helm chart; a new host joins the other pods by itself
+    Pod {
+        #[command(flatten)]
+        options: Box<pod::Options>,
+        #[command(flatten)]
+        files: run::ConfigFiles,
+    },
     /// Run only a broker and its Kafka listener, for a control plane that you run yourself
     Broker(run::ConfigFiles),
     /// Make this the first host of a cluster; `felixctl cluster init` also saves a context
@@ -116,7 +124,11 @@ fn start_logging() {
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
     match cli.command {
-        Command::Run(files) => Box::pin(run::host(Home::open(&cli.dir)?, &files)).await,
+        Command::Run(files) => Box::pin(run::host(Home::open(&cli.dir)?, &files, None)).await,
+        Command::Pod { options, files } => {
+            let pod = Some(pod::Pod::new(*options)?);
+            Box::pin(run::host(Home::open(&cli.dir)?, &files, pod)).await
+        }
         Command::Broker(files) => Box::pin(run::broker_only(&files)).await,
         Command::Init {
             host,

@@ -291,7 +291,7 @@ impl Member {
         Err(Failure::conflict("address_in_use", message))
     }
 
-    fn is_known(&self, catalogue: &Catalogue, name: &NodeId) -> bool {
+    pub(crate) fn is_known(&self, catalogue: &Catalogue, name: &NodeId) -> bool {
         catalogue.cluster().broker_named(name.as_str()).is_some()
             || self.member_named(catalogue, name).is_some()
     }

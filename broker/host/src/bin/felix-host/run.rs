@@ -23,6 +23,7 @@ use crate::client::{self, call, send};
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
 use crate::member::Member;
+use crate::pod::Pod;
 use crate::{forward, listener, upkeep};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -74,11 +75,18 @@ pub(crate) async fn broker_only(files: &ConfigFiles) -> Result<(), Failure> {
     running.stop().await.map_err(Failure::failed)
 }
 
-pub(crate) async fn host(home: Home, files: &ConfigFiles) -> Result<(), Failure> {
+pub(crate) async fn host(
+    home: Home,
+    files: &ConfigFiles,
+    pod: Option<Arc<Pod>>,
+) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal());
     crate::start_logging();
     let _running = lock(&home, home::RUNNING_LOCK).await?;
-    let mut servers = Servers::default();
+    let mut servers = Servers {
+        pod,
+        ..Servers::default()
+    };
     let started = tokio::select! {
         started = Box::pin(servers.start(&home, files)) => started,
         () = &mut stop => return servers.stop().await,
@@ -93,6 +101,7 @@ pub(crate) async fn host(home: Home, files: &ConfigFiles) -> Result<(), Failure>
 /// The parts that have started so far.
 #[derive(Default)]
 struct Servers {
+    pod: Option<Arc<Pod>>,
     ready: Option<File>,
     gateway: Option<felix_gateway::Running>,
     broker: Option<Broker>,
@@ -103,6 +112,9 @@ struct Servers {
 impl Servers {
     async fn start(&mut self, home: &Home, files: &ConfigFiles) -> Result<(), Failure> {
         let (mut broker, mut kafka) = files.load()?;
+        if let Some(pod) = &self.pod {
+            pod.prepare(home, &mut self.tasks).await?;
+        }
         if !home.path(home::SETTINGS).exists() {
             tracing::info!("waiting for `felixctl cluster init` or `felixctl cluster join`");
         }
@@ -147,6 +159,9 @@ impl Servers {
                 .tasks
                 .spawn(forward::learn_peers(Arc::clone(&host), token.clone())),
         };
+        if let Some(pod) = self.pod.clone() {
+            pod.attend(&host, &token, &mut self.tasks);
+        }
         self.tasks.spawn(upkeep::keep_certificate(host, token));
         self.ready = Some(lock(home, home::READY_LOCK).await?);
         tracing::info!("the host is ready");
@@ -183,7 +198,11 @@ impl Servers {
         settings: &Settings,
         http: &reqwest::Client,
     ) -> Result<watch::Receiver<Option<Address>>, Failure> {
-        let local = SocketAddr::from(([127, 0, 0, 1], settings.address.port(port::CONTROL_PLANE)));
+        let local = match self.pod {
+            // The chart's Service sends clients of the control plane to every pod.
+            Some(_) => settings.address.listen(port::CONTROL_PLANE),
+            None => SocketAddr::from(([127, 0, 0, 1], settings.address.port(port::CONTROL_PLANE))),
+        };
         let (socket, (choose, chosen)) = (listener::bind(local).await?, watch::channel(None));
         self.tasks
             .spawn(forward::choose(choose, home.clone(), http.clone()));

@@ -28,13 +28,13 @@ const START_TIME: Duration = Duration::from_secs(180);
 pub(crate) struct NewHost {
     /// The DNS name or IP address at which clients and other hosts reach this one; NAME:PORT moves all its ports
     #[arg(long, env = "FELIX_HOST_ADDRESS")]
-    address: Option<Address>,
+    pub(crate) address: Option<Address>,
     /// The broker's name [default: the machine's]
     #[arg(long)]
-    name: Option<NodeId>,
+    pub(crate) name: Option<NodeId>,
     /// The rack or availability zone
     #[arg(long, env = "FELIX_NODE_ZONE")]
-    zone: Option<NodeId>,
+    pub(crate) zone: Option<NodeId>,
 }
 
 pub(crate) async fn init(
@@ -43,6 +43,20 @@ pub(crate) async fn init(
     tenant: TenantId,
     shared_names: &[Name],
 ) -> Result<(), Failure> {
+    let [first, second] = Box::pin(create(home, host, tenant, shared_names)).await?;
+    println!(
+        "Run one of these on each of the next two hosts. Each works once, within a day.\n\n  {first}\n  {second}\n"
+    );
+    await_start(home, &home.settings()?).await
+}
+
+/// Founds a cluster in the directory, and returns two invitations.
+pub(crate) async fn create(
+    home: &Home,
+    host: NewHost,
+    tenant: TenantId,
+    shared_names: &[Name],
+) -> Result<[String; 2], Failure> {
     if tenant.as_str() == installation::TENANT {
         let message = format!("the tenant {tenant} is reserved for hosts; give another --tenant");
         return Err(Failure::invalid(message));
@@ -77,15 +91,12 @@ pub(crate) async fn init(
     let control_plane = start_private_control_plane(home).await?;
     let invitations = found(home, &settings, terms, &control_plane).await;
     control_plane.shutdown().await;
-    let [first, second] = invitations?;
+    let invitations = invitations?;
     home.write_json(home::SETTINGS, &settings)?;
     if restoring {
         fs::remove_dir_all(home.path(home::RESTORED))?;
     }
-    println!(
-        "Run one of these on each of the next two hosts. Each works once, within a day.\n\n  {first}\n  {second}\n"
-    );
-    await_start(home, &settings).await
+    Ok(invitations)
 }
 
 pub(crate) async fn join(
@@ -94,6 +105,16 @@ pub(crate) async fn join(
     token: &JoinToken,
     host: NewHost,
 ) -> Result<(), Failure> {
+    await_start(home, &apply(home, member, token, host).await?).await
+}
+
+/// Spends an invitation, and saves what the member grants.
+pub(crate) async fn apply(
+    home: &Home,
+    member: Address,
+    token: &JoinToken,
+    host: NewHost,
+) -> Result<Settings, Failure> {
     let _lock = begin(home, &[home::BROKER, home::CONTROL_PLANE, home::RESTORED])?;
     let ca = client::fetch_authority(&member, token).await?;
     let key = KeyPair::generate()?;
@@ -134,11 +155,11 @@ pub(crate) async fn join(
         sponsor: number.map(|_| member),
     };
     home.write_json(home::SETTINGS, &settings)?;
-    await_start(home, &settings).await
+    Ok(settings)
 }
 
 /// Locks the directory for one setup, and refuses one that is in use or holds any of `forbidden`.
-fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
+pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     let busy = || {
         Failure::conflict(
             "setup_running",

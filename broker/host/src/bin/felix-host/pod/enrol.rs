@@ -1,0 +1,122 @@
+//! Makes an empty pod a host: it joins the cluster, or founds the first one.
+//!
+//! Only pod 0 founds, and only if no member ever marked the Secret and the pods that would be members are all empty. So
+//! the mark prevents a second cluster when volumes are lost, and the volumes do when the Secret is lost. Members set the
+//! mark before they invite, so an unfinished founding has no other hosts and can begin again.
+
+use std::time::Duration;
+
+use felix_model::TenantId;
+use tokio::time::sleep;
+
+use super::{FORMED, INVITATION, Pod, REQUEST, Waiting};
+use crate::failure::Failure;
+use crate::home::{self, Home};
+use crate::setup::{self, NewHost};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Marks a directory whose control plane is from a founding by this module.
+const FOUNDING: &str = "founding";
+/// Marks a member whose context was saved once. After that, a person may change it.
+const CONTEXT_SAVED: &str = "context-saved";
+
+impl Pod {
+    /// Returns once the host is set up. A person may do that too, such as after a restore.
+    pub(super) async fn enrol(&self, home: &Home) {
+        let mut waiting = Waiting::default();
+        while !home.path(home::SETTINGS).exists() {
+            let outcome = Box::pin(self.try_enrol(home)).await;
+            waiting.note("this pod is not in a cluster yet", outcome);
+            sleep(INTERVAL).await;
+        }
+        if home.path(home::ADMIN_KEY).exists() && !home.path(CONTEXT_SAVED).exists() {
+            save_context(home).await;
+        }
+    }
+
+    async fn try_enrol(&self, home: &Home) -> Result<(), Failure> {
+        let (options, secret) = (&self.options, self.kubernetes.secret("cluster").await?);
+        let (release, name) = (&options.release, &options.name);
+        let (request, invitation) = (format!("{name}{REQUEST}"), format!("{name}{INVITATION}"));
+        if let Some(command) = secret.data.get(&invitation) {
+            // It is removed first, so that the pod asks for another after any failure.
+            let removal = [(invitation.as_str(), None)];
+            if self.kubernetes.change(&secret, &removal).await? {
+                self.join(home, command).await?;
+            }
+            return Ok(());
+        }
+        let address = options.address.to_string();
+        if secret.data.get(&request) != Some(&address) {
+            let asking = [(request.as_str(), Some(address.as_str()))];
+            return self.kubernetes.change(&secret, &asking).await.map(drop);
+        }
+        if secret.data.contains_key(FORMED) {
+            return Err(Failure::unavailable(format!(
+                "the Secret {release}-cluster records a cluster, so it waits for a member's invitation; if most \
+                 members have lost their volumes, restore a backup, or delete that Secret to give the cluster up"
+            )));
+        }
+        if options.founders == 0 {
+            let message = "waiting for `felixctl cluster init` in one pod, or for a member";
+            return Err(Failure::unavailable(message));
+        }
+        let mut founders = (0..options.founders).map(|index| format!("{release}-{index}"));
+        match founders.find(|pod| !secret.data.contains_key(&format!("{pod}{REQUEST}"))) {
+            Some(pod) => Err(Failure::unavailable(format!(
+                "waiting for {pod} to start, because its volume may hold a cluster"
+            ))),
+            None if name.as_str() == format!("{release}-0") => self.found(home).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn found(&self, home: &Home) -> Result<(), Failure> {
+        let ledger = home.path(home::CONTROL_PLANE);
+        if ledger.exists() && !home.path(FOUNDING).exists() || home.path(home::RESTORED).exists() {
+            let message = "the volume holds a backup or an unfinished setup; run `felixctl cluster init` in this pod";
+            return Err(Failure::conflict("not_empty", message));
+        }
+        home.write(FOUNDING, "")?;
+        if ledger.exists() {
+            // This refuses a directory that a person is setting up, or has set up meanwhile.
+            let _lock = setup::begin(home, &[home::BROKER])?;
+            std::fs::remove_dir_all(ledger)?;
+        }
+        let tenant: TenantId = "default".parse().map_err(Failure::failed)?;
+        let names = &self.options.shared_name;
+        Box::pin(setup::create(home, self.new_host(), tenant, names)).await?;
+        std::fs::remove_file(home.path(FOUNDING))?;
+        tracing::info!("founded a new cluster");
+        Ok(())
+    }
+
+    async fn join(&self, home: &Home, command: &str) -> Result<(), Failure> {
+        let mut words = command.rsplit(' ');
+        let token = words.next().unwrap_or_default().parse()?;
+        let member = words.next().unwrap_or_default().parse()?;
+        let settings = Box::pin(setup::apply(home, member, &token, self.new_host())).await?;
+        tracing::info!(member = settings.member, "joined the cluster");
+        Ok(())
+    }
+
+    fn new_host(&self) -> NewHost {
+        NewHost {
+            address: Some(self.options.address.clone()),
+            name: Some(self.options.name.clone()),
+            zone: self.options.zone.clone(),
+        }
+    }
+}
+
+/// Lets `kubectl exec` run `felixctl` as the administrator, as after `felixctl cluster init`.
+async fn save_context(home: &Home) {
+    let mut command = std::process::Command::new("felixctl");
+    command.args(["cluster", "connect"]);
+    command.env("FELIX_HOST_DIR", home.path(""));
+    let status = tokio::task::spawn_blocking(move || command.status()).await;
+    let is_saved = matches!(status, Ok(Ok(status)) if status.success());
+    if !is_saved || home.write(CONTEXT_SAVED, "").is_err() {
+        tracing::warn!("no context was saved; run `felixctl cluster connect` in this pod");
+    }
+}

@@ -1,0 +1,112 @@
+//! Answers the kubelet's probes.
+//!
+//! `can-stop` fails for every other broker while one is behind. Taken as readiness, that would empty the Service. So the
+//! pod that is behind is the unready one, and the disruption budget then protects the others.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use felix_controlplane_client::Held;
+use felix_meta::BrokerId;
+use felix_meta::health::LaggingCopies;
+use felix_process::http::Listener;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::Waiting;
+use crate::address::Address;
+use crate::api::Host;
+use crate::client::call;
+use crate::failure::Failure;
+use crate::listener;
+
+const PORT: u16 = 8446;
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Serves `/live` and `/ready` until the future is dropped. A pod that waits for others is live.
+pub(super) async fn serve(
+    address: &Address,
+    is_ready: Arc<AtomicBool>,
+) -> Result<impl Future<Output = ()> + use<>, Failure> {
+    let socket = listener::bind(address.listen(PORT)).await?;
+    let ready = move || {
+        std::future::ready(match is_ready.load(Ordering::Relaxed) {
+            true => (StatusCode::OK, "ready\n"),
+            false => (StatusCode::SERVICE_UNAVAILABLE, "the log says why\n"),
+        })
+    };
+    let router = Router::new()
+        .route("/live", get(|| async { "ok\n" }))
+        .route("/ready", get(ready));
+    Ok(async {
+        let stop = CancellationToken::new();
+        let _ends_connections = stop.clone().drop_guard();
+        Listener::plain(socket).serve(router, stop, |_| {}).await;
+    })
+}
+
+/// Keeps `is_ready` current. It stays as it is while the control plane does not answer, because the broker serves on.
+pub(super) async fn judge(host: Arc<Host>, token: Held, is_ready: Arc<AtomicBool>) {
+    let (mut waiting, mut has_caught_up) = (Waiting::default(), false);
+    loop {
+        let outcome = match obstacle(&host, &token, has_caught_up).await {
+            // A control plane of an older release has no health report.
+            Err(failure) if failure.status == StatusCode::NOT_FOUND => Ok(None),
+            outcome => outcome,
+        };
+        if let Ok(obstacle) = outcome {
+            is_ready.store(obstacle.is_none(), Ordering::Relaxed);
+            has_caught_up |= obstacle.is_none();
+        }
+        match outcome {
+            Ok(None) => waiting.note("", Ok(())),
+            Ok(Some(why)) => waiting.note("this pod is not ready", Err(Failure::unavailable(why))),
+            Err(failure) => waiting.note("cannot read the health report", Err(failure)),
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Why the pod is not ready.
+async fn obstacle(
+    host: &Host,
+    token: &Held,
+    has_caught_up: bool,
+) -> Result<Option<&'static str>, Failure> {
+    let path = format!("/v1/nodes/{}", host.settings.name);
+    let node: Value = ask(host, token, &path).await?;
+    if node.pointer("/placement/routable") != Some(&Value::Bool(true)) {
+        return Ok(Some("its broker is marked down"));
+    }
+    if !has_caught_up {
+        // This waits for reports that were made after the start.
+        let answer: Value = ask(host, token, &format!("{path}/can-stop")).await?;
+        let obstacles = answer.get("obstacles").and_then(Value::as_array);
+        let obstacles = obstacles.into_iter().flatten();
+        let mut codes = obstacles.filter_map(|it| it.get("code")?.as_str());
+        if codes.any(|code| matches!(code, "not_reported" | "taking_over")) {
+            return Ok(Some("the leaders have not reported on its copies"));
+        }
+    }
+    let lagging: LaggingCopies = ask(host, token, "/v1/placement/lagging").await?;
+    let behind = lagging.items.iter().flat_map(|shard| &shard.brokers);
+    let mut behind = behind.map(|BrokerId(id)| u64::from(*id));
+    let own = node.pointer("/node/broker_id").and_then(Value::as_u64);
+    // Under overload all brokers fall behind. One unready pod is enough to use up the budget.
+    let is_behind = match has_caught_up {
+        true => behind.min().is_some_and(|id| Some(id) == own),
+        false => behind.any(|id| Some(id) == own),
+    };
+    Ok(is_behind.then_some("its copies are catching up"))
+}
+
+async fn ask<T: DeserializeOwned>(host: &Host, token: &Held, path: &str) -> Result<T, Failure> {
+    let request = host.http.get(host.settings.address.control_plane(path));
+    call(request.bearer_auth(token.token())).await
+}

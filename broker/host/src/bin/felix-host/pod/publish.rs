@@ -1,0 +1,170 @@
+//! Answers empty pods, and keeps the chart's Secrets current. Every member does this, and the first to write wins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_auth::ServiceCredential;
+use felix_meta::{Catalogue, Command, Grouping, service_principal};
+use felix_model::NodeId;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{FORMED, INVITATION, Pod, REQUEST, Waiting};
+use crate::accounts::{new_key, now};
+use crate::address::{Address, port};
+use crate::client::call;
+use crate::failure::Failure;
+use crate::member::Member;
+use crate::rotation::Change;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const INVITATION_SECONDS: u64 = 120;
+const BACKUP_ACCOUNT: &str = "kubernetes-backup";
+
+impl Pod {
+    pub(super) async fn publish(self: Arc<Self>, member: Arc<Member>) {
+        let [mut pods, mut names, mut authority, mut backup] = <[Waiting; 4]>::default();
+        loop {
+            let outcome = self.answer_pods(&member).await;
+            pods.note("cannot invite empty pods yet", outcome);
+            let outcome = self.share_names(&member).await;
+            names.note("cannot put the Service in certificates yet", outcome);
+            let outcome = self.publish_authority(&member).await;
+            authority.note("cannot publish the authority yet", outcome);
+            if self.options.backup_key {
+                let outcome = self.publish_backup_key(&member).await;
+                backup.note("cannot publish a key for backups yet", outcome);
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn answer_pods(&self, member: &Member) -> Result<(), Failure> {
+        let secret = self.kubernetes.secret("cluster").await?;
+        let (mut changes, mut outcome) = (Vec::new(), Ok(()));
+        if !secret.data.contains_key(FORMED) {
+            changes.push((FORMED.to_owned(), Some("true".to_owned())));
+        }
+        for (key, address) in &secret.data {
+            let Some(pod) = key.strip_suffix(REQUEST) else {
+                continue;
+            };
+            match invite(member, pod, address).await {
+                Ok(command) => {
+                    changes.extend([(key.clone(), None), (format!("{pod}{INVITATION}"), command)]);
+                }
+                Err(failure) => outcome = Err(failure),
+            }
+        }
+        if !changes.is_empty() {
+            let changes = changes.iter();
+            let changes: Vec<_> = changes.map(|(key, to)| (&**key, to.as_deref())).collect();
+            self.kubernetes.change(&secret, &changes).await?;
+        }
+        outcome
+    }
+
+    /// Adds the names that the cluster was not founded with.
+    async fn share_names(&self, member: &Member) -> Result<(), Failure> {
+        let (shared, wanted) = (member.terms()?.names, self.options.shared_name.iter());
+        let mut add: Vec<String> = wanted.map(ToString::to_string).collect();
+        add.retain(|name| !shared.contains(name));
+        if add.is_empty() {
+            return Ok(());
+        }
+        let remove = Vec::new();
+        member.apply(Change::Names { add, remove }).await
+    }
+
+    async fn publish_authority(&self, member: &Member) -> Result<(), Failure> {
+        let secret = self.kubernetes.secret("ca").await?;
+        // A member that is behind or cut off must not publish older certificates.
+        member.catalogue().await?;
+        let trusted = member.terms()?.trusted_pem;
+        if secret.data.get("ca.crt") != Some(&trusted) {
+            let change = [("ca.crt", Some(trusted.as_str()))];
+            self.kubernetes.change(&secret, &change).await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the key in the Secret unless it works, and removes the account's other keys.
+    async fn publish_backup_key(&self, member: &Member) -> Result<(), Failure> {
+        let secret = self.kubernetes.secret("backup").await?;
+        let (catalogue, accounts) = (member.catalogue().await?, member.accounts());
+        let installation = catalogue.installation().ok_or_else(|| {
+            Failure::conflict("not_finalized", "run `felixctl cluster finalize` first")
+        })?;
+        let account = installation.service_accounts.get(BACKUP_ACCOUNT);
+        let keys = account.iter().flat_map(|account| &account.keys);
+        let mut unused: Vec<String> = keys.map(|key| key.key_id.clone()).collect();
+        let published = secret.data.get("key");
+        let published = published.and_then(|text| ServiceCredential::from_text(text).ok());
+        if published.is_some_and(|key| unused.contains(&key.key_id)) {
+            return Ok(());
+        }
+        accounts.create(BACKUP_ACCOUNT, "The backup job").await?;
+        let grouping = Grouping {
+            user: service_principal(BACKUP_ACCOUNT),
+            role: "role:backup".into(),
+        };
+        let grant = Command::AddGrouping(accounts.tenant.clone(), grouping);
+        member.authority().submit(grant).await?;
+        let key = new_key(&accounts.tenant)?;
+        accounts.add_key(BACKUP_ACCOUNT, &key, None).await?;
+        let text = key.to_text();
+        let change = [("key", Some(text.as_str()))];
+        let written = self.kubernetes.change(&secret, &change).await;
+        if !matches!(written, Ok(true)) {
+            unused = vec![key.key_id];
+        }
+        for key_id in unused {
+            let removal = Command::RemoveServiceKey {
+                tenant_id: accounts.tenant.clone(),
+                name: BACKUP_ACCOUNT.into(),
+                key_id,
+                now_ms: now(),
+            };
+            member.authority().submit(removal).await?;
+        }
+        written.map(drop)
+    }
+}
+
+/// Returns the join command for a pod, or nothing if its host runs. If that host has only just stopped, the pod asks
+/// again.
+async fn invite(member: &Member, pod: &str, address: &str) -> Result<Option<String>, Failure> {
+    #[derive(Deserialize)]
+    struct Invited {
+        command: String,
+    }
+    let catalogue = member.catalogue().await?;
+    let name: NodeId = pod.parse().map_err(Failure::failed)?;
+    let name = host_at(&catalogue, &address.parse()?).unwrap_or(name);
+    let broker = catalogue.cluster().broker_named(name.as_str());
+    if name == member.settings.name || broker.is_some_and(|broker| broker.is_live()) {
+        return Ok(None);
+    }
+    // Scaling down removes the last pods, so only the first ones become members.
+    let is_first = ["-0", "-1", "-2"].iter().any(|end| pod.ends_with(end));
+    let body = match member.is_known(&catalogue, &name) {
+        true => json!({ "ttl_seconds": INVITATION_SECONDS, "replace": name }),
+        false if is_first => json!({ "ttl_seconds": INVITATION_SECONDS }),
+        false => json!({ "ttl_seconds": INVITATION_SECONDS, "role": "broker" }),
+    };
+    // The host's own route checks and audits the invitation.
+    let own = member.settings.address.loopback();
+    let request = member.http.post(own.url(port::HOST, "/v1/invitations"));
+    let invited: Invited = call(request.bearer_auth(member.token()?).json(&body)).await?;
+    tracing::info!(pod, "invited an empty pod");
+    Ok(Some(invited.command))
+}
+
+/// The host with this address. A person may have given it another name than its pod's.
+fn host_at(catalogue: &Catalogue, address: &Address) -> Option<NodeId> {
+    let endpoint = address.with_port(port::CLIENTS);
+    let mut specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
+    let spec = specs.find(|spec| spec.client_addr == endpoint);
+    spec.map(|spec| spec.node_id.clone())
+}

@@ -1,4 +1,0 @@
-{{- define "felix.labels" -}}
-app.kubernetes.io/name: felix
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
-{{- end }}
