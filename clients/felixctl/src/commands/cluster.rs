@@ -16,6 +16,7 @@ use felix_meta::installation::{CLIENT_PORT, CONTROL_PLANE_PORT, HOST_PORT};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::credential::Tokens;
 use super::{App, launch};
 use crate::api::Api;
 use crate::cli::{ClusterCommand, Connection, NewHost};
@@ -89,7 +90,11 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
 pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Result<Api, Failure> {
     let tokens = app.tokens(settings, Audience::ControlPlane)?;
     let (token, tls) = (tokens.token().await?, settings.controlplane_tls()?);
-    Api::new(url, Some(token), &tls, app.timeout(), "the host")
+    let api = Api::new(url, Some(token), &tls, app.timeout(), "the host")?;
+    Ok(match tokens {
+        Tokens::Renewed(source) => api.renewed_by(source),
+        Tokens::Given(_) | Tokens::File(_) => api,
+    })
 }
 
 /// The routes of the hosts that the context names as its control plane.
