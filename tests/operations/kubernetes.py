@@ -15,7 +15,7 @@ import time
 import urllib.error
 
 from hosts import ROOT, main, shell, until
-from kubelet import CLAIMS, NAMESPACE, PODS, SECRETS, kubernetes
+from kubelet import CLAIMS, NAMESPACE, PODS, SECRETS, SERVICES, kubernetes
 
 CHART = ROOT / "deploy/helm/felix"
 # Its pods waited for a person.
@@ -24,6 +24,10 @@ WAIT = "--wait --timeout 10m"
 SERVICE = f"felix-client.{NAMESPACE}.svc"
 FIRST = ["felix-0", "felix-1", "felix-2"]
 BACKUPS = "--set backup.enabled=true --set backup.claimName=backups"
+CONSOLE = (
+    "--set console.enabled=true,console.issuer=http://127.0.0.1:9400"
+    " --set console.clientId=console,console.publicUrl=https://felix.example"
+)
 
 
 def host(nodes, name="felix-0"):
@@ -156,11 +160,13 @@ def test_pods_form_a_cluster_and_survive_a_rolling_restart_and_a_lost_volume(net
         assert "fsk_" not in logs and "unknown variable" not in logs
 
 
-def test_a_fourth_pod_is_a_broker_and_a_rotation_reaches_the_secret(network):
+def test_the_console_a_fourth_pod_and_a_rotation_reach_their_services_and_secret(network):
     with kubernetes(network) as nodes:
-        nodes.api.helm(f"install felix {CHART} {WAIT}")
+        nodes.api.helm(f"install felix {CHART} {CONSOLE} {WAIT}")
         machine, before = application(nodes), set(nodes.pods)
-        nodes.api.helm(f"upgrade felix {CHART} --set replicas=4 {WAIT}")
+        [port] = nodes.api.call("GET", f"{SERVICES}/felix-console")["spec"]["ports"]
+        assert "<html" in machine.run(f"curl --fail -L http://felix-console.{NAMESPACE}.svc:{port['targetPort']}/")
+        nodes.api.helm(f"upgrade felix {CHART} --reuse-values --set replicas=4 {WAIT}")
         assert before < set(nodes.pods) and len(host(nodes).items("felixctl controlplane members ls")) == 3
         assert len(machine.items("felixctl stream ls")) == 1
         fourth = f"--connect-to ::{host(nodes, 'felix-3').address}: --cacert {network.scratch}/ca.crt"
