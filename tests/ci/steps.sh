@@ -107,6 +107,7 @@ step long-client-moves  long  first    30 'programs python bindings faketime' en
 step long-upgrade       long  first    90 'cc programs hosts' python3 tests/compat/upgrade.py "$bin"
 step long-connecting    long  first    90 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m long
 step long-installation  long  first    30 'programs hosts faketime' python3 tests/operations/installation.py "$bin" long
+step long-on-call       long  first    30 'programs hosts' python3 tests/operations/on_call.py "$bin" long
 step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
 step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
 step long-kubernetes    long  first    60 'programs hosts kubernetes' python3 tests/operations/kubernetes.py "$bin"

@@ -14,7 +14,8 @@ from hosts import main, until
 def follow_the_guide(network):
     """Needs four started hosts."""
     one, two, three, four = (network.hosts[name] for name in ("one", "two", "three", "four"))
-    assert network.follow_guide("The first day") <= 6
+    assert network.follow_guide("The first day") <= 4
+    one.run("felixctl pub orders hello")
     stream = json.loads(three.run("felixctl stream info orders --json"))
     assert (stream["replication_factor"], stream["consistency"].lower()) == (3, "quorum"), stream
     assert three.run("felixctl sub orders --from earliest --count 1") == "hello\n"

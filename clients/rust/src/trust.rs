@@ -1,5 +1,6 @@
 //! Checks a broker's certificate against the authorities that are trusted now, and the address that was dialled.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -67,7 +68,12 @@ pub(crate) struct Aliases {
     shared: Option<String>,
     /// Whether `localhost` stands for every IP address.
     localhost: bool,
+    /// Whether the user named a server.
+    is_explicit: bool,
 }
+
+/// The common name in a certificate of `felix-host`.
+const HOST_SUBJECT: &[u8] = b"Felix host";
 
 impl Aliases {
     pub(crate) fn new(brokers: &[Address], server_name: Option<&str>) -> Self {
@@ -78,7 +84,17 @@ impl Aliases {
             given: given.map(str::to_owned).collect(),
             shared: shared.filter(|_| localhost).map(str::to_owned),
             localhost,
+            is_explicit: server_name.is_some(),
         }
+    }
+
+    /// A host's certificate names its own address, and an alias would let one host pass for another. A loopback address
+    /// leads to this machine or through the user's tunnel.
+    fn apply(&self, leaf: &CertificateDer<'_>, dialled: &ServerName<'_>) -> bool {
+        let is_loopback =
+            matches!(dialled, ServerName::IpAddress(ip) if IpAddr::from(*ip).is_loopback());
+        let mut parts = leaf.windows(HOST_SUBJECT.len());
+        self.is_explicit || is_loopback || !parts.any(|part| part == HOST_SUBJECT)
     }
 
     fn of(&self, dialled: &ServerName<'_>) -> impl Iterator<Item = &str> {
@@ -141,6 +157,7 @@ impl ServerCertVerifier for Verifier {
         verify(dialled).or_else(|error| {
             self.aliases
                 .of(dialled)
+                .filter(|_| self.aliases.apply(leaf, dialled))
                 .find_map(|alias| verify(&ServerName::try_from(alias).ok()?).ok())
                 .ok_or(error)
         })
@@ -209,6 +226,27 @@ mod tests {
             let verifier = Verifier::new(Trust::Pem(leaf.pem().into()), aliases).unwrap();
             let outcome = accepts(&verifier, &leaf, dialled);
             assert_eq!(outcome, accepted, "{server_name:?} {dialled} {named}");
+        }
+    }
+
+    #[test]
+    fn one_host_passes_for_another_only_under_a_name_that_the_user_chose() {
+        let names = ["10.0.0.2", "localhost"].map(String::from);
+        let mut params = rcgen::CertificateParams::new(names).unwrap();
+        let subject = &mut params.distinguished_name;
+        subject.push(rcgen::DnType::CommonName, "Felix host");
+        let leaf = params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap();
+        for (server_name, dialled, accepted) in [
+            (None, "10.0.0.2", true),
+            (None, "10.0.0.1", false),
+            (None, "127.0.0.1", true),
+            (Some("localhost"), "10.0.0.1", true),
+        ] {
+            let aliases = Aliases::new(&[], server_name);
+            let verifier = Verifier::new(Trust::Pem(leaf.pem().into()), aliases).unwrap();
+            assert_eq!(accepts(&verifier, &leaf, dialled), accepted, "{dialled}");
         }
     }
 

@@ -112,6 +112,7 @@ impl Terms {
             usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         }
         let mut params = valid_for(CertificateParams::new(Vec::from_iter(names))?, HOST_DAYS);
+        // By this subject, our clients know that the certificate must name the address that they dialled.
         params
             .distinguished_name
             .push(DnType::CommonName, "Felix host");
