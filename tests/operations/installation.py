@@ -287,12 +287,13 @@ def test_long_a_member_that_starts_with_a_wrong_clock_recovers_when_the_clock_do
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }
-    for wrong in ("+2d", "-400d", "+400d"):
+    # With a clock that is far off, the other members' certificates are not valid, so the start waits.
+    for wrong, sign in (("+2d", "the host is ready"), ("-400d", "waiting for"), ("+400d", "waiting for")):
         three.stop()
         offset.write_text(wrong)
-        before = (three.dir / "host.pem").read_text()
+        before = three.log.read_text().count(sign)
         three.start()
-        until("a new certificate", lambda before=before: (three.dir / "host.pem").read_text() != before)
+        until(sign, lambda sign=sign, before=before: three.log.read_text().count(sign) > before)
         offset.write_text("+0")
         until("the host", lambda: all(row["state"] == "live" for row in one.items("felixctl broker ls")))
         two.await_health()
