@@ -133,6 +133,18 @@ def test_nothing_inside_a_tenant_reaches_the_installation(network):
     check_that_a_tenant_reaches_nothing_outside(hosts[0], hosts)
 
 
+def test_an_administrator_cannot_lock_everybody_out(network):
+    [one] = network.cluster("one")
+    one.refused("felixctl controlplane members rm 1 --yes", 7, "running host one")
+    one.refused(f"{SYSTEM} service-account create app --role role:worker", 2, "for applications")
+    leaked = (one.dir / "admin.key").read_text()
+    one.run(f"{SYSTEM} service-account key rm member-1 {leaked.split('.')[1]} --yes")
+    until("a new key", lambda: (one.dir / "admin.key").read_text() != leaked)
+    one.refused("felixctl broker ls", 4, "")
+    one.run("felixctl cluster connect")
+    until("the new key to work", lambda: one.attempt("felixctl broker ls").returncode == 0)
+
+
 @contextlib.contextmanager
 def traffic(host, *others):
     """Publishes natively and through Kafka with new connections. No request may fail, and no record may be lost."""
@@ -170,11 +182,21 @@ def rotate(host, hosts):
     """Afterwards no host serves or trusts a certificate of the old authority."""
     old = host.log.with_name("old-ca.pem")
     old.write_text((host.dir / "ca.pem").read_text())
+    file = host.log.with_name("app.felix")
+    host.run(f"felixctl service-account create app --role role:worker --credentials {file}")
+
+    def renew_with_itself():
+        host.run(f"felixctl credentials renew {file}", FELIX_CREDENTIALS=str(file))
+        return file.read_text().count("BEGIN")
+
     host.run("felixctl cluster rotate-ca")
+    assert renew_with_itself() == 2 and "rotate-ca --finish" in host.attempt("felixctl doctor").stdout
     assert all((it.dir / "ca.pem").read_text().count("BEGIN") == 2 for it in hosts)
     host.refused(f"felixctl cluster rotate-ca --finish --controlplane-ca-file {old}", 7, "lacks the new authority")
     host.run("felixctl cluster connect")
     host.run("felixctl cluster rotate-ca --finish")
+    assert renew_with_itself() == 1
+    host.run("felixctl stream ls", FELIX_CREDENTIALS=str(file))
     for it in hosts:
         assert old.read_text() not in (it.dir / "ca.pem").read_text()
         for ca, exit_status in ((old, 60), (it.dir / "ca.pem", 0)):

@@ -96,12 +96,17 @@ pub enum CertificateCommand {
 }
 
 impl Certificates {
-    /// The certificates of the trusted authorities, as one PEM file.
-    #[must_use]
-    pub fn trusted_pem(&self) -> String {
+    /// The certificates of the trusted authorities.
+    pub fn trusted(&self) -> impl Iterator<Item = &str> {
         let other = self.rotation.iter().map(|rotation| &rotation.other);
         let all = [&self.signer].into_iter().chain(other);
-        all.map(|authority| authority.pem.as_str()).collect()
+        all.map(|authority| authority.pem.as_str())
+    }
+
+    /// The same as one PEM file.
+    #[must_use]
+    pub fn trusted_pem(&self) -> String {
+        self.trusted().collect()
     }
 
     /// The authority that will sign once the rotation is finished, if it does not yet.

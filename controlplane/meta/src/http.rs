@@ -44,6 +44,9 @@ pub struct ClusterAddresses {
     pub brokers: Vec<String>,
     /// The `host:port` of each broker's Kafka listener.
     pub kafka: Vec<String>,
+    /// The certificates of the hosts' trusted authorities, as PEM. Empty unless this is a cluster of `felix-host`.
+    #[serde(default)]
+    pub authorities: Vec<String>,
 }
 
 /// A page of a listing.

@@ -48,6 +48,9 @@ pub const ROLES: [(&str, &[&str]); 4] = [
     ),
 ];
 
+/// Begins the common name of every certificate authority that hosts create.
+pub const AUTHORITY_NAME: &str = "Felix cluster CA";
+
 /// A host's default port for native clients. A host with another one moves all its ports by the same amount.
 pub const CLIENT_PORT: u16 = 5000;
 /// The default port of a member's control plane.

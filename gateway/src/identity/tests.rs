@@ -32,7 +32,7 @@ impl Bench {
         let settings = Settings {
             tenant: "t".parse().unwrap(),
             controlplane_url: plane.served.url(),
-            controlplane_trust: felix_controlplane_client::Trust::default(),
+            controlplane_trust: Trust::default(),
             issuer: provider.served.url(),
             client_id: CLIENT.into(),
             provider_roots: Vec::new(),

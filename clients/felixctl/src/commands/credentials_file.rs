@@ -8,6 +8,7 @@ use felix_auth::Audience;
 use felix_client::CredentialsFile;
 use felix_controlplane_client::{Addresses, routes};
 use felix_meta::http::ClusterAddresses;
+use felix_meta::installation;
 use serde_json::{Map, json};
 
 use super::App;
@@ -70,8 +71,20 @@ pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<Credentia
     {
         certificates.extend(read_certificates(path)?);
     }
-    file.certificates = merge(&[], certificates).concat();
+    // The cluster knows its authorities better than a context, which may be this very file before a rotation.
+    if !told.authorities.is_empty() {
+        certificates.retain(|pem| !is_authority_of_hosts(pem));
+    }
+    file.certificates = merge(&[], [told.authorities, certificates].concat()).concat();
     Ok(file)
+}
+
+fn is_authority_of_hosts(pem: &str) -> bool {
+    let name = installation::AUTHORITY_NAME.as_bytes();
+    let parsed = felix_process::tls::parse_certificates(pem.as_bytes()).unwrap_or_default();
+    parsed
+        .iter()
+        .any(|der| der.windows(name.len()).any(|part| part == name))
 }
 
 /// The given items and then the told ones, each once. A given loopback address is of no use on another machine.

@@ -196,16 +196,7 @@ async fn check_cluster(
             "finish the upgrade",
         );
     }
-    let shares_tenant =
-        |status: &Value| status.get("installation_is_separate") == Some(&false.into());
-    if hosts.values().any(shares_tenant) {
-        findings.add(
-            Status::Warning,
-            "installation",
-            "the hosts' accounts are in a tenant of applications, whose administrators can take over the cluster",
-            "upgrade every host, and run `felixctl cluster finalize`",
-        );
-    }
+    check_installation(&hosts, findings);
     if !hosts.is_empty() {
         check_members(&api.items(routes::members()).await?, &hosts, findings);
     }
@@ -235,6 +226,30 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
             check,
             format!("its certificate expires in {days} days"),
             advice,
+        );
+    }
+}
+
+fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
+    let any = |field: &str, value: bool| {
+        hosts
+            .values()
+            .any(|host| host.get(field) == Some(&value.into()))
+    };
+    if any("installation_is_separate", false) {
+        findings.add(
+            Status::Warning,
+            "installation",
+            "the hosts' accounts are in a tenant of applications, whose administrators can take over the cluster",
+            "upgrade every host, and run `felixctl cluster finalize`",
+        );
+    }
+    if any("authority_is_rotating", true) {
+        findings.add(
+            Status::Warning,
+            "authority",
+            "a rotation is under way, so the old authority is still trusted",
+            "renew the credentials files, and run `felixctl cluster rotate-ca --finish`",
         );
     }
 }

@@ -195,7 +195,8 @@ impl Source {
                 true => Failure::usage(format!(
                     "the service account's key is for tenant {}, not {tenant}",
                     key.tenant
-                )),
+                ))
+                .with_hint("an operator's key works in every tenant until it is removed; `felixctl cluster connect` saves a member's current one"),
                 false => failure,
             }
         })

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use felix_auth::{Audience, claimed_tenant};
 use felix_meta::http::ClusterAddresses;
-use felix_meta::{BrokerMode, BrokerState};
+use felix_meta::{BrokerMode, BrokerState, Certificates};
 
 use super::caller::Ticket;
 use super::error::Refusal;
@@ -25,11 +25,17 @@ pub(crate) async fn list(
         }
         _ => drop(app.caller(&ticket)?),
     }
+    let catalogue = app.authority.catalogue();
+    let trusted = catalogue
+        .certificates()
+        .into_iter()
+        .flat_map(Certificates::trusted);
     let mut addresses = ClusterAddresses {
+        authorities: trusted.map(str::to_owned).collect(),
         controlplane: member_urls(&app),
         ..ClusterAddresses::default()
     };
-    for broker in app.authority.catalogue().cluster().brokers() {
+    for broker in catalogue.cluster().brokers() {
         if broker.state != BrokerState::Replaced && broker.mode != BrokerMode::Removed {
             addresses.brokers.push(broker.spec.client_addr.clone());
             addresses.kafka.extend(broker.spec.kafka_addr.clone());

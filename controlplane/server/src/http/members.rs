@@ -108,6 +108,20 @@ pub(crate) async fn remove(
     Path(member): Path<u64>,
 ) -> Result<StatusCode, Refusal> {
     let core = operated(&app, &ticket)?;
+    let catalogue = app.authority.catalogue();
+    let account = format!("{}{member}", felix_meta::installation::MEMBER_PREFIX);
+    let account = catalogue
+        .installation()
+        .and_then(|entry| entry.service_accounts.get(&account));
+    let broker =
+        account.and_then(|account| catalogue.cluster().broker_named(&account.display_name));
+    // A host's broker reaches the control plane only through its own member.
+    if let Some(broker) = broker.filter(|broker| broker.is_live()) {
+        let host = &broker.spec.node_id;
+        return Err(Refusal::members_refused(format!(
+            "member {member} is the running host {host}; stop it, and use `felixctl cluster invite --replace {host}`"
+        )));
+    }
     core.change_members(Change::Remove { member })
         .await
         .map_err(refusal)?;

@@ -11,7 +11,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use felix_auth::{Action, Object, Permission, granted};
+use felix_auth::{Action, Object, Permission, TENANT_ADMIN_ROLE, granted};
 use felix_meta::http::Page;
 use felix_meta::{Catalogue, Command, Grouping, Policy, TenantEntry, installation};
 use felix_model::TenantId;
@@ -85,6 +85,7 @@ pub(crate) async fn remove_policy(
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
     let (tenant, policy) = permitted_policy(&app, &ticket, &tenant, &body)?;
+    check_not_built_in(&app, &tenant, &policy.subject)?;
     app.authority
         .submit(Command::RemovePolicy(tenant, policy, now()))
         .await?;
@@ -152,6 +153,7 @@ pub(crate) async fn remove_grouping(
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
     let (tenant, grouping) = permitted_grouping(&app, &ticket, &tenant, &body)?;
+    check_not_built_in(&app, &tenant, &grouping.user)?;
     app.authority
         .submit(Command::RemoveGrouping(tenant, grouping, now()))
         .await?;
@@ -245,6 +247,20 @@ fn check_not_of_installation(
     {
         return Err(Refusal::forbidden(format!(
             "{role} has no rules in tenant {tenant}; {WHERE_OPERATORS_ARE}"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses to take anything from the installation's administrators, members and brokers. Nobody could give it back.
+fn check_not_built_in(app: &App, tenant: &TenantId, holder: &str) -> Result<(), Refusal> {
+    let account = holder.strip_prefix("sa:").unwrap_or_default();
+    let is_built_in = [installation::ADMIN_ROLE, TENANT_ADMIN_ROLE].contains(&holder)
+        || holder.starts_with(installation::NODE_PREFIX)
+        || account.starts_with(installation::MEMBER_PREFIX);
+    if is_built_in && app.authority.catalogue().is_installation(tenant.as_str()) {
+        return Err(Refusal::forbidden(format!(
+            "the cluster needs the rules and roles of {holder}, so they cannot be removed"
         )));
     }
     Ok(())

@@ -93,6 +93,9 @@ pub(crate) async fn update(
 ) -> Result<Json<ServiceAccountItem>, Refusal> {
     let tenant = manager(&app, &ticket, &tenant)?;
     let patch: ServiceAccountPatch = body.read()?;
+    if patch.disabled {
+        check_not_of_host(&app, &tenant, &account)?;
+    }
     app.authority
         .submit(Command::DisableServiceAccount {
             tenant_id: tenant.clone(),
@@ -215,7 +218,7 @@ fn manager(app: &App, ticket: &Ticket, tenant: &str) -> Result<TenantId, Refusal
     name("tenant_id", tenant)
 }
 
-/// Refuses an account that only hosts may create and delete.
+/// Refuses an account that only hosts may create, disable and delete.
 fn check_not_of_host(app: &App, tenant: &TenantId, account: &str) -> Result<(), Refusal> {
     let prefixes = [installation::MEMBER_PREFIX, installation::INVITATION_PREFIX];
     let is_reserved = prefixes.iter().any(|prefix| account.starts_with(prefix));

@@ -64,10 +64,27 @@ async fn only_an_administrator_gets_rights_inside_a_tenant_and_a_tenants_key_get
 }
 
 #[tokio::test]
-async fn not_even_an_administrator_stops_every_broker_or_touches_a_members_account() {
+async fn not_even_an_administrator_stops_every_broker_or_locks_every_administrator_out() {
     let world = with_installation().await;
     let everything = json!({"kind": "tenant", "id": TENANT});
+    let (rules, roles) = (
+        "/v1/tenants/felix-system/rbac/policies",
+        "/v1/tenants/felix-system/rbac/groupings",
+    );
+    let rule =
+        |subject| Some(json!({"subject": subject, "object": "cluster:*", "action": "node.view"}));
+    let role = |user, role| Some(json!({"user": user, "role": role}));
     for (method, path, body, status) in [
+        ("DELETE", rules, rule(ADMIN_ROLE), 403),
+        ("DELETE", rules, rule("node:one"), 403),
+        ("DELETE", roles, role(ADMIN_ROLE, "role:tenant-admin"), 403),
+        ("DELETE", roles, role("sa:member-1", ADMIN_ROLE), 403),
+        (
+            "PATCH",
+            &format!("{ACCOUNTS}/member-1"),
+            Some(json!({"disabled": true})),
+            403,
+        ),
         ("DELETE", "/v1/tenants/felix-system", None, 409),
         (
             "POST",

@@ -191,6 +191,12 @@ async fn authorities(State(host): State<Arc<Host>>) -> Result<String, Failure> {
 
 async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>, Failure> {
     let disk = rustix::fs::statvfs(host.home.path(home::BROKER)).map_err(Failure::failed)?;
+    let is_rotating = |member: &Member| {
+        let catalogue = member.authority().catalogue();
+        catalogue
+            .certificates()
+            .is_some_and(|all| all.rotation.is_some())
+    };
     let is_separate = |member: &Member| member.is_separate(&member.authority().catalogue());
     Ok(Json(json!({
         "name": host.settings.name,
@@ -201,6 +207,7 @@ async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>,
         "disk_free_bytes": disk.f_bavail.saturating_mul(disk.f_frsize),
         "disk_bytes": disk.f_blocks.saturating_mul(disk.f_frsize),
         "installation_is_separate": host.member().ok().map(is_separate),
+        "authority_is_rotating": host.member().ok().map(is_rotating),
     })))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use felix_meta::installation::AUTHORITY_NAME;
 use felix_meta::{CertificateAuthority, Certificates};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -153,7 +154,7 @@ pub(crate) fn days_left(home: &Home) -> Result<u64, Failure> {
 fn authority(id: &str) -> CertificateParams {
     let mut params = valid_for(CertificateParams::default(), AUTHORITY_DAYS);
     // Some TLS libraries try only the first trusted authority of a name.
-    let name = format!("Felix cluster CA {id}");
+    let name = format!("{AUTHORITY_NAME} {id}");
     params
         .distinguished_name
         .push(DnType::CommonName, name.trim_end());

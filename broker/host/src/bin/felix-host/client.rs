@@ -40,7 +40,7 @@ pub(crate) async fn fetch_authority(
         let first: &dyn std::error::Error = &error;
         let causes = std::iter::successors(Some(first), |error| error.source());
         Failure::unavailable(format!(
-            "cannot reach {}: {}; run `felixctl doctor` on that host, and open the TCP port to this one",
+            "cannot reach {}: {}; give the address as `felixctl cluster invite` printed it, check that the host runs, and open that TCP port",
             member.with_port(port::HOST),
             causes.last().unwrap_or(first)
         ))

@@ -8,9 +8,10 @@ use felix_auth::{Object, ServiceCredential};
 use felix_meta::installation::{INVITATION_PREFIX, MEMBER_PREFIX, NODE_PREFIX};
 use felix_meta::{
     Catalogue, CertificateAuthority, CertificateCommand, Command, INSTALLATION_TENANT, Policy,
+    service_principal,
 };
 
-use crate::accounts::{OLD_OPERATOR_ROLE, member_account, now};
+use crate::accounts::{OLD_OPERATOR_ROLE, member_account, new_key, now};
 use crate::certificates::Terms;
 use crate::failure::Failure;
 use crate::home;
@@ -22,11 +23,11 @@ impl Member {
         catalogue.installation().is_some() && self.old_rules(catalogue).is_empty()
     }
 
-    /// Whether this member has a step left.
+    /// Whether this member has a step left. It also has one when its key was removed.
     pub(crate) fn is_migrating(&self, catalogue: &Catalogue) -> bool {
         let features = catalogue.cluster().enabled_features();
         features.contains(INSTALLATION_TENANT)
-            && !(self.is_separate(catalogue) && self.has_key(catalogue, self.number))
+            && !(self.is_separate(catalogue) && self.has_key(catalogue))
     }
 
     /// Builds the installation's tenant. The old rights keep working meanwhile.
@@ -39,12 +40,8 @@ impl Member {
             let create = CertificateCommand::Create(CertificateAuthority { id, pem }, terms.names);
             self.change_certificates(create).await?;
         }
-        if !self.has_key(&catalogue, self.number) {
-            let (account, name) = (member_account(self.number), self.settings.name.as_str());
-            let key = ServiceCredential::from_text(self.home.read(home::ADMIN_KEY)?.trim());
-            let key = key.map_err(|_| Failure::failed("admin.key does not hold a key"))?;
-            accounts.create(&account, name).await?;
-            accounts.make_administrator(self.number, &key).await?;
+        if !self.has_key(&catalogue) {
+            self.add_own_key(&catalogue).await?;
         }
         if self.is_separate(&catalogue) {
             return Ok(());
@@ -116,11 +113,31 @@ impl Member {
         rules.filter(is_about_cluster).cloned().collect()
     }
 
-    fn has_key(&self, catalogue: &Catalogue, member: u64) -> bool {
+    /// Brings the key in `admin.key` into the installation. If the account has its role already, an administrator
+    /// removed that key, so this makes another.
+    async fn add_own_key(&self, catalogue: &Catalogue) -> Result<(), Failure> {
+        let (accounts, account) = (self.accounts(), member_account(self.number));
+        let (principal, entry) = (service_principal(&account), catalogue.installation());
+        if entry.is_some_and(|entry| entry.groupings.iter().any(|one| one.user == principal)) {
+            let key = new_key(&self.settings.tenant)?;
+            self.home.write(home::ADMIN_KEY, &key.to_text())?;
+            tracing::warn!(
+                "the host has a new administrator's key; run `felixctl cluster connect`"
+            );
+        }
+        let key = ServiceCredential::from_text(self.home.read(home::ADMIN_KEY)?.trim());
+        let key = key.map_err(|_| Failure::failed("admin.key does not hold a key"))?;
+        accounts
+            .create(&account, self.settings.name.as_str())
+            .await?;
+        accounts.make_administrator(self.number, &key).await
+    }
+
+    fn has_key(&self, catalogue: &Catalogue) -> bool {
         let accounts = catalogue
             .installation()
             .map(|entry| &entry.service_accounts);
-        let account = accounts.and_then(|accounts| accounts.get(&member_account(member)));
+        let account = accounts.and_then(|accounts| accounts.get(&member_account(self.number)));
         account.is_some_and(|account| !account.keys.is_empty())
     }
 }

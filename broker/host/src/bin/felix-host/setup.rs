@@ -75,6 +75,10 @@ pub(crate) async fn create(
     };
     if restoring {
         settings.tenant = adopt_backup(home, &settings.name)?;
+        println!(
+            "The backup decides the first tenant: it is {}.",
+            settings.tenant
+        );
     }
     let mut terms = Terms::first(certificates::create_authority(home, String::new())?.pem);
     terms.names.extend(shared_names.iter().map(Name::to_string));
@@ -169,8 +173,9 @@ pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     let lock = home.try_lock("setup.lock")?.ok_or_else(busy)?;
     if home.path(home::SETTINGS).exists() {
         let message = format!(
-            "this host is already in a cluster, as {}",
-            home.settings()?.name
+            "this host is already in a cluster, as {}; to start again and lose its data, stop it and empty {}",
+            home.settings()?.name,
+            home.path("").display()
         );
         return Err(Failure::conflict("already_set_up", message));
     }

@@ -88,6 +88,12 @@ impl Roles {
         else {
             return Ok(());
         };
+        if tenant == installation::TENANT {
+            let roles = installation::ROLES.map(|(name, _)| name).join(", ");
+            let message = format!("{role} is for applications, and the tenant {tenant} has none");
+            return Err(Failure::usage(message)
+                .with_hint(format!("leave out --tenant, or give one of {roles}")));
+        }
         let routes = felix_controlplane_client::routes::tenant(tenant);
         for (kind, actions) in [("stream", on_streams), ("cache", on_caches)] {
             for action in actions {
