@@ -313,9 +313,11 @@ impl Catalogue {
     /// this state; if they do not, the event has no effect beyond the new revision, so that two folds of one log agree
     /// even then.
     pub fn apply(&mut self, event: &Event) {
-        let of_installation = |tenant: &&TenantId| self.is_installation(tenant.as_str());
-        let entry = event.tenant_id().filter(of_installation);
-        let before = entry.and(self.installation()).cloned();
+        let tenant = event.tenant_id().map(TenantId::as_str);
+        let before = match tenant {
+            Some(crate::installation::TENANT) => self.installation().cloned(),
+            _ => None,
+        };
         self.apply_event(event);
         if let Some(before) = before {
             self.revoke_operators(&before.revocations);

@@ -118,7 +118,9 @@ impl Member {
     async fn add_own_key(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let (accounts, account) = (self.accounts(), member_account(self.number));
         let (principal, entry) = (service_principal(&account), catalogue.installation());
-        if entry.is_some_and(|entry| entry.groupings.iter().any(|one| one.user == principal)) {
+        let has_role =
+            entry.is_some_and(|entry| entry.groupings.iter().any(|one| one.user == principal));
+        if has_role && self.is_separate(catalogue) {
             let key = new_key(&self.settings.tenant)?;
             self.home.write(home::ADMIN_KEY, &key.to_text())?;
             tracing::warn!(
