@@ -20,7 +20,7 @@ sys.path.insert(0, str(ROOT / "tests/operations"))
 
 from backup import kcat  # noqa: E402
 from hosts import SYSTEM_PATH, Host, Network, main, until  # noqa: E402
-from installation import check_that_a_tenant_reaches_nothing_outside, rotate, traffic  # noqa: E402
+from installation import check_that_a_tenant_reaches_nothing_outside, rotate, status, traffic  # noqa: E402
 from upgrade_load import CACHE, STREAMS, Load  # noqa: E402
 
 RELEASE = RELEASES[-1]
@@ -140,6 +140,15 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         load.finish()
 
 
+def check_that_a_broker_cannot_recall_a_shard(host: Host) -> None:
+    incarnation = json.loads(host.run("felixctl stream info orders --json"))["incarnation"]
+    broker = json.loads(host.run(f"felixctl broker info {host.name} --json"))["id"]
+    request = {"resource": "stream:default/default/orders", "incarnation": incarnation, "shard": 0, "generation": 999}
+    request["change"] = {"recall": {"leader": broker, "replicas": [broker], "joining": []}}
+    url, token = f"https://{host.address}:8443/v1/nodes/{host.name}/shards", (host.dir / "node.token").read_text()
+    assert status(host, url, token, {"broker_id": broker, "requests": [request]}) == 409
+
+
 def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(network: Network) -> None:
     for name in ("one", "two", "three", "four"):
         network.add(name, OLD)
@@ -147,12 +156,16 @@ def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(netw
     stolen = network.scratch / "stolen.key"
     one.run(f"felixctl service-account key add member-2 --out {stolen}")
     invitation = one.run("felixctl cluster invite")
-    for host in (four, one, two, three):
-        host.stop()
-        host.environment["PATH"] = f"{network.programs}:{SYSTEM_PATH}"
-        host.start()
-        until("the host", lambda host=host: host.log.read_text().count("the host is ready") == 2)
-        await_health(one)
+    await_health(one)
+    with Load(network.add("six", OLD), hosts) as load:
+        for host in (four, one, two, three):
+            host.stop()
+            host.environment["PATH"] = f"{network.programs}:{SYSTEM_PATH}"
+            host.start()
+            until("the host", lambda host=host: host.log.read_text().count("the host is ready") == 2)
+            await_health(one)
+            load.await_progress()
+        load.finish()
     assert "cluster finalize" in one.attempt("felixctl doctor").stdout
     one.run(f"felixctl broker ls --service-account-key-file {stolen}")
 
@@ -169,6 +182,7 @@ def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(netw
         rotate(one, hosts)
     two.run("felixctl cluster connect")
     check_that_a_tenant_reaches_nothing_outside(two, hosts)
+    check_that_a_broker_cannot_recall_a_shard(two)
     four.stop()
     four.start()
     one.await_health()

@@ -89,6 +89,30 @@ async fn every_route_admits_only_the_credentials_of_its_row() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+#[tokio::test]
+async fn no_token_opens_the_bootstrap_listener_and_the_metrics_listener_only_reads() {
+    let world = with_installation().await;
+    let admin_key = operator(&world, "admin", "role:cluster-admin").await;
+    let routes = |source: &'static str| -> Vec<&str> {
+        let calls = source.split(".route(").skip(1);
+        calls.map(|call| call.split('"').nth(1).unwrap()).collect()
+    };
+    let for_anyone = routes(include_str!("../../src/http/status.rs"));
+    assert_eq!(for_anyone, ["/live", "/ready", "/metrics"]);
+    for (name, bearer) in credentials(&world, &admin_key).await {
+        for route in routes(include_str!("../../src/http/bootstrap.rs")) {
+            let path = format!("acme/{}", route.rsplit('/').next().unwrap());
+            let answer = world.bootstrap(&path, &bearer, &json!({})).await;
+            assert_eq!(answer.status, 401, "{path} as {name}");
+        }
+        for route in &for_anyone {
+            let url = format!("http://{}{route}", world.plane.addresses().metrics);
+            let response = world.http.get(url).bearer_auth(&bearer).send().await;
+            assert_eq!(response.unwrap().status(), 200, "{route} as {name}");
+        }
+    }
+}
+
 struct Row {
     method: &'static str,
     path: &'static str,
