@@ -218,6 +218,7 @@ def test_kills_while_the_cluster_forms_end_in_one_cluster(network):
                 while not ((directory / step).exists() and pod.host.service.poll() is None):
                     if nodes.stopping.is_set():
                         return
+                    # A host does not announce the files of its setup, so this polls for them.
                     time.sleep(0.001)
                 service = pod.host.service
                 service.kill()

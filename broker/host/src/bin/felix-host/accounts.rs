@@ -108,7 +108,7 @@ impl Accounts<'_> {
     }
 }
 
-/// A new key. `tenant` is only the default of whoever uses it.
+/// Generates a key whose text names `tenant`. A key of the installation also works in other tenants.
 pub(crate) fn new_key(tenant: &TenantId) -> Result<ServiceCredential, Failure> {
     Ok(ServiceCredential {
         tenant: tenant.clone(),

@@ -1,4 +1,4 @@
-//! Where a host is reached, and on which ports it listens.
+//! Parses a host's address, and derives its ports and URLs from it.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -93,7 +93,7 @@ impl Address {
         self.loopback().url(port::CONTROL_PLANE, path)
     }
 
-    /// Where this host listens. That is on every interface, because the address may be translated.
+    /// The socket address to bind. It covers every interface, because the host may be behind NAT.
     pub(crate) fn listen(&self, default: u16) -> SocketAddr {
         let any: IpAddr = match self.name.0.parse() {
             Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),

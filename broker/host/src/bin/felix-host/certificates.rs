@@ -49,7 +49,8 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// What a host needs of the cluster's [`Certificates`]. It keeps a copy, because it needs one before it can ask.
+/// The signer, names and trusted authorities from [`Certificates`]. A host saves them, because it needs TLS before it
+/// can reach the control plane.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Terms {
     /// 0 in a cluster that has no record of its certificates yet.

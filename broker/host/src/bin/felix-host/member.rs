@@ -1,4 +1,4 @@
-//! What a host that is a member of the control plane can do beyond running a broker.
+//! Gives a member host access to its own control plane: the catalogue, accounts and tokens.
 //!
 //! `registrar` admits hosts with it, `rotation` manages their certificates, and `migration` moves an upgraded cluster's
 //! hosts into the installation's tenant.

@@ -24,7 +24,7 @@ use crate::token::{JoinToken, fingerprint};
 const MEMBERS: usize = 3;
 const INVITATION_DAYS_MAX: u32 = 7;
 
-/// What an invitation admits. It is stored as the display name of its account.
+/// The kind of host that an invitation admits. It is stored as the display name of its account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A member, or only a broker if there are enough members by then.

@@ -35,7 +35,7 @@ pub(crate) struct Renewal {
     pub(crate) certificate: String,
 }
 
-/// What an operator can change.
+/// An operator's request to change the shared names or rotate the authority.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "change", deny_unknown_fields)]
 pub(crate) enum Change {

@@ -31,7 +31,7 @@ const FORMED: &str = "formed";
 const REQUEST: &str = ".request";
 const INVITATION: &str = ".invitation";
 
-/// What the chart tells a pod.
+/// The options that the Helm chart passes to a pod.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// The Helm release, which begins the names of the pods and Secrets
