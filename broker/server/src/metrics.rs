@@ -34,7 +34,7 @@ felix_process::metrics! {
     renewals = "counter" "felix_broker_token_renewals_total"
         "Tokens that took the place of one that ran out, on streams that stayed open.";
     standings_expired = "counter" "felix_broker_tokens_expired_total"
-        "Tokens that ran out while a connection that had used them was open.";
+        "Tokens that ran out while a stream or subscription used them.";
     standings_revoked = "counter" "felix_broker_tokens_revoked_total"
         "Tokens whose streams were ended because what they rest on was revoked.";
     published_messages = "counter" "felix_broker_published_messages_total"

@@ -146,13 +146,15 @@ impl Broker {
     pub async fn kill(&mut self) -> Outcome {
         self.signal(Signal::KILL)?;
         let threads = format!("/proc/{}/task", self.pid.take().unwrap_or_default());
-        // A zombie keeps one entry.
-        until(
-            async || match std::fs::read_dir(&threads).map_or(0, Iterator::count) {
-                0 | 1 => Ok(()),
-                _ => Err("the broker is still running".into()),
-            },
-        )
+        // The last thread keeps the sockets open until it is a zombie.
+        until(async || {
+            let threads = std::fs::read_dir(&threads).into_iter().flatten().flatten();
+            let mut statuses = threads.map(|it| std::fs::read_to_string(it.path().join("status")));
+            match statuses.any(|status| status.is_ok_and(|it| !it.contains("(zombie)"))) {
+                true => Err("the broker is still running".into()),
+                false => Ok(()),
+            }
+        })
         .await
     }
 

@@ -214,6 +214,26 @@ async fn what_is_asked_under_a_token_that_ran_out_is_refused_and_not_done() {
     assert!(home.payloads("orders").await.unwrap().is_empty());
 }
 
+#[tokio::test]
+async fn a_token_that_nothing_uses_any_more_is_not_counted_as_expired() {
+    let home = home();
+    let node = home.start().await.unwrap();
+    let connect = async |seconds| {
+        let token = short(&home, &node, seconds).await;
+        Wire::connect(node.ready()).await.unwrap().with_token(token)
+    };
+    let idle = connect(1).await;
+    drop(idle.authenticated().await.unwrap());
+    let busy = connect(2).await;
+    let (_, events) = busy.subscribe(subscribe_from(0)).await.unwrap();
+    to_the_end(&mut events.unwrap()).await;
+    let expired = eventually(|| async {
+        let expired = node.metric("felix_broker_tokens_expired_total").await;
+        expired.ok().filter(|expired| *expired > 0.0)
+    });
+    assert_eq!(expired.await, Some(1.0));
+}
+
 fn ran_out(failure: &Failure) -> bool {
     failure.code() == Some(Code::Unauthenticated) && failure.reason() == Some("token_expired")
 }

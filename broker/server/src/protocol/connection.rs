@@ -229,6 +229,14 @@ impl Conn {
         }
     }
 
+    /// Whether a stream or subscription holds the login, besides the caller and the table of remembered tokens.
+    pub(super) fn is_in_use(&self, login: &Arc<Login>) -> bool {
+        let identities = self.identities();
+        let mut remembered = identities.tokens.values();
+        let remembered = remembered.any(|known| Arc::ptr_eq(known, login));
+        Arc::strong_count(login) > 1 + usize::from(remembered)
+    }
+
     /// Tells the client that the token behind something that is open runs out.
     pub(crate) fn tell_expiring(&self, login: &Arc<Login>, now: TimeMs) {
         let holder = login.holder().principal;
@@ -236,14 +244,10 @@ impl Conn {
             left_ms: login.left_ms(now),
         }
         .encode(login.id);
-        let identities = self.identities();
-        let mut remembered = identities.tokens.values();
-        let remembered = remembered.any(|known| Arc::ptr_eq(known, login));
-        // The caller holds it, and perhaps what is only remembered here: nothing that is open.
-        if Arc::strong_count(login) <= 1 + usize::from(remembered) {
+        if !self.is_in_use(login) {
             return;
         }
-        for (answers, principal) in &identities.told {
+        for (answers, principal) in &self.identities().told {
             if is_same(principal, &holder)
                 && let Some(answers) = answers.upgrade()
             {

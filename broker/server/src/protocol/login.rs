@@ -267,8 +267,10 @@ impl Logins {
                 (ends_at(&state.holder.principal), state.warned)
             };
             if now.0 >= ends {
+                // Clients are not asked to renew a token that they no longer use.
+                let user = login.conn.upgrade().filter(|conn| conn.is_in_use(&login));
                 if self.end(&login, Over::Expired)
-                    && let Some(conn) = login.conn.upgrade()
+                    && let Some(conn) = user
                 {
                     conn.shared.metrics.standings_expired.increment(1);
                 }
