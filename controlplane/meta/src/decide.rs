@@ -530,16 +530,14 @@ impl Catalogue {
         if !entry.policies.contains(policy) {
             return Err(Missing::new(Kind::Policy, &policy.subject).into());
         }
+        let revocations = match self.is_left_behind(tenant.as_str(), policy) {
+            true => Vec::new(),
+            false => identity::of_holder(entry, tenant, &policy.subject, "a rule was removed", now),
+        };
         Ok(Decision::Change(Event::PolicyRemoved {
             tenant_id: tenant.clone(),
             policy: policy.clone(),
-            revocations: identity::of_holder(
-                entry,
-                tenant,
-                &policy.subject,
-                "a rule was removed",
-                now,
-            ),
+            revocations,
         }))
     }
 

@@ -5,7 +5,10 @@
 use std::sync::Arc;
 
 use crate::catalogue::{Catalogue, TenantEntry};
-use crate::identity::{RevocationRecord, Revocations, RevokedKind};
+use crate::identity::{
+    RevocationRecord, Revocations, RevokedKind, ServiceAccountRecord, ServiceKey,
+};
+use crate::record::Policy;
 
 /// The id of the installation's tenant.
 pub const TENANT: &str = "felix-system";
@@ -87,6 +90,30 @@ impl Catalogue {
     #[must_use]
     pub fn is_installation(&self, tenant: &str) -> bool {
         tenant == TENANT && self.installation().is_some()
+    }
+
+    /// Whether this is a member's old account, and the installation holds all its keys. Its tokens then came from a key
+    /// that stays valid, so deleting the account need not end its subscriptions.
+    pub(crate) fn has_moved(&self, tenant: &str, account: &ServiceAccountRecord) -> bool {
+        let installation = self.installation().filter(|_| tenant != TENANT);
+        let moved = installation.and_then(|entry| entry.service_accounts.get(&account.name));
+        let is_kept = |key: &ServiceKey| {
+            let mut kept = moved.into_iter().flat_map(|moved| &moved.keys);
+            kept.any(|it| it.key_id == key.key_id && it.secret_sha256 == key.secret_sha256)
+        };
+        !account.keys.is_empty() && account.keys.iter().all(is_kept)
+    }
+
+    /// Whether this rule gives a right on the cluster to a role of an application's tenant that nobody has. Each former
+    /// holder's tokens were revoked with the role, unless its account has moved.
+    pub(crate) fn is_left_behind(&self, tenant: &str, rule: &Policy) -> bool {
+        let entry = self.tenant(tenant).filter(|_| tenant != TENANT);
+        let is_unheld =
+            |entry: &Arc<TenantEntry>| entry.groupings.iter().all(|one| one.role != rule.subject);
+        self.installation().is_some()
+            && rule.object == "cluster:*"
+            && rule.subject.starts_with("role:")
+            && entry.is_some_and(is_unheld)
     }
 
     /// Copies the installation's new revocations of accounts and roles to the other tenants, where operators hold

@@ -34,17 +34,16 @@ impl Catalogue {
                 now_ms,
             } => {
                 let entry = self.find_tenant(tenant_id.as_ref())?;
-                find_account(entry, name)?;
+                let revocations = match self
+                    .has_moved(tenant_id.as_str(), find_account(entry, name)?)
+                {
+                    true => Vec::new(),
+                    false => of_account(entry, tenant_id, name, "the account was deleted", *now_ms),
+                };
                 Ok(Decision::Change(Event::ServiceAccountDeleted {
                     tenant_id: tenant_id.clone(),
                     name: name.clone(),
-                    revocations: of_account(
-                        entry,
-                        tenant_id,
-                        name,
-                        "the account was deleted",
-                        *now_ms,
-                    ),
+                    revocations,
                 }))
             }
             Command::DisableServiceAccount {

@@ -1,14 +1,13 @@
 //! What each command does and takes back.
 
-use felix_meta::audit;
 use felix_meta::limits::{
     KEYS_PER_SERVICE_ACCOUNT_MAX, REVOCATION_PRUNE_SLACK_MS, REVOCATION_REACH_MS,
     REVOCATIONS_PER_TENANT_MAX, SESSION_TOKEN_LIFE_MS_MAX, SESSIONS_PER_PRINCIPAL_MAX,
     TOKEN_LIFE_MS_MAX,
 };
 use felix_meta::{
-    AuditRecord, By, Command, Conflict, Decision, Event, Invalid, NamespaceSpec, QuotaLimits,
-    QuotaScope, Refused, RevocationRecord, RevokedKind,
+    AuditRecord, By, Command, Conflict, Decision, Event, Invalid, NamespaceSpec, Policy,
+    QuotaLimits, QuotaScope, Refused, RevocationRecord, RevokedKind, audit, installation,
 };
 use felix_model::TimeMs;
 
@@ -167,6 +166,50 @@ fn an_account_has_at_most_eight_keys_of_different_ids() {
         state.decide(&add("last")),
         Err(Refused::Conflict(Conflict::Full { limit: 8, .. }))
     ));
+}
+
+#[test]
+fn a_members_tokens_outlive_its_move_only_if_it_brought_every_key() {
+    let mut state = state();
+    let mut commands = beginning(installation::TENANT);
+    if let Command::InitializeTenant { tenant, .. } = &mut commands[0] {
+        tenant.display_name = installation::DISPLAY_NAME.into();
+    }
+    let add_key = |tenant: &str, name: &str, id: &str| Command::AddServiceKey {
+        tenant_id: n(tenant),
+        name: name.into(),
+        key: service_key(id),
+    };
+    let rule = |role: &str| Policy {
+        subject: role.into(),
+        object: "cluster:*".into(),
+        action: "node.view".into(),
+    };
+    for name in ["member-1", "member-2"] {
+        for tenant in ["t", installation::TENANT] {
+            commands.extend([account(tenant, name), add_key(tenant, name, name)]);
+        }
+        let member = grouping(&format!("sa:{name}"), "role:operator");
+        commands.push(Command::AddGrouping(n("t"), member));
+    }
+    commands.push(add_key("t", "member-2", "stolen"));
+    commands.push(Command::AddGrouping(n("t"), grouping("p1", "role:held")));
+    commands.extend(
+        ["member-1", "member-2"].map(|name| Command::DeleteServiceAccount {
+            tenant_id: n("t"),
+            name: name.into(),
+            now_ms: TimeMs(9),
+        }),
+    );
+    for role in ["role:operator", "role:held"] {
+        commands.push(Command::AddPolicy(n("t"), rule(role)));
+        commands.push(Command::RemovePolicy(n("t"), rule(role), TimeMs(9)));
+    }
+    for command in &commands {
+        run(&mut state, command);
+    }
+    let ids: Vec<String> = revoked(&state).into_iter().map(|(_, id)| id).collect();
+    assert_eq!(ids, ["sa:member-2", "role:held"]);
 }
 
 #[test]
