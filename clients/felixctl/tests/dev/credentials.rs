@@ -97,6 +97,21 @@ fn a_revoked_token_is_replaced() {
 }
 
 #[test]
+fn revoking_a_misspelt_account_or_role_warns() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    for (kind, id, warns) in [
+        ("principal", "sa:w", false),
+        ("principal", "sa:x", true),
+        ("role", "role:worker", false),
+        ("role", "role:wroker", true),
+    ] {
+        let output = node.run(&["revoke", kind, id, "--yes"]);
+        let warned = String::from_utf8_lossy(&output.stderr).contains("check the spelling");
+        assert_eq!((output.status.success(), warned), (true, warns), "{id}");
+    }
+}
+
+#[test]
 fn a_dead_control_plane_address_is_skipped() {
     let node = with_account(Node::ephemeral(), "role:worker");
     let text = credentials(&node).replace(
