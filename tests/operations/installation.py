@@ -37,6 +37,29 @@ HOST_ROUTES = [
     ("/v1/backup/shard", SHARD, {"backup", "admin"}),
     ("/v1/backup/ledger", {}, {"backup", "admin"}),
 ]
+# A pod's probes, and what they answer before it has joined.
+PROBES = {"/live": 200, "/ready": 503}
+
+# The routes of the gateway inside a host. Those of the console's API need a token.
+GROUP_ROUTES = ["/members", "/plan", "/policy", "/seek", "/letters"]
+GROUP_ROUTES += [f"/letters/{rest}" for rest in ("{offset}", "redrive", "discard")]
+STREAM_PARTS = ["", "/records", "/records/{offset}", "/copies", "/scheduled", "/search", "/tail"]
+CACHE_PARTS = ["", "/keys", "/entry", "/history", "/watch", "/counter"]
+CONSOLE_ROUTES = [
+    *("/me", "/accounts", "/explain", "/brokers", "/cluster", "/health", "/outage", "/kafka/groups"),
+    *(f"/ns/{{ns}}/{kind}" for kind in ("streams", "caches", "groups")),
+    *("/ns/{ns}/streams/{stream}" + part for part in STREAM_PARTS),
+    *("/ns/{ns}/caches/{cache}" + part for part in CACHE_PARTS),
+    "/ns/{ns}/groups/{stream}/{group}",
+    *GROUP_ROUTES,
+]
+# These answer everybody alike. Signing in is proved with a cookie or a provider's answer, never with a token.
+OPEN_GATEWAY_ROUTES = [
+    *("/", "/live", "/oidc", "/console", "/console/", "/console/{*path}", "/metrics", "/metrics/prometheus"),
+    *(f"/auth/{step}" for step in ("login", "callback", "logout", "logout/continue", "logout/done", "session")),
+]
+# Not served without a scope file, or outside `felixctl console`.
+UNSERVED_GATEWAY_ROUTES = ["/ws", "/ws/check", "/members/leave", "/link", "/{*rest}"]
 
 
 def account(host, name, role, command="felixctl"):
@@ -46,10 +69,24 @@ def account(host, name, role, command="felixctl"):
     return f"{command} --service-account-key-file {key}"
 
 
-def status(host, url, token, body):
+def statuses(host, url, tokens, body):
+    """Calls a URL once with each token."""
     data = "" if body is None else f"--json {shlex.quote(json.dumps(body))}"
-    options = f"-s -o /dev/null -w %{{http_code}} --cacert {host.dir}/ca.pem -H 'Authorization: Bearer {token}'"
-    return int(host.run(f"curl {options} {data} {url}"))
+    options = f"-s -o /dev/null -w '%{{http_code}} ' --cacert {host.dir}/ca.pem -H 'x-felix-console: 1' {data} {url}"
+    calls = " --next ".join(f"{options} -H 'Authorization: Bearer {token}'" for token in tokens.values())
+    return dict(zip(tokens, map(int, host.run(f"curl {calls}").split()), strict=True))
+
+
+def status(host, url, token, body):
+    return statuses(host, url, {"": token}, body)[""]
+
+
+def routes_in(*places):
+    """The path of every route in the Rust files there."""
+    files = [file for place in places for file in (ROOT / place, *(ROOT / place).rglob("*.rs")) if file.is_file()]
+    source = "".join(file.read_text() for file in files)
+    named = dict(re.findall(r'(?:let|const) (\w+)(?:: &str)? = "(/[^"]*)"', source))
+    return {named.get(it, it) for it in re.findall(r'\.route\(\s*(?:&below\(|\w+::)?"?([^",]+)', source)}
 
 
 def names_in_certificate(host):
@@ -85,10 +122,44 @@ def audit(host, what):
     return [record for row in rows if row["what"] == what for record in row["after"]["records"]]
 
 
+def check_gateway(host, tokens):
+    """The gateway takes only tokens that are meant for its tenant's brokers."""
+    assert routes_in(*(f"gateway/src/{it}" for it in ("console", "http.rs", "metrics.rs", "sign_in", "socket"))) == {
+        *CONSOLE_ROUTES,
+        *OPEN_GATEWAY_ROUTES,
+        *UNSERVED_GATEWAY_ROUTES,
+    }
+    group = "/ns/{ns}/groups/{stream}/{group}"
+    for route in CONSOLE_ROUTES:
+        path = re.sub("{.*?}", "1", (group + route if route in GROUP_ROUTES else route).replace("{ns}", "default"))
+        body = {} if route in ("/seek", "/letters/redrive", "/letters/discard") else None
+        codes = statuses(host, f"http://127.0.0.1:8787/console/api{path}", tokens, body)
+        assert {name for name, code in codes.items() if code != 401} == {"for-brokers", "worker"}, (route, codes)
+    for route in (*OPEN_GATEWAY_ROUTES, *UNSERVED_GATEWAY_ROUTES):
+        codes = statuses(host, f"http://127.0.0.1:8787{re.sub('{.*}', 'x', route)}", tokens, None)
+        assert len(set(codes.values())) == 1, (route, codes)
+
+
+def check_probes(pod, host, tokens):
+    """A pod that finds no API server is live and not ready, whoever asks."""
+    directory = pod.log.with_name("account")
+    directory.mkdir()
+    for name, text in (("token", "x"), ("namespace", "x"), ("ca.crt", (host.dir / "ca.pem").read_text())):
+        (directory / name).write_text(text)
+    api = f"--api-host 127.0.0.1 --api-port 1 --account-dir {directory}"
+    pod.start(f"felix-host pod --release felix --name felix-0 --address {pod.address} {api}")
+    until("the probes", lambda: host.attempt(f"curl -s http://{pod.address}:8446/live").returncode == 0)
+    for path, code in PROBES.items():
+        assert set(statuses(host, f"http://{pod.address}:8446{path}", tokens, None).values()) == {code}, path
+
+
 def test_each_credential_has_only_its_own_rights(network):
+    network.add("one").environment |= {"GATEWAY_OIDC_CLIENT_ID": "console", "GATEWAY_CONSOLE_WRITES": "true"}
     [one], two = network.cluster("one"), network.add("two").start()
     one.refused("felixctl cluster invite --ttl 36500d", 2, "7 days")
-    two.run(one.run("felixctl cluster invite --role broker"))
+    join = one.run("felixctl cluster invite --role broker")
+    two.refused(f"{join} --address 10.0.0.254", 2, "cannot reach this host")
+    two.run(join)
     assert not list(two.dir.glob("ca*.key")) and not (two.dir / "admin.key").exists()
     assert names_in_certificate(two) == {two.address, "localhost"}
     one.run("felixctl stream create orders --replication 1")
@@ -103,14 +174,15 @@ def test_each_credential_has_only_its_own_rights(network):
         "broker": (two.dir / "node.token").read_text(),
         "invitation": one.run("felixctl cluster invite").split()[-1],
     }
-    source = (ROOT / "broker/host/src/bin/felix-host/api.rs").read_text()
-    assert set(re.findall(r'\.route\(\s*"([^"]+)"', source)) == {path for path, _, _ in HOST_ROUTES}
+    assert routes_in("broker/host/src") == {*PROBES, *(path for path, _, _ in HOST_ROUTES)}
     for path, body, admitted in HOST_ROUTES:
         url = f"https://{one.address}:8445{path}"
-        statuses = {name: status(one, url, token, body) for name, token in tokens.items()}
-        let_in = {name for name, code in statuses.items() if code not in (401, 403)}
-        assert let_in == (set(tokens) if admitted is None else admitted), (path, body, statuses)
-        assert not {400, 404, 422, 500} & set(statuses.values()), (path, body, statuses)
+        codes = statuses(one, url, tokens, body)
+        let_in = {name for name, code in codes.items() if code not in (401, 403)}
+        assert let_in == (set(tokens) if admitted is None else admitted), (path, body, codes)
+        assert not {400, 404, 422, 500} & set(codes.values()), (path, body, codes)
+    check_gateway(one, tokens | {"worker": one.run(f"{account(one, 'job', 'role:worker')} token show").strip()})
+    check_probes(network.add("three"), one, tokens)
 
     assert "this needs" not in one.attempt(f"{users['viewer']} doctor").stdout
     one.run(f"{users['backup']} cluster backup {network.scratch}/backup")
@@ -211,9 +283,11 @@ def test_names_and_the_authority_change_under_load(network):
     one.refused(f"felixctl cluster names --add {hosts[1].address}", 7, "single host")
     one.refused("felixctl cluster names --add *.example.com", 2, "cannot name a host")
     one.refused("felixctl cluster rotate-ca --finish", 7, "no rotation")
+    one.run("felixctl cluster invite")
     with traffic(*hosts):
         one.run("felixctl cluster names --add 10.0.0.100 --remove localhost")
         rotate(one, hosts)
+    assert "join-" not in one.run(f"{SYSTEM} service-account ls")
     assert names_in_certificate(hosts[3]) == {hosts[3].address, "felix.example.com", "10.0.0.100"}
     for host in hosts[:3]:
         balancer = f"--resolve felix.example.com:8443:{host.address} https://felix.example.com:8443/v1/system/ready"

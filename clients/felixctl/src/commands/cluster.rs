@@ -137,6 +137,11 @@ async fn invite(
     }
     app.output
         .note("Run this as root on the new host. It works once.");
+    if let Some(lost) = replace {
+        app.output.note(&format!(
+            "If others may get the disk of {lost}, run `felixctl cluster rotate-ca` afterwards, so that clients refuse its certificate."
+        ));
+    }
     let command = answer
         .get("command")
         .and_then(Value::as_str)

@@ -71,6 +71,11 @@ impl Address {
         }
     }
 
+    /// Whether the name leads to an interface of this machine.
+    pub(crate) fn is_local(&self) -> bool {
+        UdpSocket::bind((self.name.0.as_str(), 0)).is_ok()
+    }
+
     /// The port that this host uses for one of the default ports.
     pub(crate) const fn port(&self, default: u16) -> u16 {
         self.client_port + (default - port::CLIENTS)

@@ -11,6 +11,8 @@ use felix_meta::{
 };
 use felix_model::{NodeId, TenantId, TimeMs};
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::accounts::{member_account, member_number, new_key, now};
 use crate::address::{Address, port};
@@ -23,6 +25,7 @@ use crate::token::{JoinToken, fingerprint};
 
 const MEMBERS: usize = 3;
 const INVITATION_DAYS_MAX: u32 = 7;
+const CALL_BACK_TIME: Duration = Duration::from_secs(5);
 
 /// The kind of host that an invitation admits. It is stored as the display name of its account.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +63,9 @@ pub(crate) struct Application {
     pub(crate) name: NodeId,
     pub(crate) address: Address,
     pub(crate) public_key: PublicKey,
+    /// The host listens on its port, and asks the member to try its address.
+    #[serde(default)]
+    pub(crate) call_back: bool,
 }
 
 /// What an admitted host is given.
@@ -174,6 +180,15 @@ impl Member {
         ))
     }
 
+    /// A token names the trusted authorities, so it is useless once they change.
+    pub(crate) async fn end_invitations(&self) -> Result<(), Failure> {
+        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        for account in accounts.list(&catalogue, INVITATION_PREFIX) {
+            accounts.delete(&account.name).await?;
+        }
+        Ok(())
+    }
+
     /// Admits a host. Everything is checked before the invitation is spent, so a refusal changes nothing.
     pub(crate) async fn admit(&self, application: Application) -> Result<Grant, Failure> {
         let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
@@ -182,6 +197,9 @@ impl Member {
         let (purpose, address) = (Purpose::of(invitation), &application.address);
         let name = self.name_for(&catalogue, &purpose, application.name)?;
         self.check_address(&catalogue, &name, address)?;
+        if application.call_back {
+            check_reachable(address).await?;
+        }
         let terms = self.terms()?;
         let ca_key = self.home.read(&key_file(&terms.signer))?;
         if !accounts.delete(&invitation.name).await? {
@@ -369,6 +387,16 @@ impl Member {
         Err(Failure::failed(
             "no service account can be created for a new member",
         ))
+    }
+}
+
+async fn check_reachable(address: &Address) -> Result<(), Failure> {
+    let target = address.with_port(port::HOST);
+    match timeout(CALL_BACK_TIME, TcpStream::connect(&target)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(Failure::invalid(format!(
+            "the member cannot reach this host at {target}; correct --address or the firewall, and use the same token"
+        ))),
     }
 }
 

@@ -139,7 +139,12 @@ impl Member {
                 CertificateCommand::Cancel(next.unwrap_or_default())
             }
         };
-        self.change_certificates(command).await
+        let changes_trust = !matches!(command, CertificateCommand::ChangeNames { .. });
+        self.change_certificates(command).await?;
+        match changes_trust {
+            true => self.end_invitations().await,
+            false => Ok(()),
+        }
     }
 
     pub(crate) async fn change_certificates(

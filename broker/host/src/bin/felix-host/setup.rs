@@ -11,15 +11,16 @@ use felix_meta::http::InitializeSpec;
 use felix_meta::{ClusterCommand, Command, NamespaceSpec, installation};
 use felix_model::{NodeId, TenantId};
 use rcgen::KeyPair;
+use tokio::net::TcpListener;
 
 use crate::address::{Address, Name, port};
 use crate::certificates::{self, PublicKey, Terms, key_file};
-use crate::client;
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
 use crate::member::Member;
 use crate::registrar::{Application, Grant, Purpose, Role};
 use crate::token::JoinToken;
+use crate::{client, listener};
 
 const FIRST_INVITATIONS_LIFE: Duration = Duration::from_secs(24 * 3600);
 const START_TIME: Duration = Duration::from_secs(180);
@@ -43,6 +44,11 @@ pub(crate) async fn init(
     tenant: TenantId,
     shared_names: &[Name],
 ) -> Result<(), Failure> {
+    if let Some(address) = host.address.as_ref().filter(|it| !it.is_local()) {
+        println!(
+            "Warning: {address} is not an address of this machine. Unless it is forwarded here, no host can join.\n"
+        );
+    }
     let [first, second] = Box::pin(create(home, host, tenant, shared_names)).await?;
     println!(
         "Run one of these on each of the next two hosts. Each works once, within a day.\n\n  {first}\n  {second}\n"
@@ -109,15 +115,27 @@ pub(crate) async fn join(
     token: &JoinToken,
     host: NewHost,
 ) -> Result<(), Failure> {
-    await_start(home, &apply(home, member, token, host).await?).await
+    // An address of another machine is a mistake, unless the host is behind NAT. The member can tell which. If the host
+    // does not run yet, this command may not be on its network.
+    let is_running = home.try_lock(home::RUNNING_LOCK)?.is_none();
+    let doubtful = host
+        .address
+        .as_ref()
+        .filter(|it| is_running && !it.is_local());
+    let socket = match doubtful {
+        Some(address) => listener::bind(address.listen(port::HOST)).await.ok(),
+        None => None,
+    };
+    await_start(home, &apply(home, member, token, host, socket).await?).await
 }
 
-/// Spends an invitation, and saves what the member grants.
+/// Spends an invitation, and saves what the member grants. With a socket, the member first tries the host's address.
 pub(crate) async fn apply(
     home: &Home,
     member: Address,
     token: &JoinToken,
     host: NewHost,
+    socket: Option<TcpListener>,
 ) -> Result<Settings, Failure> {
     let _lock = begin(home, &[home::BROKER, home::CONTROL_PLANE, home::RESTORED])?;
     let ca = client::fetch_authority(&member, token).await?;
@@ -127,9 +145,11 @@ pub(crate) async fn apply(
         name: host.name.map_or_else(machine_name, Ok)?,
         address: host.address.map_or_else(|| address_towards(&member), Ok)?,
         public_key: PublicKey::of(&key),
+        call_back: socket.is_some(),
     };
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
+    drop(socket);
     let terms = grant.terms.unwrap_or_else(|| Terms::first(ca));
     home.write(home::KEY, &key.serialize_pem())?;
     terms.save(home, &grant.certificate)?;

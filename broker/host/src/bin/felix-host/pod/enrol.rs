@@ -95,7 +95,7 @@ impl Pod {
         let mut words = command.rsplit(' ');
         let token = words.next().unwrap_or_default().parse()?;
         let member = words.next().unwrap_or_default().parse()?;
-        let settings = Box::pin(setup::apply(home, member, &token, self.new_host())).await?;
+        let settings = Box::pin(setup::apply(home, member, &token, self.new_host(), None)).await?;
         tracing::info!(member = settings.member, "joined the cluster");
         Ok(())
     }
