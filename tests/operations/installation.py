@@ -43,10 +43,12 @@ PROBES = {"/live": 200, "/ready": 503}
 # The routes of the gateway inside a host. Those of the console's API need a token.
 GROUP_ROUTES = ["/members", "/plan", "/policy", "/seek", "/letters"]
 GROUP_ROUTES += [f"/letters/{rest}" for rest in ("{offset}", "redrive", "discard")]
-STREAM_PARTS = ["", "/records", "/records/{offset}", "/copies", "/scheduled", "/search", "/tail"]
+STREAM_PARTS = ["", "/records", "/records/{offset}", "/scheduled", "/search", "/tail"]
 CACHE_PARTS = ["", "/keys", "/entry", "/history", "/watch", "/counter"]
+# These call the control plane, so they need a sign-in and take no token.
+SESSION_ROUTES = ["/accounts", "/cluster", "/health", "/outage", "/ns/{ns}/streams/{stream}/copies"]
 CONSOLE_ROUTES = [
-    *("/me", "/accounts", "/explain", "/brokers", "/cluster", "/health", "/outage", "/kafka/groups"),
+    *("/me", "/explain", "/brokers", "/kafka/groups", *SESSION_ROUTES),
     *(f"/ns/{{ns}}/{kind}" for kind in ("streams", "caches", "groups")),
     *("/ns/{ns}/streams/{stream}" + part for part in STREAM_PARTS),
     *("/ns/{ns}/caches/{cache}" + part for part in CACHE_PARTS),
@@ -134,7 +136,8 @@ def check_gateway(host, tokens):
         path = re.sub("{.*?}", "1", (group + route if route in GROUP_ROUTES else route).replace("{ns}", "default"))
         body = {} if route in ("/seek", "/letters/redrive", "/letters/discard") else None
         codes = statuses(host, f"http://127.0.0.1:8787/console/api{path}", tokens, body)
-        assert {name for name, code in codes.items() if code != 401} == {"for-brokers", "worker"}, (route, codes)
+        let_in = {name for name, code in codes.items() if code not in (401, 403)}
+        assert let_in == (set() if route in SESSION_ROUTES else {"for-brokers", "worker"}), (route, codes)
     for route in (*OPEN_GATEWAY_ROUTES, *UNSERVED_GATEWAY_ROUTES):
         codes = statuses(host, f"http://127.0.0.1:8787{re.sub('{.*}', 'x', route)}", tokens, None)
         assert len(set(codes.values())) == 1, (route, codes)

@@ -187,7 +187,10 @@ fn a_members_tokens_outlive_its_move_only_if_it_brought_every_key() {
     };
     for name in ["member-1", "member-2"] {
         for tenant in ["t", installation::TENANT] {
-            commands.extend([account(tenant, name), add_key(tenant, name, name)]);
+            commands.extend([
+                account(tenant, name),
+                add_key(tenant, name, &name.replace('-', "")),
+            ]);
         }
         let member = grouping(&format!("sa:{name}"), "role:operator");
         commands.push(Command::AddGrouping(n("t"), member));
