@@ -137,6 +137,20 @@ async fn a_session_of_an_account_does_not_outlive_the_last_of_its_keys() {
     assert_eq!(login.refresh(&opened().await).await.status, 200);
 }
 
+#[tokio::test]
+async fn a_token_ends_no_later_than_its_key() {
+    let login = Login::new().await;
+    login.world.post(ACCOUNTS, &json!({"name": "ingest"})).await;
+    login.give("sa:ingest", "role:writer").await;
+    let soon = json!({"expires_at_ms": (now() + 300) * 1000});
+    let (_, key) = new_key(&login.world, &soon).await;
+    let first = login.exchange(&key, &json!({})).await.body;
+    let next = login.refresh(first["refresh_token"].as_str().unwrap());
+    for answer in [&next.await.body, &first] {
+        assert!(answer["expires_in"].as_u64().unwrap() <= 300, "{answer}");
+    }
+}
+
 fn session_of_the_account(refresh: &RefreshToken) -> SessionRecord {
     let at = TimeMs(now() * 1000);
     SessionRecord {

@@ -17,7 +17,7 @@ use felix_meta::{Command, IssuerRecord, PrincipalRecord, SessionAsk, SessionReco
 use felix_model::{TenantId, TimeMs};
 
 use super::ask::{Wanted, nothing_left};
-use super::mint::{Holder, Terms, mint_again, mint_for};
+use super::mint::{Holder, Terms, mint_again, mint_for, token_life};
 use super::{caller_place, login, newest, not_accepted};
 use crate::app::App;
 use crate::authority::WriteFailed;
@@ -56,7 +56,8 @@ pub(crate) async fn exchange(
                 return Err(Refusal::actor_refused("nobody may act for an operator"));
             }
             let operator = (&**installation, &grounds.holder);
-            return super::operator::token(&app, (&tenant, &entry), operator, &wanted);
+            let life = token_life(&app, grounds.key_expiry);
+            return super::operator::token(&app, (&tenant, &entry), operator, &wanted, life);
         }
         let may_act = actor(&app, &ticket, &tenant, &spec)?;
         let groups_omitted = grounds.groups_omitted;
@@ -81,6 +82,7 @@ pub(crate) async fn exchange(
 pub(super) struct Grounds {
     pub(super) holder: Holder,
     pub(super) service_account: Option<String>,
+    pub(super) key_expiry: Option<TimeMs>,
     /// To be remembered, for display.
     pub(super) principal: Option<PrincipalRecord>,
     pub(super) groups_omitted: bool,
@@ -116,6 +118,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refus
         groups_omitted: !vouched.groups_are_told,
         holder: holder(vouched),
         service_account: None,
+        key_expiry: None,
         principal: Some(principal),
         installation: None,
     };
@@ -253,6 +256,7 @@ async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Believed, Refu
                     ..Holder::default()
                 },
                 service_account: Some(found.account),
+                key_expiry: found.expires_at_ms,
                 installation: catalogue.installation().filter(|_| is_visitor).cloned(),
                 ..Grounds::default()
             };
@@ -341,7 +345,7 @@ pub(super) async fn open_session(
         tracing::error!(%error, "no session can be opened");
         Refusal::internal()
     })?;
-    let life = app.config.exchange_token_ttl_seconds;
+    let life = token_life(app, grounds.key_expiry);
     let terms = Terms {
         session: Some(&refresh.session_id),
         may_act: may_act.as_deref(),

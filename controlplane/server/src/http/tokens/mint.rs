@@ -6,7 +6,7 @@ use felix_auth::{
     Claims, Held, LEEWAY_SECONDS, MintFailed, held_by, issuer_digest, mint, random_id,
 };
 use felix_meta::TenantEntry;
-use felix_model::TenantId;
+use felix_model::{TenantId, TimeMs};
 
 use super::ask::{Wanted, nothing_left};
 use crate::app::App;
@@ -32,6 +32,12 @@ pub(super) struct Terms<'a> {
     /// Seconds.
     pub(super) life: u64,
     pub(super) loopback_only: bool,
+}
+
+/// How many seconds a new token lasts. It ends with the key that it was issued for.
+pub(super) fn token_life(app: &App, key_expiry: Option<TimeMs>) -> u64 {
+    let left = key_expiry.map_or(u64::MAX, |expiry| expiry.0.saturating_sub(now().0));
+    (left / 1000).clamp(1, app.config.exchange_token_ttl_seconds.max(1))
 }
 
 /// Everything a holder has by the rules as they are now.

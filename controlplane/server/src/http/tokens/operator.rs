@@ -21,6 +21,7 @@ pub(super) fn token(
     (tenant, entry): (&TenantId, &TenantEntry),
     (installation, operator): (&TenantEntry, &Holder),
     wanted: &Wanted,
+    life: u64,
 ) -> Result<TokenAnswer, Refusal> {
     let Held {
         mut permissions,
@@ -40,10 +41,7 @@ pub(super) fn token(
         permissions,
         roles: roles.iter().map(prefixed).collect(),
     };
-    let (subject, life) = (
-        prefixed(&operator.principal_id),
-        app.config.exchange_token_ttl_seconds,
-    );
+    let subject = prefixed(&operator.principal_id);
     request::identify_as(&subject, tenant, None);
     let permissions = wanted.narrow(&held)?;
     let mut claims = Claims::new(

@@ -13,7 +13,7 @@ use felix_meta::{Command, Event, ServiceKey, SessionRecord, TenantEntry, install
 use felix_model::{TenantId, TimeMs};
 
 use super::ask::{Wanted, read_audience};
-use super::mint::{Holder, Terms, mint_again, mint_for};
+use super::mint::{Holder, Terms, mint_again, mint_for, token_life};
 use super::{login, newest};
 use crate::app::App;
 use crate::authority::WriteFailed;
@@ -165,7 +165,7 @@ async fn go_on(app: &App, found: &Found) -> Result<TokenAnswer, Refusal> {
         issuer: session.issuer.clone(),
     };
     let wanted = Wanted::read(Some(&session.audience), &session.ask)?;
-    let life = app.config.exchange_token_ttl_seconds;
+    let life = token_life(app, last_key_expiry(entry, session));
     let terms = Terms {
         session: Some(&session.session_id),
         may_act: session.may_act.as_deref(),
@@ -234,6 +234,15 @@ fn is_vouched_for(entry: &TenantEntry, session: &SessionRecord, now: TimeMs) -> 
         })
     });
     issuer && account
+}
+
+/// When the last key of the session's account expires, if all do.
+fn last_key_expiry(entry: &TenantEntry, session: &SessionRecord) -> Option<TimeMs> {
+    let account = entry
+        .service_accounts
+        .get(session.service_account.as_ref()?)?;
+    let expiries: Option<Vec<TimeMs>> = account.keys.iter().map(|key| key.expires_at_ms).collect();
+    expiries?.into_iter().max()
 }
 
 async fn end(app: &App, found: &Found, reason: &str) -> Result<(), Refusal> {
