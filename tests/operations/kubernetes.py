@@ -10,6 +10,7 @@ import contextlib
 import json
 import os
 import random
+import subprocess
 import threading
 import time
 import urllib.error
@@ -68,6 +69,14 @@ def may_evict(nodes, name):
     except urllib.error.HTTPError as error:
         assert error.code == 429, error
         return False
+
+
+def is_refused(nodes, setting):
+    try:
+        nodes.api.helm(f"upgrade felix {CHART} --reuse-values --dry-run=server --set {setting}")
+    except subprocess.CalledProcessError:
+        return True
+    return False
 
 
 def application(nodes):
@@ -166,6 +175,7 @@ def test_the_console_a_fourth_pod_and_a_rotation_reach_their_services_and_secret
         machine, before = application(nodes), set(nodes.pods)
         [port] = nodes.api.call("GET", f"{SERVICES}/felix-console")["spec"]["ports"]
         assert "<html" in machine.run(f"curl --fail -L http://felix-console.{NAMESPACE}.svc:{port['targetPort']}/")
+        assert is_refused(nodes, "replicas=1") and not is_refused(nodes, "replicas=0")
         nodes.api.helm(f"upgrade felix {CHART} --reuse-values --set replicas=4 {WAIT}")
         assert before < set(nodes.pods) and len(host(nodes).items("felixctl controlplane members ls")) == 3
         assert len(machine.items("felixctl stream ls")) == 1
@@ -176,6 +186,18 @@ def test_the_console_a_fourth_pod_and_a_rotation_reach_their_services_and_secret
 
         host(nodes).run("felixctl cluster rotate-ca")
         until("both authorities", lambda: nodes.api.secret("felix-ca")["ca.crt"].count("BEGIN") == 2)
+
+
+def test_a_wrong_domain_founds_nothing_and_an_external_one_cannot_be_dropped(network):
+    with kubernetes(network) as nodes:
+        nodes.api.helm(f"install felix {CHART} --set clusterDomain=cluster.locl")
+        for name in FIRST:
+            await_log(nodes, name, "correct clusterDomain")
+        assert founders(nodes) == 0
+        nodes.api.helm(f"uninstall felix {WAIT}")
+        until("the pods to go", lambda: not nodes.pods)
+        nodes.api.helm(f"install felix {CHART} --set external.domain=felix.example {WAIT}")
+        assert is_refused(nodes, "external.domain=") and not is_refused(nodes, "metrics=true")
 
 
 def test_lost_volumes_start_no_second_cluster_and_a_person_restores_a_backup(network):

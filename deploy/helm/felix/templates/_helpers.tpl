@@ -48,6 +48,7 @@ securityContext:
 
 {{- define "felix.clientPorts" -}}
 - { name: clients, port: 5000, protocol: UDP }
+- { name: clients-tcp, port: 5000, protocol: TCP }
 - { name: controlplane, port: 8443 }
 - { name: host, port: 8445 }
 - { name: kafka, port: 9092 }

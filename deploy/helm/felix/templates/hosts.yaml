@@ -17,6 +17,14 @@
 {{- range $name, $value := .Values.env }}
 {{- $_ := set $env $name $value }}
 {{- end }}
+{{- /* Without a cluster to ask, as in `helm template`, the lookups find nothing. */}}
+{{- $running := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
+{{- if and (gt (int .Values.replicas) 0) (lt (int .Values.replicas) (min 3 (int $running))) }}
+{{- fail "the first three pods are the members of the control plane, so replicas cannot drop any of them" }}
+{{- end }}
+{{- if and $running (not (.Values.external).domain) (lookup "v1" "Service" .Release.Namespace (printf "%s-0-external" .Release.Name)) }}
+{{- fail "the hosts may reach each other at their external addresses; keep external.domain, or delete the external Services first" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -7,9 +7,11 @@
 use std::time::Duration;
 
 use felix_model::TenantId;
+use tokio::net::lookup_host;
 use tokio::time::sleep;
 
 use super::{FORMED, INVITATION, Pod, REQUEST, Waiting};
+use crate::address::port;
 use crate::failure::Failure;
 use crate::home::{self, Home};
 use crate::setup::{self, NewHost};
@@ -35,6 +37,13 @@ impl Pod {
     }
 
     async fn try_enrol(&self, home: &Home) -> Result<(), Failure> {
+        // A host keeps the address that it joins with, so a wrong one must not get that far.
+        let address = &self.options.address;
+        if let Err(error) = lookup_host(address.with_port(port::HOST)).await {
+            return Err(Failure::unavailable(format!(
+                "its address {address} is not in DNS ({error}); if that lasts, correct clusterDomain or external.domain"
+            )));
+        }
         let (options, secret) = (&self.options, self.kubernetes.secret("cluster").await?);
         let (release, name) = (&options.release, &options.name);
         let (request, invitation) = (format!("{name}{REQUEST}"), format!("{name}{INVITATION}"));
@@ -46,7 +55,7 @@ impl Pod {
             }
             return Ok(());
         }
-        let address = options.address.to_string();
+        let address = address.to_string();
         if secret.data.get(&request) != Some(&address) {
             let asking = [(request.as_str(), Some(address.as_str()))];
             return self.kubernetes.change(&secret, &asking).await.map(drop);
