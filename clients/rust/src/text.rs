@@ -7,12 +7,20 @@ use std::path::Path;
 /// The largest file of contexts that `felixctl` accepts.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Begins a service account's key, which no message may show.
+const KEY_PREFIX: &str = "fsk_";
+
 /// Reads UTF-8, or UTF-16 with a byte-order mark.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+        .map_err(|error| match path.to_string_lossy().contains(KEY_PREFIX) {
+            true => {
+                "a file's name is needed, but a key or the file's contents were given".to_owned()
+            }
+            false => format!("{} cannot be read: {error}", path.display()),
+        })?;
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
         String::from_utf16(&units).ok()

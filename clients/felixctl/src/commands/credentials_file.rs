@@ -159,9 +159,21 @@ fn kafka(app: &App, path: Option<PathBuf>, client: KafkaClient) -> Result<(), Fa
         ));
     }
     // Kafka clients read the certificates from this file themselves.
+    if !path.is_file() || path.starts_with("/dev") {
+        let message = format!("Kafka clients cannot read {} later", path.display());
+        return Err(
+            Failure::usage(message).with_hint("save the credentials in a file, and give its name")
+        );
+    }
     if std::str::from_utf8(&fs::read(&path)?).is_err() {
         let message = format!("Kafka clients cannot read {}", path.display());
         return Err(Failure::usage(message).with_hint("save it as UTF-8"));
+    }
+    if file.namespace != "default" {
+        let namespace = &file.namespace;
+        app.output.warn(&format!(
+            "Kafka clients have no namespace; call the topics {namespace}.NAME"
+        ));
     }
     let properties = kafka_properties(&file, &std::path::absolute(&path)?, client);
     if app.output.is_json() {

@@ -71,9 +71,15 @@ impl ServiceKey {
     /// # Errors
     /// When it cannot be read, others may read it, or it holds no key.
     pub fn read(file: &Path) -> Result<Self, BadServiceKey> {
-        let unreadable = |source| BadServiceKey::Unreadable {
-            file: file.to_owned(),
-            source,
+        let unreadable = |source| {
+            let (file, source) = match file.to_string_lossy().starts_with(START) {
+                true => {
+                    let mistake = "a file's name is needed, but the key itself was given";
+                    (format!("{START}…").into(), io::Error::other(mistake))
+                }
+                false => (file.to_owned(), source),
+            };
+            BadServiceKey::Unreadable { file, source }
         };
         let metadata = fs::metadata(file).map_err(unreadable)?;
         check_private(file, &metadata)?;

@@ -34,6 +34,47 @@ fn a_worker_needs_only_its_credentials_file() {
 }
 
 #[test]
+fn a_key_in_place_of_a_file_name_is_not_printed() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    let contents = credentials(&node);
+    let key = contents
+        .split('"')
+        .find(|part| part.starts_with("fsk_"))
+        .unwrap();
+    for (flag, value) in [
+        ("--credentials-file", &*contents),
+        ("--service-account-key-file", key),
+    ] {
+        let (_, errors) = node.fails(&["stream", "ls", flag, value]);
+        assert!(
+            errors.contains("name is needed") && !errors.contains(key),
+            "{errors}"
+        );
+    }
+}
+
+#[test]
+fn creating_an_account_again_says_that_it_keeps_its_rights() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    node.sh("service-account create w --role role:viewer")
+        .says(0, &["existed already"]);
+    node.sh("service-account create w --role role:viewer --credentials again.felix")
+        .says(7, &["key add w"]);
+    assert!(!node.home.path().join("again.felix").exists());
+}
+
+#[test]
+fn kafka_settings_need_a_lasting_file_and_name_its_namespace() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    node.feed("credentials kafka /dev/stdin", credentials(&node))
+        .says(2, &["save the credentials in a file"]);
+    let other = credentials(&node).replace("\"default\"", "\"shop\"");
+    std::fs::write(node.home.path().join("shop.felix"), other).unwrap();
+    node.sh("credentials kafka shop.felix")
+        .says(0, &["shop.NAME"]);
+}
+
+#[test]
 fn a_viewer_lists_what_it_may_read_and_cannot_publish() {
     let node = with_account(Node::ephemeral(), "role:viewer");
     assert!(as_account(&node, "stream ls").ok().contains("orders"));

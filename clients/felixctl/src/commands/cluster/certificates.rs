@@ -41,7 +41,7 @@ pub(super) async fn begin_rotation(app: &App) -> Result<(), Failure> {
     let certificates = change(app, json!({ "change": "begin_rotation" })).await?;
     if certificates.rotation.is_some() {
         app.output.note(
-            "Every host trusts the old and the new authority. Run `felixctl cluster connect` on each member, \
+            "Every host trusts the old and the new authority. Run \
              `felixctl credentials renew FILE` for each credentials file, and give Kafka clients the new ca.pem. \
              Then run `felixctl cluster rotate-ca --finish`.",
         );

@@ -123,6 +123,12 @@ async fn make(
     let mut created = Created::Unchanged;
     let issued = save_key(app, api, &create.key, async {
         created = api.make(routes.create_account(&spec)).await?.0;
+        // The file would carry whatever rights the account has already.
+        if created != Created::New && create.key.credentials.is_some() {
+            let hint = format!("for another file with its rights, run `felixctl service-account key add {name} --credentials FILE`");
+            let message = format!("service account {name} exists already");
+            return Err(Failure::new(Exit::Conflict, message).with_hint(hint));
+        }
         for role in &create.roles {
             roles.define_if_ready(api, settings.tenant()?, role).await?;
             api.call(routes.add_grouping(&grouping(role))).await?;
@@ -141,10 +147,24 @@ async fn make(
         }
     }
     let issued = issued?;
-    app.output.say(&format!(
-        "service account {name} is created; its principal is {}",
-        principal(name)
-    ))?;
+    let principal = principal(name);
+    if created == Created::New {
+        app.output.say(&format!(
+            "service account {name} is created; its principal is {principal}"
+        ))?;
+        if create.roles.is_empty() {
+            app.output.note(
+                "It can do nothing until it has a role or a rule; see `felixctl rbac --help`.",
+            );
+        }
+    } else {
+        app.output.say(&format!(
+            "service account {name} has another key; its principal is {principal}"
+        ))?;
+        app.output.warn(&format!(
+            "{name} existed already, so it keeps its other keys and roles, and stays disabled if it was"
+        ));
+    }
     show_key(app, name, &create.key, &issued)
 }
 
