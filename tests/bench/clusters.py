@@ -14,6 +14,7 @@ from node import free_ports  # noqa: E402
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "felix"
 NATS_VERSION = "v2.15.3"
+REDIS_VERSION = "8.8.0"
 GENERATOR = CACHE / "replicated"
 
 
@@ -36,6 +37,14 @@ def nats_server() -> Path:
             ["go", "install", f"github.com/nats-io/nats-server/v2@{NATS_VERSION}"], env=environment, check=True
         )
     return program
+
+
+def redis_programs() -> Path:
+    prefix = CACHE / f"redis-server-{REDIS_VERSION}"
+    if not (prefix / "bin/redis-server").exists():
+        options = ["--yes", "--quiet", "--prefix", str(prefix), "--override-channels", "-c", "conda-forge"]
+        subprocess.run(["micromamba", "create", *options, f"redis-server={REDIS_VERSION}"], check=True)
+    return prefix / "bin"
 
 
 class Servers:

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::closed::{self, Jumping, Loops};
 use super::stream::Stream;
-use super::{Machine, connect, shown};
+use super::{Clients, Machine, shown};
 use crate::cli::CacheBench;
 use crate::commands::App;
 use crate::exit::Failure;
@@ -59,13 +59,15 @@ async fn measure(
     args: &CacheBench,
     name: &str,
 ) -> Result<Report, Failure> {
-    let client = connect(app, settings, args.connections).await?;
-    let cache = client.cache(name)?;
+    let clients = Clients::connect(app, settings, args.connections).await?;
+    let caches = clients.spread(args.clients, |client| client.cache(name))?;
     let value = payload(args.common.payload_bytes);
-    fill(&cache, args.keys, &value).await?;
+    if let Some(cache) = caches.first() {
+        fill(cache, args.keys, &value).await?;
+    }
     let puts = args.operation == "put";
-    let workers = (0..args.clients).map(|number| {
-        let (cache, value, keys) = (cache.clone(), value.clone(), args.keys);
+    let workers = caches.into_iter().enumerate().map(|(number, cache)| {
+        let (value, keys) = (value.clone(), args.keys);
         move |loops: Arc<Loops>| async move {
             let mut drawn = Jumping::new(number);
             while loops.go_on() {
@@ -82,7 +84,7 @@ async fn measure(
         }
     });
     let measured = closed::run(&args.common, workers).await?;
-    client.close().await;
+    clients.close().await;
     let mut report = json!({
         "per_second": measured.per_second(),
         "operation": args.operation,

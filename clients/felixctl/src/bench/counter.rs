@@ -8,7 +8,7 @@ use serde_json::json;
 use super::cache::key;
 use super::closed::{self, Jumping, Loops};
 use super::stream::Stream;
-use super::{Machine, connect, shown};
+use super::{Clients, Machine, shown};
 use crate::cli::CounterBench;
 use crate::commands::App;
 use crate::exit::Failure;
@@ -54,10 +54,10 @@ async fn measure(
     args: &CounterBench,
     name: &str,
 ) -> Result<Report, Failure> {
-    let client = connect(app, settings, args.connections).await?;
-    let counter = client.counter(name)?;
-    let workers = (0..args.clients * args.in_flight).map(|number| {
-        let (counter, keys) = (counter.clone(), args.keys);
+    let clients = Clients::connect(app, settings, args.connections).await?;
+    let counters = clients.spread(args.clients * args.in_flight, |client| client.counter(name))?;
+    let workers = counters.into_iter().enumerate().map(|(number, counter)| {
+        let keys = args.keys;
         move |loops: Arc<Loops>| async move {
             let mut drawn = Jumping::new(number);
             while loops.go_on() {
@@ -70,7 +70,7 @@ async fn measure(
         }
     });
     let measured = closed::run(&args.common, workers).await?;
-    client.close().await;
+    clients.close().await;
     let mut report = json!({
         "per_second": measured.per_second(),
         "additions": measured.done,

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::cache::payload;
 use super::closed::{self, Loops};
 use super::stream::{Kind, Stream};
-use super::{Machine, connect, shown};
+use super::{Clients, Machine, shown};
 use crate::cli::GroupBench;
 use crate::commands::App;
 use crate::exit::Failure;
@@ -64,20 +64,22 @@ async fn measure(
     args: &GroupBench,
     stream: &str,
 ) -> Result<Report, Failure> {
-    let client = connect(app, settings, args.connections).await?;
-    fill(&client, stream, args).await?;
-    let group = client.group(stream, "bench")?;
+    let clients = Clients::connect(app, settings, args.connections).await?;
+    if let Some(client) = clients.0.first() {
+        fill(client, stream, args).await?;
+    }
+    let groups = clients.spread(args.workers, |client| client.group(stream, "bench"))?;
     let left = Arc::new(AtomicU64::new(args.records));
-    let workers = (0..args.workers).map(|_| {
+    let workers = groups.into_iter().map(|group| {
         let work = Work {
-            group: group.clone(),
+            group,
             left: Arc::clone(&left),
             poll: args.poll,
         };
         move |loops| work.run(loops)
     });
     let measured = closed::run(&args.common, workers).await?;
-    client.close().await;
+    clients.close().await;
     let mut report = json!({
         "per_second": measured.per_second(),
         "records": measured.done,

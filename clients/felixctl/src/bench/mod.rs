@@ -123,6 +123,34 @@ async fn connect(app: &App, settings: &Settings, connections: usize) -> Result<C
     Ok(builder.connect().await?)
 }
 
+/// Clients with one connection each, because all calls of one client share a connection.
+struct Clients(Vec<Client>);
+
+impl Clients {
+    async fn connect(app: &App, settings: &Settings, count: usize) -> Result<Self, Failure> {
+        let mut clients = Vec::new();
+        for _ in 0..count {
+            clients.push(connect(app, settings, 1).await?);
+        }
+        Ok(Self(clients))
+    }
+
+    /// Makes a handle for each of `count` workers, on the clients in turn.
+    fn spread<T, E>(
+        &self,
+        count: usize,
+        handle: impl Fn(&Client) -> Result<T, E>,
+    ) -> Result<Vec<T>, E> {
+        self.0.iter().cycle().take(count).map(handle).collect()
+    }
+
+    async fn close(self) {
+        for client in self.0 {
+            client.close().await;
+        }
+    }
+}
+
 /// What is said when records that were acknowledged did not arrive.
 fn lost(received: u64, expected: u64) -> Failure {
     Failure::failed(format!(

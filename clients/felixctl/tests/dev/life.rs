@@ -87,6 +87,34 @@ fn a_measurement_counts_what_arrived_and_leaves_no_stream_behind() {
     assert_eq!(node.ok(&["stream", "ls", "-o", "name"]), "orders\n");
 }
 
+#[tokio::test]
+async fn a_measurement_opens_as_many_connections_as_it_reports() {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let node = Node::ephemeral();
+    let url = format!(
+        "{}/metrics",
+        node.ready()["broker_admin_url"].as_str().expect("a URL")
+    );
+    let connections = async || {
+        let answer = reqwest::get(&url).await.expect("an answer");
+        let metrics = answer.text().await.expect("metrics");
+        let mut values = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("felix_broker_connections_total "));
+        values
+            .next()
+            .map_or(0, |value| value.parse().expect("a count"))
+    };
+    for kind in ["cache --keys 10", "counter --keys 10", "group --records 10"] {
+        let before: u64 = connections().await;
+        node.sh(&format!(
+            "bench {kind} --connections 8 --duration 100ms --warmup 10ms"
+        ))
+        .ok();
+        assert!(connections().await >= before + 8, "{kind}");
+    }
+}
+
 #[test]
 fn an_emergency_rotation_reaches_the_ready_file_and_the_context_while_the_node_runs() {
     let node = Node::ephemeral();

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! bench-peers fanout    URL CA FANOUT PAYLOAD_BYTES SECONDS
+//! bench-peers fanout-each URL CA FANOUT PAYLOAD_BYTES SECONDS (a connection for each subscriber)
 //! bench-peers latency   URL CA FANOUT PAYLOAD_BYTES SECONDS
 //! bench-peers jetstream URL CA WINDOW PAYLOAD_BYTES SECONDS
 //! bench-peers pull      URL CA WORKERS PAYLOAD_BYTES SECONDS
@@ -27,10 +28,11 @@ const BATCH: u64 = 64;
 fn main() -> Result<(), Failed> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [shape, url, ca, number, payload, seconds] = arguments.as_slice() else {
-        return Err("usage: bench-peers fanout|latency|jetstream|pull URL CA NUMBER PAYLOAD_BYTES SECONDS".into());
+        return Err("usage: bench-peers fanout|fanout-each|latency|jetstream|pull URL CA NUMBER PAYLOAD_BYTES SECONDS".into());
     };
     let load = Load {
         url: url.clone(),
+        connection_each: shape == "fanout-each",
         ca: ca.into(),
         number: number.parse()?,
         payload: Bytes::from(vec![7; payload.parse()?]),
@@ -39,7 +41,7 @@ fn main() -> Result<(), Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = LocalSet::new().block_on(&runtime, async {
         match shape.as_str() {
-            "fanout" => fanout(load).await,
+            "fanout" | "fanout-each" => fanout(load).await,
             "latency" => latency(load).await,
             "jetstream" => jetstream(load).await,
             "pull" => pull(load).await,
@@ -52,6 +54,7 @@ fn main() -> Result<(), Failed> {
 
 struct Load {
     url: String,
+    connection_each: bool,
     ca: std::path::PathBuf,
     number: u64,
     payload: Bytes,
@@ -83,14 +86,18 @@ impl Received {
 }
 
 async fn subscribe(load: &Load) -> Result<Rc<Received>, Failed> {
-    let client = load.connect().await?;
+    let mut client = load.connect().await?;
     let received = Rc::new(Received {
         counts: (0..load.number).map(|_| Cell::new(0)).collect(),
         total: Cell::new(0),
         progress: Notify::new(),
     });
     for index in 0..load.number as usize {
+        if load.connection_each && index > 0 {
+            std::mem::forget(std::mem::replace(&mut client, load.connect().await?));
+        }
         let mut subscription = client.subscribe("bench").await?;
+        client.flush().await?;
         let received = Rc::clone(&received);
         tokio::task::spawn_local(async move {
             while subscription.next().await.is_some() {
@@ -102,7 +109,6 @@ async fn subscribe(load: &Load) -> Result<Rc<Received>, Failed> {
             }
         });
     }
-    client.flush().await?;
     // The client must live as long as its subscriptions.
     std::mem::forget(client);
     Ok(received)
