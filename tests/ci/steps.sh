@@ -12,6 +12,7 @@ kafka_python=$cache/kafka-venv/bin/python
 step format             quick first     5 rustfmt with_pinned_rust cargo fmt --all --check
 step tidy               quick first     5 programs "$bin/xtask" tidy
 step rust               quick first    40 'programs postgresql pgbouncer nextest' rust_tests
+step over-tcp           full  first    10 'programs nextest' rust_tests_over_tcp '/^(certificates|drain|reconnect|slow_reader)::|^failover::a_producer/'
 # Rewrites the compiled files that other steps read.
 step typescript-build   full  first    10 typescript typescript_is_compiled
 
@@ -94,6 +95,9 @@ step long-model         long  first    60 'cc spin' tests/model/run --long
 step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
+step long-over-tcp      long  first    30 'programs nextest' rust_tests_over_tcp '/./'
+step long-clients-tcp   long  first    30 'programs python bindings faketime' env FELIX_TRANSPORT=tcp "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
+step long-tcp-fuzz      long  first    30 programs env PROPTEST_CASES=200000 cargo test --workspace --test streams damaged_frames
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-system        long  first   480 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m long -s
@@ -141,6 +145,11 @@ rust_tests() {
     awk '/^successes:/ { hide = 1 } /^(failures|test result):/ { hide = 0 } !hide || /^SKIPPED/'
 }
 
+# Runs the end-to-end tests whose names match, with every client of ours on TCP.
+rust_tests_over_tcp() {
+  FELIX_TRANSPORT=tcp cargo nextest run --workspace --locked --test-threads $(($(nproc) * 2)) -E "package(felix-e2e) & test($1)"
+}
+
 # Formatting, warnings, rustdoc's JSON and instruction counts all change with the compiler.
 with_pinned_rust() {
   local pinned
@@ -157,4 +166,4 @@ typescript_is_compiled() {
     ! git ls-files --others --exclude-standard -- "${compiled[@]}" | grep .
 }
 
-export -f rust_tests with_pinned_rust typescript_is_compiled
+export -f rust_tests rust_tests_over_tcp with_pinned_rust typescript_is_compiled

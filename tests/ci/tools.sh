@@ -82,7 +82,7 @@ tool_cluster() {
     virtualenv cluster-venv tests/cluster/requirements.txt
 }
 
-tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl && debian openssl openssl; }
+tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl && debian openssl openssl && debian socat socat; }
 tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && tool_helm; }
 tool_helm() { conda_forge helm 4.2.0 kubernetes-helm; }
 tool_kubernetes() {

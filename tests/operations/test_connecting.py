@@ -3,6 +3,7 @@
 As root: python tests/operations/test_connecting.py DIRECTORY_OF_OUR_PROGRAMS [OPTIONS_OF_PYTEST]
 """
 
+import contextlib
 import itertools
 import re
 import signal
@@ -66,6 +67,23 @@ def create_account(network: Network, admin: Host, name: str) -> str:
     file = network.scratch / f"{name}.felix"
     admin.run(f"felixctl service-account create {name} --role role:worker --credentials {file}")
     return str(file)
+
+
+@contextlib.contextmanager
+def tunnel(near: Host, near_port: int, far: Host, far_port: int) -> Iterator[None]:
+    """Forwards a loopback port of one machine to that of another, as `ssh -L` does."""
+    socket = near.log.with_name(f"tunnel-{near_port}")
+    ends = [
+        subprocess.Popen(far.command(f"socat UNIX-LISTEN:{socket},fork TCP:127.0.0.1:{far_port},nodelay")),
+        subprocess.Popen(near.command(f"socat TCP-LISTEN:{near_port},fork,nodelay UNIX-CONNECT:{socket}")),
+    ]
+    try:
+        until("the tunnel", lambda: socket.exists() and near.run(f"ss -Hltn sport {near_port}"))
+        yield
+    finally:
+        for end in ends:
+            end.terminate()
+            end.wait()
 
 
 class Workers:
@@ -135,7 +153,7 @@ def test_a_kafka_client_needs_only_the_printed_settings(network: Network) -> Non
     assert laptop.run(f"kcat -F {settings} -C -t orders -e") == "hello\n"
 
 
-def test_a_key_and_one_ca_file_are_enough_and_blocked_udp_is_named(network: Network) -> None:
+def test_a_key_and_one_ca_file_are_enough_and_blocked_udp_falls_back_to_tcp_or_is_named(network: Network) -> None:
     [one], laptop = set_up(network, "one")
     key = network.scratch / "laptop.key"
     one.run(f"felixctl service-account key add laptop --out {key}")
@@ -146,7 +164,37 @@ def test_a_key_and_one_ca_file_are_enough_and_blocked_udp_is_named(network: Netw
     )
     laptop.run(publish)
     laptop.run("ip rule add ipproto udp blackhole")
+    laptop.run(publish)
+    laptop.refused(f"{publish} --timeout 2s", 5, "UDP", FELIX_TRANSPORT="quic")
+    laptop.run("ip rule add ipproto tcp dport 5000 blackhole")
     laptop.refused(f"{publish} --timeout 2s", 5, "UDP")
+
+
+def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(network: Network) -> None:
+    (one, two, three), laptop = set_up(network, "one", "two", "three")
+    one.run("felixctl cache create config --shards 3")
+    one.run("felixctl rbac grouping add sa:laptop role:tenant-admin")
+    for host in (one, two, three):
+        laptop.run(f"ip route add blackhole {host.address}")
+    laptop.run("ip rule add ipproto udp blackhole")
+    laptop.environment |= {"FELIX_BROKERS": "127.0.0.1:15000", "FELIX_CONTROLPLANE_URL": "https://127.0.0.1:18443"}
+    with contextlib.ExitStack() as tunnels:
+        for port in (5000, 8443):
+            tunnels.enter_context(tunnel(laptop, 10000 + port, one, port))
+        for leader in (two, three):
+            moved = one.attempt(f"felixctl shard move orders --to {leader.name} --wait")
+            assert moved.returncode == 0 or "already_leader" in moved.stderr, moved
+            laptop.run(f"felixctl pub orders for-{leader.name}")
+            assert laptop.run("felixctl read orders --last 1").split() == [f"for-{leader.name}"]
+            assert f"for-{leader.name}" in laptop.run("felixctl group consume orders billing --count 1")
+        assert laptop.run("felixctl sub orders --from earliest --count 2").split() == ["for-two", "for-three"]
+        for key in "abcdef":
+            laptop.run(f"felixctl cache put config {key} dark --ttl 1h")
+        assert laptop.run("felixctl cache ls-keys config").split() == list("abcdef")
+        laptop.run("felixctl stream create payments")
+        laptop.run("felixctl pub payments hello")
+        assert laptop.items("felixctl shard ls payments")
+        assert laptop.run("felixctl read payments").split() == ["hello"]
 
 
 @pytest.mark.long

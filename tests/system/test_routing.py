@@ -39,7 +39,8 @@ def link_cut(cluster, *pair):
 
 
 def hidden_from_clients(cluster, broker):
-    return dropping(cluster, f"-p udp --dport {cluster.nodes[broker]['address'].rpartition(':')[2]}")
+    port = cluster.nodes[broker]["address"].rpartition(":")[2]
+    return dropping(cluster, f"-p udp --dport {port}", f"-p tcp --dport {port}")
 
 
 def at(cluster, *brokers):

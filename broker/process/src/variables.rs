@@ -24,6 +24,7 @@ const OF_CLIENTS: &[&str] = &[
     "FELIX_NAMESPACE",
     "FELIX_SERVER_NAME",
     "FELIX_SERVICE_ACCOUNT_KEY_FILE",
+    "FELIX_TRANSPORT",
 ];
 
 /// A variable that is set and ignored.

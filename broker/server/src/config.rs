@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Where clients connect (QUIC over UDP). Port 0 picks a free one.
+    /// Where clients connect (QUIC on UDP, and TLS on TCP). Port 0 picks a free one.
     pub listen: SocketAddr,
     /// The `host:port` that clients are told in topology answers; the listen address when absent. Set it when
     /// clients reach the broker under another name or through a NAT.

@@ -25,6 +25,8 @@ felix_process::metrics! {
         "Handshakes that failed.";
     auth_timeouts = "counter" "felix_quic_auth_timeout_total"
         "Connections closed because no stream authenticated in time.";
+    tcp_connections_total = "counter" "felix_broker_tcp_connections_total"
+        "Client connections that were accepted over TCP instead of QUIC.";
     path_mtu = "gauge" "felix_broker_path_mtu_bytes"
         "Smallest datagram size in use over the open connections, 0 without one. 1200 for long means that a path loses larger ones, or that ordinary loss is taken for that.";
     path_black_holes = "counter" "felix_broker_path_black_holes_total"

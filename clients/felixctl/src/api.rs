@@ -306,11 +306,11 @@ pub(crate) const UNREACHABLE_HINT: &str = "is it running? `felixctl dev` starts 
 /// The advice that fits the reason why no connection was made.
 pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
     if reason.contains("UnknownIssuer") || reason.contains("BadSignature") {
-        "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE`"
+        "its certificate authority is not trusted; give --ca-file, or run `felixctl credentials renew FILE` with a context that works, such as a member's"
     } else if reason.contains("not valid for name") {
         "use an address that its certificate names"
     } else if reason.contains("UDP") {
-        "clients reach brokers over UDP (QUIC); open that port, and run `felixctl doctor` to see whether they are up"
+        "clients reach brokers over UDP (QUIC) or TCP; open that port, and run `felixctl doctor` to see whether they are up"
     } else {
         UNREACHABLE_HINT
     }

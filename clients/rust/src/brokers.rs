@@ -34,7 +34,7 @@ use crate::link::{Link, PUBLISHES, PipeLimits};
 use crate::publish::Pipe;
 use crate::session::{Granted, NotAsked, Opened, is_about_token, open, with_token};
 use crate::token::TokenUsed;
-use crate::transport::{Connection, SILENCE_CAUSES, Transport};
+use crate::transport::{Connection, Dialer, SILENCE_CAUSES};
 
 /// Pause before the next address is dialled beside one that has not answered.
 const STAGGER: Duration = Duration::from_millis(250);
@@ -80,7 +80,7 @@ enum DialFailed {
 }
 
 impl Brokers {
-    pub(crate) fn new(config: Config, transport: Transport) -> Arc<Self> {
+    pub(crate) fn new(config: Config, dialer: Dialer) -> Arc<Self> {
         let candidates = Candidates::given(&config.brokers);
         let state = Mutex::new(State {
             candidates,
@@ -88,7 +88,7 @@ impl Brokers {
         });
         Arc::new(Self {
             config,
-            way: Way::Dial(Box::new(transport)),
+            way: Way::Dial(Box::new(dialer)),
             state,
             is_direct: AtomicBool::new(false),
             advertised: watch::Sender::default(),
@@ -391,39 +391,36 @@ impl Brokers {
     }
 
     async fn connect(&self, candidate: &Candidate, slot: usize) -> Result<Connected, DialFailed> {
-        let transport = match &self.way {
-            Way::Dial(transport) => transport,
+        let dialer = match &self.way {
+            Way::Dial(dialer) => dialer,
             Way::Over(carrier) => return self.attach(carrier, candidate, slot).await,
         };
         let address = &candidate.address;
-        let resolved = address.resolve().await;
-        let resolved = resolved.map_err(|error| attempt(address, error.to_string()))?;
         let name = address.server_name(self.config.server_name.as_deref(), candidate.learned);
-        let mut last = attempt(address, "the name has no address".to_owned());
-        for remote in resolved {
-            match transport.dial(remote, &name).await {
-                Ok(connection) => {
-                    let authenticated = self.authenticate(address, &connection).await;
-                    let (opened, key) =
-                        authenticated.map_err(|failed| failed.explained(&connection))?;
-                    return Ok(Connected {
-                        connection,
-                        carrier: None,
-                        opened,
-                        key,
-                    });
-                }
-                Err(error) => {
-                    let certificate = error.certificate();
-                    last = DialFailed::Attempt(Attempt {
-                        broker: address.to_string(),
-                        why: error.to_string(),
-                        certificate,
-                    });
-                }
-            }
-        }
-        Err(last)
+        // A broker that the user named may be the only one within reach, as at the end of a tunnel.
+        let given = &self.config.brokers;
+        let via = given
+            .iter()
+            .find_map(|given| self.open_link(Some(given), 0));
+        let via = via.filter(|_| !given.contains(address));
+        let dialled = dialer
+            .dial(address, &name, via.map(|link| link.connection.clone()))
+            .await;
+        let connection = dialled.map_err(|error| {
+            DialFailed::Attempt(Attempt {
+                broker: address.to_string(),
+                why: error.to_string(),
+                certificate: error.certificate(),
+            })
+        })?;
+        let authenticated = self.authenticate(address, &connection).await;
+        let (opened, key) = authenticated.map_err(|failed| failed.explained(&connection))?;
+        Ok(Connected {
+            connection,
+            carrier: None,
+            opened,
+            key,
+        })
     }
 
     async fn authenticate(
@@ -482,8 +479,8 @@ impl Brokers {
 
     pub(crate) async fn said_goodbye(&self) {
         // Connections that are not one's own stay.
-        if let Way::Dial(transport) = &self.way {
-            transport.drained().await;
+        if let Way::Dial(dialer) = &self.way {
+            dialer.drained().await;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::in_process::Near;
 use crate::limits::{INFLIGHT_BYTES, SUBSCRIPTION_WINDOW_BYTES};
 use crate::tls;
 use crate::token::{FailureHandler, TokenFailed, TokenSource};
-use crate::transport::Transport;
+use crate::transport::{Dialer, Transport};
 use crate::trust::{Aliases, Trust, Verifier};
 
 /// Collects what a client needs; made by [`Client::builder`](crate::Client::builder).
@@ -49,6 +49,7 @@ pub struct Builder {
     inflight_bytes: u32,
     subscription_window: u32,
     forward: bool,
+    transport: Option<Transport>,
     near: Option<Arc<dyn Near>>,
 }
 
@@ -90,6 +91,7 @@ impl Default for Builder {
             inflight_bytes: INFLIGHT_BYTES,
             subscription_window: SUBSCRIPTION_WINDOW_BYTES,
             forward: false,
+            transport: None,
             near: None,
         }
     }
@@ -272,6 +274,14 @@ impl Builder {
         self
     }
 
+    /// Chooses QUIC or TCP. When not called, `FELIX_TRANSPORT` does (`auto`, `quic` or `tcp`), also without
+    /// [`with_env`](Self::with_env).
+    #[must_use]
+    pub fn transport(mut self, transport: Transport) -> Self {
+        self.transport = Some(transport);
+        self
+    }
+
     /// Sends calls to a broker in this process without a connection; those that belong elsewhere follow its redirects.
     /// Publishes and subscriptions use connections all the same, which are made when first needed.
     #[must_use]
@@ -286,11 +296,11 @@ impl Builder {
     /// # Errors
     /// [`ConnectFailed`] names every broker that was tried.
     pub async fn connect(self) -> Result<Client, ConnectFailed> {
-        let (config, transport) = self.build()?;
-        Client::connect(config, transport).await
+        let (config, dialer) = self.build()?;
+        Client::connect(config, dialer).await
     }
 
-    fn build(mut self) -> Result<(Config, Transport), BadConfig> {
+    fn build(mut self) -> Result<(Config, Dialer), BadConfig> {
         let identity = match &self.identity {
             Presented::Nobody => None,
             Presented::Pem { chain, key } => Some(ClientIdentity::from_pem(chain, key)?),
@@ -310,13 +320,14 @@ impl Builder {
             token.on_failure(handler);
         }
         let (trust, window) = (self.trust.clone(), self.subscription_window);
+        let transport = self.transport.map_or_else(Transport::from_env, Ok)?;
         let config = Config {
             account,
             ..self.config()?
         };
         let aliases = Aliases::new(&config.brokers, config.server_name.as_deref());
-        let crypto = tls::quic_config(Verifier::new(trust, aliases)?, identity)?;
-        Ok((config, Transport::new(crypto, window)))
+        let tls = tls::broker_config(Verifier::new(trust, aliases)?, identity)?;
+        Ok((config, Dialer::new(transport, tls, window)?))
     }
 
     fn account(&self, identity: Option<Arc<ClientIdentity>>) -> Option<Arc<Account>> {

@@ -18,7 +18,7 @@ use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
 use crate::line::Line;
 use crate::token::TokenSource;
-use crate::transport::Transport;
+use crate::transport::Dialer;
 
 /// A connection to a cluster, in the name of one tenant.
 ///
@@ -41,12 +41,9 @@ pub(crate) struct Inner {
 }
 
 impl Client {
-    pub(crate) async fn connect(
-        config: Config,
-        transport: Transport,
-    ) -> Result<Self, ConnectFailed> {
+    pub(crate) async fn connect(config: Config, dialer: Dialer) -> Result<Self, ConnectFailed> {
         let namespace = config.namespace.clone();
-        let brokers = Brokers::new(config, transport);
+        let brokers = Brokers::new(config, dialer);
         // With a broker in this process, the first call checks the token.
         if brokers.config.near.is_none() {
             brokers.first().await?;

@@ -1,4 +1,4 @@
-//! The Rust client: publishing to streams and reading them over QUIC, on which everything else of ours is built.
+//! The Rust client: publishing to streams and reading them over QUIC or TCP, on which everything else of ours is built.
 //!
 //! What lives here: connections and how they are found again, authentication of every stream, publishing (plain,
 //! conditional, idempotent), subscriptions that go on after a loss, the other readings of the log (caches, counters,
@@ -86,3 +86,4 @@ pub use self::subscribe::{
     Subscription,
 };
 pub use self::token::{TokenFailed, TokenSource};
+pub use self::transport::Transport;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quinn::crypto::rustls::QuicClientConfig;
 use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -69,10 +68,10 @@ pub(crate) fn system_roots() -> Result<RootCertStore, BadConfig> {
 
 /// TLS 1.3 with the protocol offered and AES-128 preferred: it costs a third of ChaCha20 where the processor
 /// knows AES, and the handshake leaves the choice to the broker elsewhere.
-pub(crate) fn quic_config(
+pub(crate) fn broker_config(
     verifier: Verifier,
     identity: Option<Arc<ClientIdentity>>,
-) -> Result<QuicClientConfig, BadConfig> {
+) -> Result<ClientConfig, BadConfig> {
     let tls = ClientConfig::builder_with_provider(provider().into())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
@@ -80,7 +79,7 @@ pub(crate) fn quic_config(
         .with_custom_certificate_verifier(Arc::new(verifier));
     let mut tls = presenting(tls, identity);
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
-    QuicClientConfig::try_from(Arc::new(tls)).map_err(unusable)
+    Ok(tls)
 }
 
 pub(crate) fn https_config(

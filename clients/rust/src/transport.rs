@@ -1,212 +1,242 @@
-//! The UDP socket and what is asked of QUIC.
+//! Connects to a broker over QUIC, over TCP, or through another broker.
 
 mod connection;
+mod quic;
+mod tcp;
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{
-    ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TokioRuntime,
-    TransportConfig, VarInt,
-};
-use socket2::{Domain, Protocol, Socket, Type};
+use tokio::time::{Instant, timeout};
 
 pub(crate) use self::connection::{Connection, RecvStream, SendStream, StreamLost, Traffic};
-use crate::error::CertificateRefused;
-use crate::limits::{
-    BLACK_HOLE_COOLDOWN, BROKER_STREAMS_MAX, DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MIN, IDLE_TIMEOUT,
-    KEEP_ALIVE, SEND_WINDOW_BYTES, UDP_BUFFER_BYTES,
-};
-
-/// The sockets of one client: one per address family, made when first needed and shared by all connections.
-#[derive(Debug)]
-pub(crate) struct Transport {
-    loopback: ClientConfig,
-    network: ClientConfig,
-    endpoints: Mutex<Endpoints>,
-}
-
-#[derive(Debug, Default)]
-struct Endpoints {
-    v4: Option<Endpoint>,
-    v6: Option<Endpoint>,
-}
+use self::quic::Quic;
+use crate::address::Address;
+use crate::config::BadConfig;
 
 /// The likely reasons why a broker never answers.
-pub(crate) const SILENCE_CAUSES: &str = "it is down, or a firewall drops UDP to its port";
+pub(crate) const SILENCE_CAUSES: &str = "it is down, or a firewall drops UDP and TCP to its port";
+
+/// How long the preferred way to a broker is tried alone.
+const HEAD_START: Duration = Duration::from_millis(500);
+
+/// How long TCP is preferred after QUIC last lost to it. A broker that was just starting must not decide for ever.
+const TCP_PREFERENCE: Duration = Duration::from_secs(300);
+
+/// How a client reaches brokers. Both transports use the same port number, and have the same features.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Transport {
+    /// QUIC, or TCP if QUIC has not connected after half a second.
+    #[default]
+    Auto,
+    /// Only QUIC, which needs UDP.
+    Quic,
+    /// Only TLS on TCP.
+    Tcp,
+}
+
+impl Transport {
+    pub(crate) fn from_env() -> Result<Self, BadConfig> {
+        let name = std::env::var_os("FELIX_TRANSPORT").unwrap_or_default();
+        match name.to_string_lossy().trim().to_ascii_lowercase().as_str() {
+            "" | "auto" => Ok(Self::Auto),
+            "quic" => Ok(Self::Quic),
+            "tcp" => Ok(Self::Tcp),
+            other => Err(BadConfig::Environment {
+                why: format!("FELIX_TRANSPORT is {other:?}; set it to auto, quic or tcp"),
+            }),
+        }
+    }
+}
 
 /// Why a handshake did not happen. The text is for people.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialFailed {
-    #[error("no socket: {0}")]
+    #[error("{0}")]
+    Name(io::Error),
+    #[error("no UDP socket: {0}")]
     Socket(#[from] io::Error),
     #[error("{0}")]
     Connect(#[from] quinn::ConnectError),
     #[error("{0}")]
     Handshake(#[from] quinn::ConnectionError),
-    #[error("timed out; {SILENCE_CAUSES}")]
+    #[error("timed out; it is down, or a firewall drops UDP to its port")]
     Silence,
+    #[error("over TCP: {0}")]
+    Tcp(io::Error),
+    #[error("through another broker: {0}")]
+    Relay(io::Error),
+    #[error("{0}; {1}")]
+    Both(Box<Self>, Box<Self>),
 }
 
 impl DialFailed {
-    /// What the broker says of this client's certificate, if that is what it is about.
-    pub(crate) fn certificate(&self) -> Option<CertificateRefused> {
-        match self {
-            Self::Handshake(closed) => judgement(closed),
-            Self::Socket(_) | Self::Connect(_) | Self::Silence => None,
-        }
+    /// Whether the broker answered over QUIC. It would say the same over TCP.
+    fn is_final(&self) -> bool {
+        matches!(self, Self::Connect(_) | Self::Handshake(_))
     }
 }
 
-impl Connection {
-    /// Returns the reason, if the broker closed the connection because of this client's certificate.
-    pub(crate) fn certificate_refused(&self) -> Option<CertificateRefused> {
-        judgement(&self.0.close_reason()?)
-    }
+/// Makes the connections of one client.
+#[derive(Debug)]
+pub(crate) struct Dialer {
+    transport: Transport,
+    quic: Quic,
+    tls: Arc<rustls::ClientConfig>,
+    subscription_window: u32,
+    prefers_tcp_until: Mutex<Option<Instant>>,
 }
 
-/// Where alerts of TLS begin among the codes with which QUIC closes connections (RFC 9001, 4.8).
-const ALERTS: u64 = 0x100;
-
-/// What the end of a connection says of the certificate that this side presented. Only the peer's own closing counts: that
-/// this side does not take the broker's certificate is another matter.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "every other end is about something else"
-)]
-fn judgement(closed: &quinn::ConnectionError) -> Option<CertificateRefused> {
-    let code = match closed {
-        quinn::ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
-        _ => return None,
-    };
-    alert(code.checked_sub(ALERTS)?)
-}
-
-/// The alerts of RFC 8446, 6.2, that judge a certificate.
-fn alert(number: u64) -> Option<CertificateRefused> {
-    let unfit = match number {
-        116 => return Some(CertificateRefused::Missing),
-        42 => "it is malformed, or its signature is wrong",
-        43 => "it is of an unsupported kind",
-        44 => "it was revoked",
-        45 => "it has expired, or is not valid yet",
-        46 => "it is not acceptable",
-        48 => "no authority that the broker trusts has signed it",
-        49 => "it may not be used here",
-        // An authority of the same name signed it, or the key beside it is another one.
-        51 => "its signature does not fit",
-        _ => return None,
-    };
-    Some(CertificateRefused::Unfit(unfit))
-}
-
-impl Transport {
-    pub(crate) fn new(crypto: QuicClientConfig, subscription_window: u32) -> Self {
-        let crypto = Arc::new(crypto);
-        let config = |loopback| {
-            let mut config = ClientConfig::new(Arc::clone(&crypto) as _);
-            config.transport_config(Arc::new(transport(loopback, subscription_window)));
-            config
-        };
-        Self {
-            loopback: config(true),
-            network: config(false),
-            endpoints: Mutex::default(),
-        }
+impl Dialer {
+    pub(crate) fn new(
+        transport: Transport,
+        tls: rustls::ClientConfig,
+        subscription_window: u32,
+    ) -> Result<Self, BadConfig> {
+        let tls = Arc::new(tls);
+        Ok(Self {
+            transport,
+            quic: Quic::new(Arc::clone(&tls), subscription_window)?,
+            tls,
+            subscription_window,
+            prefers_tcp_until: Mutex::default(),
+        })
     }
 
+    /// Connects to a broker. If that fails or is slow, it also asks `via`, a connection over TCP, to relay.
     pub(crate) async fn dial(
+        &self,
+        address: &Address,
+        server_name: &str,
+        via: Option<Connection>,
+    ) -> Result<Connection, DialFailed> {
+        let direct = Box::pin(async {
+            let mut outcome = Err(DialFailed::Name(io::Error::other(
+                "the name has no address",
+            )));
+            for remote in address.resolve().await.map_err(DialFailed::Name)? {
+                outcome = self.dial_directly(remote, server_name).await;
+                if outcome.is_ok() {
+                    break;
+                }
+            }
+            outcome
+        });
+        let Some(Connection::Tcp(via, remote)) = via else {
+            return direct.await;
+        };
+        let relayed = async {
+            let socket = async { via.relay(&address.to_string()).map_err(io::Error::other) };
+            let client = tcp::dial(socket, server_name, &self.tls, self.subscription_window).await;
+            Ok(Connection::Tcp(client.map_err(DialFailed::Relay)?, remote))
+        };
+        race(direct, relayed).await
+    }
+
+    async fn dial_directly(
         &self,
         remote: SocketAddr,
         server_name: &str,
     ) -> Result<Connection, DialFailed> {
-        let loopback = remote.ip().to_canonical().is_loopback();
-        let config = if loopback {
-            &self.loopback
-        } else {
-            &self.network
+        let quic = async { Ok(Connection::Quic(self.quic.dial(remote, server_name).await?)) };
+        let tcp = async {
+            let client = tcp::dial(
+                tcp::open(remote),
+                server_name,
+                &self.tls,
+                self.subscription_window,
+            )
+            .await;
+            Ok(Connection::Tcp(client.map_err(DialFailed::Tcp)?, remote))
         };
-        let endpoint = self.endpoint(remote.is_ipv6())?;
-        let connecting = endpoint.connect_with(config.clone(), remote, server_name)?;
-        match connecting.await {
-            Err(quinn::ConnectionError::TimedOut) => Err(DialFailed::Silence),
-            connected => Ok(Connection(connected?)),
+        let prefers_tcp = Some(Instant::now()) < *self.prefers_tcp_until.lock();
+        match self.transport {
+            Transport::Quic => quic.await,
+            Transport::Tcp => tcp.await,
+            Transport::Auto if prefers_tcp => race(tcp, quic).await,
+            Transport::Auto => {
+                let connection = race(quic, tcp).await?;
+                if matches!(connection, Connection::Tcp(..)) {
+                    tracing::info!(%remote, "the broker does not answer over UDP; using TCP");
+                    *self.prefers_tcp_until.lock() = Some(Instant::now() + TCP_PREFERENCE);
+                }
+                Ok(connection)
+            }
         }
     }
 
-    /// Waits until every closed connection has been said goodbye to.
+    /// Waits until the brokers have heard that their connections are closed. Over TCP, the kernel tells them.
     pub(crate) async fn drained(&self) {
-        let endpoints = {
-            let endpoints = self.endpoints.lock();
-            [endpoints.v4.clone(), endpoints.v6.clone()]
-        };
-        for endpoint in endpoints.into_iter().flatten() {
-            endpoint.wait_idle().await;
-        }
-    }
-
-    fn endpoint(&self, v6: bool) -> io::Result<Endpoint> {
-        let mut endpoints = self.endpoints.lock();
-        let endpoint = if v6 {
-            &mut endpoints.v6
-        } else {
-            &mut endpoints.v4
-        };
-        if let Some(endpoint) = endpoint {
-            return Ok(endpoint.clone());
-        }
-        let mut config = EndpointConfig::default();
-        config
-            .max_udp_payload_size(DATAGRAM_BYTES_MAX)
-            .map_err(io::Error::other)?;
-        let made = Endpoint::new(config, None, socket(v6)?, Arc::new(TokioRuntime))?;
-        Ok(endpoint.insert(made).clone())
+        self.quic.drained().await;
     }
 }
 
-fn socket(v6: bool) -> io::Result<UdpSocket> {
-    let (domain, local) = if v6 {
-        (Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)))
-    } else {
-        (Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
+/// Starts `second` when `first` has failed or used up its head start, and returns the first success.
+async fn race<T>(
+    first: impl Future<Output = Result<T, DialFailed>>,
+    second: impl Future<Output = Result<T, DialFailed>>,
+) -> Result<T, DialFailed> {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    let is_decided =
+        |outcome: &Result<T, _>| outcome.as_ref().err().is_none_or(DialFailed::is_final);
+    let (first, second) = match timeout(HEAD_START, &mut first).await {
+        Ok(outcome) if is_decided(&outcome) => return outcome,
+        Ok(outcome) => (outcome, second.await),
+        Err(_) => tokio::select! {
+            biased;
+            outcome = &mut first => match is_decided(&outcome) {
+                true => return outcome,
+                false => (outcome, second.await),
+            },
+            outcome = &mut second => match is_decided(&outcome) {
+                true => return outcome,
+                false => (first.await, outcome),
+            },
+        },
     };
-    let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
-    // Larger buffers are worth having and never worth failing for.
-    let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
-    let _ = socket.set_send_buffer_size(UDP_BUFFER_BYTES);
-    socket.bind(&local.into())?;
-    Ok(socket.into())
+    match (first, second) {
+        (Ok(connection), _) | (_, Ok(connection)) => Ok(connection),
+        (Err(failed), _) | (_, Err(failed)) if failed.is_final() => Err(failed),
+        (Err(first), Err(second)) => Err(DialFailed::Both(first.into(), second.into())),
+    }
 }
 
-/// On loopback every datagram of the largest size arrives, so it begins there; elsewhere discovery starts from what
-/// every path carries.
-fn transport(loopback: bool, subscription_window: u32) -> TransportConfig {
-    let mut config = TransportConfig::default();
-    config
-        .max_idle_timeout(IdleTimeout::try_from(IDLE_TIMEOUT).ok())
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_concurrent_uni_streams(VarInt::from_u32(BROKER_STREAMS_MAX))
-        .max_concurrent_bidi_streams(VarInt::from_u32(0))
-        .stream_receive_window(VarInt::from_u32(subscription_window))
-        // Each stream bounds itself. A bound over all of them would let subscriptions nobody reads take the
-        // room of acknowledgements.
-        .receive_window(VarInt::MAX)
-        .send_window(SEND_WINDOW_BYTES)
-        .datagram_receive_buffer_size(None);
-    config.initial_mtu(if loopback {
-        DATAGRAM_BYTES_MAX
-    } else {
-        DATAGRAM_BYTES_MIN
-    });
-    // Also on loopback: loss can be taken for a path that carries only small datagrams, and it is discovery that
-    // finds back from there.
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery
-        .upper_bound(DATAGRAM_BYTES_MAX)
-        .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
-    config.mtu_discovery_config(Some(discovery));
-    config
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn after(millis: u64, outcome: Result<&str, DialFailed>) -> Result<&str, DialFailed> {
+        tokio::time::sleep(Duration::from_millis(millis)).await;
+        outcome
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tcp_is_used_only_if_quic_gets_no_answer() {
+        let refused = || Err(DialFailed::Tcp(io::Error::other("refused")));
+        let judged = || Err(DialFailed::Handshake(quinn::ConnectionError::Reset));
+        let silence = || Err(DialFailed::Silence);
+        for (quic, tcp, expected) in [
+            (after(400, Ok("quic")), after(0, Ok("tcp")), "quic"),
+            (after(900, Ok("quic")), after(0, Ok("tcp")), "tcp"),
+            (after(900, Ok("quic")), after(0, refused()), "quic"),
+            (after(0, silence()), after(0, Ok("tcp")), "tcp"),
+            (after(0, judged()), after(0, Ok("tcp")), "reset by peer"),
+            (after(900, judged()), after(0, refused()), "reset by peer"),
+            (
+                after(900, silence()),
+                after(0, refused()),
+                "port; over TCP: refused",
+            ),
+        ] {
+            let outcome = race(quic, tcp)
+                .await
+                .map_or_else(|it| it.to_string(), str::to_owned);
+            assert!(outcome.ends_with(expected), "{outcome}");
+        }
+    }
 }

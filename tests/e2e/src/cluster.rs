@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use felix_client::{Client, IdempotentProducer};
+use felix_client::{Builder, Client, IdempotentProducer, Transport};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::process::{Child, Command};
@@ -68,23 +68,21 @@ impl Cluster {
     /// A client that enters the cluster at one broker.
     pub async fn client(&self, broker: usize) -> Outcome<Client> {
         let broker = self.brokers.get(broker).ok_or("no such broker")?;
-        self.client_at(&broker.address).await
+        Ok(self.builder(&broker.address).connect().await?)
     }
 
-    /// A client that enters the cluster at an address, such as that of a path to a broker.
+    /// A client that enters the cluster through a [`LossyPath`](crate::proxy::LossyPath), which carries only UDP.
     pub async fn client_at(&self, address: &str) -> Outcome<Client> {
-        let ready = self.node.ready();
-        let builder = Client::builder()
-            .broker(address)
-            .forward(true)
-            .tenant(&ready.tenant)
-            .namespace(&ready.namespace);
-        Ok(builder
-            .token(ready.token.as_str())
-            .ca_file(&ready.ca_file)
-            .server_name(&ready.server_name)
+        Ok(self
+            .builder(address)
+            .transport(Transport::Quic)
             .connect()
             .await?)
+    }
+
+    fn builder(&self, address: &str) -> Builder {
+        let builder = self.node.builder().clear_brokers();
+        builder.broker(address).forward(true)
     }
 
     /// Waits until shard 0 of a stream is served with three equal copies, and returns its leader.

@@ -210,7 +210,8 @@ impl Wire {
     }
 }
 
-fn crypto(ready: &Ready, protocols: &[&[u8]]) -> Result<QuicClientConfig, WireFailed> {
+/// The TLS settings of a client that trusts the node and offers these protocols.
+pub fn tls(ready: &Ready, protocols: &[&[u8]]) -> Result<rustls::ClientConfig, WireFailed> {
     let bad = |error: &dyn std::fmt::Display| WireFailed::Certificate(error.to_string());
     let mut roots = RootCertStore::empty();
     let certificates =
@@ -226,7 +227,12 @@ fn crypto(ready: &Ready, protocols: &[&[u8]]) -> Result<QuicClientConfig, WireFa
         .with_root_certificates(roots)
         .with_no_client_auth();
     tls.alpn_protocols = protocols.iter().map(|one| one.to_vec()).collect();
-    QuicClientConfig::try_from(tls).map_err(|error| bad(&error))
+    Ok(tls)
+}
+
+fn crypto(ready: &Ready, protocols: &[&[u8]]) -> Result<QuicClientConfig, WireFailed> {
+    let config = QuicClientConfig::try_from(tls(ready, protocols)?);
+    config.map_err(|error| WireFailed::Certificate(error.to_string()))
 }
 
 /// A stream that goes both ways.

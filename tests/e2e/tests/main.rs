@@ -45,6 +45,7 @@ mod schedules;
 mod shared_connections;
 mod slow_reader;
 mod strangers;
+mod tcp;
 mod tokens;
 mod trim;
 mod words;

@@ -23,7 +23,7 @@ use crate::logs::coordinator::Coordinators;
 use crate::logs::report::Survey;
 use crate::logs::stream::{StreamHandle, Streams};
 use crate::metrics::{Metrics, as_gauge};
-use crate::path_stats::Paths;
+use crate::open_connections::OpenConnections;
 
 /// What every connection of a broker shares.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(crate) queue: Arc<FairQueue>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) coordinators: Coordinators,
-    pub(crate) paths: Arc<Paths>,
+    pub(crate) connections: Arc<OpenConnections>,
     pub(crate) quotas: Quotas,
     pub(crate) port: u16,
     /// Cancelled when the broker asks its clients to leave. It still serves those that are connected.
@@ -220,7 +220,7 @@ impl Shared {
         if let Some(cluster) = self.shards.cluster() {
             cluster.measure(&self.survey(cluster), metrics);
         }
-        let paths = self.paths.measure();
+        let paths = self.connections.measure();
         metrics.path_mtu.set(as_gauge(paths.mtu_bytes));
         metrics.path_black_holes.absolute(paths.black_holes);
         metrics.inflight_bytes.set(as_gauge(self.queue.in_use()));

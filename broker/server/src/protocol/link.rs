@@ -1,4 +1,4 @@
-//! Defines the interface to a transport. `transport/quic.rs` implements it.
+//! Defines the interface to a transport. `transport/quic.rs` and `transport/tcp.rs` implement it.
 
 use std::future::poll_fn;
 use std::net::IpAddr;

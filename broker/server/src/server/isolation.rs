@@ -32,7 +32,7 @@ pub(super) async fn shed_clients(shared: Arc<Shared>) {
             );
             shared.shards.confirm_all();
             shared.caches.confirm_all();
-            shared.paths.close_all(b"cut off from the cluster");
+            shared.connections.close_all(b"cut off from the cluster");
             since = Instant::now();
         }
     }

@@ -6,11 +6,10 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use quinn::VarInt;
 use tokio::time::sleep;
 
 use crate::logs::cluster::Cluster;
-use crate::path_stats::Paths;
+use crate::open_connections::OpenConnections;
 
 /// How long clients have to leave by themselves.
 const NOTICE: Duration = Duration::from_secs(1);
@@ -21,19 +20,18 @@ const QUIET: Duration = Duration::from_millis(10);
 /// Clients that never pause are cut off after this long.
 const LINGER_MAX: Duration = Duration::from_secs(8);
 
-pub(super) async fn until_clients_have_left(cluster: &Cluster, paths: &Paths) {
+pub(super) async fn until_clients_have_left(cluster: &Cluster, open: &OpenConnections) {
     let (began, mut frames) = (Instant::now(), HashMap::new());
-    while !paths.connections().is_empty() && began.elapsed() < LINGER_MAX {
+    while !open.list().is_empty() && began.elapsed() < LINGER_MAX {
         sleep(QUIET).await;
         if began.elapsed() < NOTICE || !cluster.forwarded.is_empty() {
             frames.clear();
             continue;
         }
-        for connection in paths.connections() {
-            let stats = connection.stats();
-            let count = stats.frame_rx.stream + stats.frame_tx.stream;
-            if frames.insert(connection.stable_id(), count) == Some(count) {
-                connection.close(VarInt::from_u32(0), b"shutting down");
+        for (id, connection) in open.list() {
+            let count = connection.activity();
+            if frames.insert(id, count) == Some(count) {
+                connection.close(0, b"shutting down");
             }
         }
     }

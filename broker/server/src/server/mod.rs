@@ -23,6 +23,7 @@ use felix_controlplane_client::Held;
 use felix_journal::{DataDir, Journal, JournalOptions, RealDisk, data_dir};
 use felix_model::{ClusterId, NodeId};
 use quinn::{Endpoint, VarInt};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -44,7 +45,7 @@ use crate::operations::subscriptions::Subscriptions;
 use crate::protocol::service::Service;
 use crate::transport::in_process::InProcess;
 use crate::transport::tls::{ClientRoots, Identity, ServerConfigs, TlsRefused};
-use crate::transport::{listen, tunnel};
+use crate::transport::{listen, tcp, tunnel};
 
 /// How often shards are measured, and the ends of single copies are saved.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
@@ -120,7 +121,7 @@ fn start_boxed(
 
 async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check()?;
-    let configs = Arc::new(server_configs(&config, embedding.identity)?);
+    let configs = server_configs(&config, embedding.identity)?;
     let metrics = Arc::new(Metrics::new());
     let (api, follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
     config.warn_of_unneeded();
@@ -133,14 +134,15 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         .unwrap_or("felix")
         .parse()
         .map_err(bad_name)?;
+    let files = file_limit::raise();
     let (data_dir, store) = match &config.data_dir {
         Some(directory) => {
-            let (data_dir, store) = open_store(directory, &cluster, &node, &metrics)?;
+            let (data_dir, store) = open_store(directory, &cluster, &node, &metrics, files)?;
             (Some(data_dir), Some(store))
         }
         None => (None, None),
     };
-    let endpoint =
+    let (endpoint, tcp) =
         listen::open(config.listen, &configs).map_err(|source| StartRefused::Listen {
             address: config.listen,
             source,
@@ -151,7 +153,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
             address: config.listen,
             source,
         })?;
-    let admin = tokio::net::TcpListener::bind(config.metrics_listen)
+    let admin = TcpListener::bind(config.metrics_listen)
         .await
         .map_err(|source| StartRefused::Listen {
             address: config.metrics_listen,
@@ -176,7 +178,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
             Duration::from_millis(config.publish_queue_wait_timeout_ms),
         ),
         subscriptions: Subscriptions::default(),
-        paths: Arc::default(),
+        connections: Arc::default(),
         quotas: Quotas::new(config.publish_quota.clone()),
         port: address.port(),
         leaving: CancellationToken::new(),
@@ -199,7 +201,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         shared,
         data_dir,
     };
-    running.spawn(configs, admin);
+    running.accept_clients(configs, tcp, files);
+    running.spawn(admin);
     if let Some(member) = member {
         let membership = member.run(Arc::clone(&running.shared));
         running.tasks.spawn(
@@ -242,14 +245,11 @@ fn open_store(
     cluster: &ClusterId,
     node: &NodeId,
     metrics: &Arc<Metrics>,
+    files: usize,
 ) -> Result<(DataDir, Arc<Store>), StartRefused> {
     let disk: Arc<dyn felix_journal::Disk> = Arc::new(RealDisk);
     let data_dir = DataDir::open(disk.as_ref(), directory, cluster, node)?;
-    let journal = Journal::start(
-        disk,
-        directory,
-        JournalOptions::for_file_limit(file_limit::raise()),
-    )?;
+    let journal = Journal::start(disk, directory, JournalOptions::for_file_limit(files))?;
     journal.room().keep_ballast();
     let disk = journal.disk();
     Ok((
@@ -311,7 +311,7 @@ impl Running {
         }
         self.shared.leaving.cancel();
         if let Some(cluster) = cluster.filter(|cluster| cluster.reaches_another_broker()) {
-            linger::until_clients_have_left(cluster, &self.shared.paths).await;
+            linger::until_clients_have_left(cluster, &self.shared.connections).await;
         }
         self.shared.draining.store(true, Ordering::Relaxed);
         tracing::info!("draining");
@@ -339,6 +339,7 @@ impl Running {
             cluster.replicas.stop().await;
         }
         self.endpoint.close(VarInt::from_u32(0), b"shutting down");
+        self.shared.connections.close_all(b"shutting down");
         self.connections.close();
         // Connections see the close at once; a stuck one must not keep the process.
         let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
@@ -352,14 +353,34 @@ impl Running {
         }
     }
 
-    fn spawn(&self, configs: Arc<ServerConfigs>, admin: tokio::net::TcpListener) {
-        let accepting = listen::accept(
+    /// The TCP port is opened last, so that a listener of this broker that was given the same number keeps it.
+    fn accept_clients(&self, configs: ServerConfigs, tcp: Option<TcpListener>, files: usize) {
+        let (service, tasks) = (Arc::clone(&self.service), self.connections.clone());
+        let admission = listen::Admission::new(configs, service, tasks);
+        self.tasks.spawn(listen::accept(
             self.endpoint.clone(),
-            configs,
-            Arc::clone(&self.service),
-            self.connections.clone(),
-        );
-        self.tasks.spawn(accepting);
+            Arc::clone(&admission),
+        ));
+        match tcp.map_or_else(|| tcp::open(self.address), Ok) {
+            Ok(listener) => {
+                // The logs may use most of the other file descriptors.
+                let sockets = self.shared.config.connections.min(files / 4);
+                let accepting = tcp::accept(listener, admission, sockets);
+                self.tasks.spawn(
+                    self.shared
+                        .leaving
+                        .clone()
+                        .run_until_cancelled_owned(accepting),
+                );
+            }
+            Err(error) => {
+                let address = self.address;
+                tracing::warn!(%address, %error, "cannot listen on TCP, so only clients with UDP can connect");
+            }
+        }
+    }
+
+    fn spawn(&self, admin: TcpListener) {
         let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
         self.tasks.spawn(admin::serve(admin, shared, stop));
         self.every(UPKEEP_INTERVAL, |shared| {

@@ -1,22 +1,53 @@
-//! Accepts the streams of one QUIC connection.
+//! Serves one client connection, and accepts its streams over QUIC.
 
 use std::sync::Arc;
 
-use quinn::{Connection, VarInt};
+use quinn::VarInt;
 
+use super::frames::RecvStream;
 use super::quic::presented;
 use super::stream;
 use crate::limits::{
     AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_FIRST, CLIENT_STREAMS_MAX, CLIENT_UNI_STREAMS_FIRST,
 };
+use crate::open_connections::Connection;
 use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::service::Service;
 
 /// Close code of a connection on which nobody authenticated in time.
-const CLOSE_AUTHENTICATION_TIMEOUT: VarInt = VarInt::from_u32(1);
+const CLOSE_AUTHENTICATION_TIMEOUT: u32 = 1;
 
-/// Serves a connection until either side closes it.
-pub(crate) async fn serve(quic: Connection, id: u64, service: Arc<Service>) {
+/// Runs `accept_streams` until either side closes the connection, and then waits for its streams.
+pub(super) async fn serve_until_closed(
+    id: u64,
+    conn: &Conn,
+    connection: Connection,
+    accept_streams: impl Future<Output = ()>,
+) {
+    let shared = &conn.shared;
+    shared.metrics.connections_total.increment(1);
+    shared.metrics.connections.increment(1.0);
+    let _listed = shared.connections.enter(id, connection.clone());
+    let unauthenticated = async {
+        tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;
+        if conn.is_authenticated() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        () = accept_streams => {}
+        () = unauthenticated => {
+            shared.metrics.auth_timeouts.increment(1);
+            connection.close(CLOSE_AUTHENTICATION_TIMEOUT, b"authentication timeout");
+        }
+    }
+    // Every stream's task sees the lost connection and ends by itself.
+    conn.tasks.close();
+    conn.tasks.wait().await;
+    shared.metrics.connections.decrement(1.0);
+}
+
+pub(super) async fn serve_quic(quic: quinn::Connection, id: u64, service: Arc<Service>) {
     let certificate = service
         .shared
         .config
@@ -31,15 +62,11 @@ pub(crate) async fn serve(quic: Connection, id: u64, service: Arc<Service>) {
         certificate,
         service,
     );
-    accept_streams(&conn, &quic).await;
-    // Every stream's task sees the lost connection and ends by itself.
-    conn.tasks.close();
-    conn.tasks.wait().await;
+    let connection = Connection::Quic(quic.clone());
+    serve_until_closed(id, &conn, connection, accept_streams(&conn, &quic)).await;
 }
 
-async fn accept_streams(conn: &Arc<Conn>, quic: &Connection) {
-    let deadline = tokio::time::sleep(AUTHENTICATION_TIMEOUT);
-    tokio::pin!(deadline);
+async fn accept_streams(conn: &Arc<Conn>, quic: &quinn::Connection) {
     let mut bidirectional = Allowance(CLIENT_STREAMS_FIRST);
     let mut unidirectional = Allowance(CLIENT_UNI_STREAMS_FIRST);
     loop {
@@ -49,23 +76,14 @@ async fn accept_streams(conn: &Arc<Conn>, quic: &Connection) {
                 if let Some(more) = bidirectional.grow(conn.tasks.len()) {
                     quic.set_max_concurrent_bi_streams(more);
                 }
-                conn.tasks.spawn(stream::serve(Arc::clone(conn), Some(Box::new(send)), recv));
+                conn.tasks.spawn(stream::serve(Arc::clone(conn), Some(Box::new(send)), RecvStream::Quic(recv)));
             }
             accepted = quic.accept_uni() => {
                 let Ok(recv) = accepted else { return };
                 if let Some(more) = unidirectional.grow(conn.tasks.len()) {
                     quic.set_max_concurrent_uni_streams(more);
                 }
-                conn.tasks.spawn(stream::serve(Arc::clone(conn), None, recv));
-            }
-            () = &mut deadline, if !conn.is_authenticated() => {
-                // Somebody may have come in while this was waiting for the next stream.
-                if conn.is_authenticated() {
-                    continue;
-                }
-                conn.shared.metrics.auth_timeouts.increment(1);
-                quic.close(CLOSE_AUTHENTICATION_TIMEOUT, b"authentication timeout");
-                return;
+                conn.tasks.spawn(stream::serve(Arc::clone(conn), None, RecvStream::Quic(recv)));
             }
         }
     }

@@ -1,11 +1,30 @@
-//! Frames off one QUIC stream.
+//! Reads frames from one stream.
+
+use std::future::poll_fn;
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::frame::{Accepts, FrameRefused, Incoming, split};
-use quinn::{ReadError, RecvStream};
 
 /// Chunks taken from the transport at once: a busy stream has many datagrams waiting.
 const CHUNKS_PER_READ: usize = 16;
+
+/// The client's direction of a stream.
+#[derive(Debug)]
+pub(crate) enum RecvStream {
+    Quic(quinn::RecvStream),
+    Tcp(felix_tcp::RecvStream),
+}
+
+impl RecvStream {
+    /// Fills some of `chunks` and returns how many; `None` at the end of the stream.
+    async fn read(&mut self, chunks: &mut [Bytes]) -> Result<Option<usize>, FramesEnded> {
+        let read = match self {
+            Self::Quic(quic) => quic.read_chunks(chunks).await.ok(),
+            Self::Tcp(tcp) => poll_fn(|cx| tcp.poll_read(cx, chunks)).await.ok(),
+        };
+        read.ok_or(FramesEnded::Lost)
+    }
+}
 
 /// Reads frames; what arrived of the next one stays buffered.
 #[derive(Debug)]
@@ -26,8 +45,8 @@ pub(crate) enum FramesEnded {
     #[error("the stream ended inside a frame")]
     Cut,
     /// The transport is gone or the client reset the stream.
-    #[error(transparent)]
-    Lost(#[from] ReadError),
+    #[error("the stream was lost")]
+    Lost,
 }
 
 impl Frames {
@@ -61,7 +80,7 @@ impl Frames {
             self.buffer = BytesMut::new();
         }
         let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
-        match self.recv.read_chunks(&mut chunks).await? {
+        match self.recv.read(&mut chunks).await? {
             Some(count) => {
                 for chunk in chunks.iter().take(count) {
                     self.buffer.extend_from_slice(chunk);
@@ -89,9 +108,11 @@ impl Frames {
         }
     }
 
-    /// Tells the client that nothing more is read.
+    /// Tells the client that nothing more is read. Over TCP, dropping both directions does that.
     pub(crate) fn stop(&mut self) {
-        // A stream that is finished already has nothing to stop.
-        let _ = self.recv.stop(quinn::VarInt::from_u32(0));
+        if let RecvStream::Quic(quic) = &mut self.recv {
+            // A stream that is finished already has nothing to stop.
+            let _ = quic.stop(quinn::VarInt::from_u32(0));
+        }
     }
 }

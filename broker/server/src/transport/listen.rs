@@ -1,17 +1,19 @@
 //! Accepts client connections, within the limits on how many there may be.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use felix_process::Slots;
+use felix_process::{Slot, Slots};
 use quinn::{Endpoint, Incoming};
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::TaskTracker;
 
 use super::tls::ServerConfigs;
-use super::{connection, tls};
+use super::{connection, tcp, tls};
 use crate::limits::AUTHENTICATION_TIMEOUT;
 use crate::protocol::service::Service;
 
@@ -22,11 +24,68 @@ const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 /// costs them a round trip and us no state.
 const UNVALIDATED_HANDSHAKES_MAX: usize = 64;
 
-/// Opens the UDP socket and the endpoint on it.
+/// How many free UDP ports are tried for one whose TCP port is free too.
+const FREE_PORT_TRIES: usize = 20;
+
+/// Decides which connections are served. QUIC and TCP share its limits.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    pub(super) configs: ServerConfigs,
+    pub(super) service: Arc<Service>,
+    pub(super) tasks: TaskTracker,
+    slots: Arc<Slots<IpAddr>>,
+    next_id: AtomicU64,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        configs: ServerConfigs,
+        service: Arc<Service>,
+        tasks: TaskTracker,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            configs,
+            service,
+            tasks,
+            slots: Arc::default(),
+            next_id: AtomicU64::new(1),
+        })
+    }
+
+    /// Returns the id of a new connection and its slot, or counts a refusal.
+    pub(super) fn admit(&self, remote: SocketAddr) -> Option<(u64, Slot<IpAddr>)> {
+        let (shared, config) = (&self.service.shared, &self.service.shared.config);
+        // A mapped address counts as the address it maps.
+        let ip = remote.ip().to_canonical();
+        let slot = self
+            .slots
+            .take(ip, config.connections, config.connections_per_ip);
+        let Some(slot) = slot.filter(|_| !shared.leaving.is_cancelled()) else {
+            shared.metrics.connections_refused.increment(1);
+            return None;
+        };
+        Some((self.next_id.fetch_add(1, Ordering::Relaxed), slot))
+    }
+}
+
+/// Opens the QUIC endpoint. For port 0, it finds one whose TCP port is free too, and returns that listener.
 ///
 /// # Errors
 /// When the address is taken or not ours.
-pub(crate) fn open(listen: SocketAddr, configs: &ServerConfigs) -> std::io::Result<Endpoint> {
+pub(crate) fn open(
+    listen: SocketAddr,
+    configs: &ServerConfigs,
+) -> io::Result<(Endpoint, Option<TcpListener>)> {
+    for _ in (0..FREE_PORT_TRIES).filter(|_| listen.port() == 0) {
+        let endpoint = open_quic(listen, configs)?;
+        if let Ok(listener) = tcp::open(endpoint.local_addr()?) {
+            return Ok((endpoint, Some(listener)));
+        }
+    }
+    Ok((open_quic(listen, configs)?, None))
+}
+
+fn open_quic(listen: SocketAddr, configs: &ServerConfigs) -> io::Result<Endpoint> {
     let socket = Socket::new(
         Domain::for_address(listen),
         Type::DGRAM,
@@ -47,16 +106,9 @@ pub(crate) fn open(listen: SocketAddr, configs: &ServerConfigs) -> std::io::Resu
     )
 }
 
-/// Takes connections until the endpoint is closed.
-pub(crate) async fn accept(
-    endpoint: Endpoint,
-    configs: Arc<ServerConfigs>,
-    service: Arc<Service>,
-    tasks: TaskTracker,
-) {
-    let shared = &service.shared;
-    let slots = Arc::new(Slots::default());
-    let next_id = AtomicU64::new(1);
+/// Takes QUIC connections until the endpoint is closed.
+pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
+    let shared = &admission.service.shared;
     let limit = shared
         .config
         .connections
@@ -70,25 +122,13 @@ pub(crate) async fn accept(
             continue;
         }
         let remote = incoming.remote_address();
-        let taken = if shared.leaving.is_cancelled() {
-            None
-        } else {
-            slots.take(
-                // A mapped address counts as the address it maps.
-                remote.ip().to_canonical(),
-                shared.config.connections,
-                shared.config.connections_per_ip,
-            )
-        };
-        let Some(slot) = taken else {
-            shared.metrics.connections_refused.increment(1);
+        let Some((id, slot)) = admission.admit(remote) else {
             incoming.refuse();
             continue;
         };
-        let id = next_id.fetch_add(1, Ordering::Relaxed);
-        let config = configs.for_peer(remote.ip());
-        let service = Arc::clone(&service);
-        tasks.spawn(async move {
+        let config = admission.configs.for_peer(remote.ip());
+        let service = Arc::clone(&admission.service);
+        admission.tasks.spawn(async move {
             shake_hands(incoming, config, id, service, permit).await;
             drop(slot);
         });
@@ -107,13 +147,7 @@ async fn shake_hands(
     let outcome = tokio::time::timeout(AUTHENTICATION_TIMEOUT, handshake).await;
     drop(permit);
     match outcome {
-        Ok(Ok(connection)) => {
-            shared.metrics.connections_total.increment(1);
-            shared.metrics.connections.increment(1.0);
-            let _open = shared.paths.enter(id, connection.clone());
-            connection::serve(connection, id, Arc::clone(&service)).await;
-            shared.metrics.connections.decrement(1.0);
-        }
+        Ok(Ok(quic)) => connection::serve_quic(quic, id, Arc::clone(&service)).await,
         Ok(Err(error)) => {
             shared.metrics.handshake_failures.increment(1);
             tracing::debug!(%error, "a handshake failed");

@@ -1,4 +1,4 @@
-//! Accepts clients and moves their frames: QUIC, TLS, connections and streams.
+//! Accepts clients and moves their frames: QUIC, TCP, TLS, connections and streams.
 
 mod alpn;
 mod connection;
@@ -7,6 +7,8 @@ mod frames;
 pub(crate) mod in_process;
 pub(crate) mod listen;
 mod quic;
+mod relay;
 mod stream;
+pub(crate) mod tcp;
 pub(crate) mod tls;
 pub(crate) mod tunnel;

@@ -1,13 +1,12 @@
-//! Runs one QUIC stream: authenticates it, then reads requests and writes answers until it ends.
+//! Runs one stream: authenticates it, then reads requests and writes answers until it ends.
 
 use std::sync::Arc;
 
 use felix_wire::extension::Extension;
 use felix_wire::session::{Heard, Refusal, Session, Ways};
-use quinn::RecvStream;
 
 use super::framed_stream::FramedStream;
-use super::frames::{Frames, FramesEnded};
+use super::frames::{Frames, FramesEnded, RecvStream};
 use crate::limits::ENDING_WAIT;
 use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
@@ -56,7 +55,7 @@ async fn open(
 ) -> Option<StreamState> {
     let heard = match wire.frames.next().await {
         Ok(Some(frame)) => session.hear(frame),
-        Ok(None) | Err(FramesEnded::Cut | FramesEnded::Lost(_)) => return None,
+        Ok(None) | Err(FramesEnded::Cut | FramesEnded::Lost) => return None,
         Err(FramesEnded::Refused(why)) => Heard::Refused(session.unreadable(why)),
     };
     let answer = match heard {

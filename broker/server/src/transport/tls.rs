@@ -1,4 +1,4 @@
-//! Builds the QUIC server configuration: certificate, client authentication and transport settings.
+//! Builds the server configurations for QUIC and TCP: certificate, client authentication and transport settings.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -30,13 +30,14 @@ impl ClientRoots {
 
 /// The server configurations of a listener. Open connections keep the one they began with.
 #[derive(Debug)]
-pub(crate) struct ServerConfigs(Reloading<Pair>);
+pub(crate) struct ServerConfigs(Reloading<Configs>);
 
-/// The two transport settings: loopback peers get large datagrams at once.
+/// The configurations for one certificate. Over QUIC, loopback peers get large datagrams at once.
 #[derive(Clone, Debug)]
-struct Pair {
+struct Configs {
     loopback: Arc<ServerConfig>,
     network: Arc<ServerConfig>,
+    tcp: Arc<rustls::ServerConfig>,
 }
 
 impl ServerConfigs {
@@ -48,7 +49,7 @@ impl ServerConfigs {
     ) -> Result<Self, TlsRefused> {
         let identity = identity.clone();
         Reloading::new(Vec::new(), move || {
-            Pair::new(&identity, clients.as_ref(), send_window)
+            Configs::new(&identity, clients.as_ref(), send_window)
         })
         .map(Self)
     }
@@ -62,7 +63,8 @@ impl ServerConfigs {
     ) -> Result<Self, TlsRefused> {
         let (cert, key) = (cert.to_owned(), key.to_owned());
         let files = vec![cert.clone(), key.clone()];
-        let build = move || Pair::new(&Identity::read(&cert, &key)?, clients.as_ref(), send_window);
+        let build =
+            move || Configs::new(&Identity::read(&cert, &key)?, clients.as_ref(), send_window);
         Reloading::new(files, build).map(Self)
     }
 
@@ -74,21 +76,32 @@ impl ServerConfigs {
         }
     }
 
+    pub(crate) fn for_tcp(&self) -> Arc<rustls::ServerConfig> {
+        self.0.get().tcp
+    }
+
     /// The settings that the endpoint itself is built with.
     pub(crate) fn default_config(&self) -> ServerConfig {
         Arc::unwrap_or_clone(self.0.get().network)
     }
 }
 
-impl Pair {
+impl Configs {
     fn new(
         identity: &Identity,
         clients: Option<&ClientRoots>,
         send_window: u64,
     ) -> Result<Self, TlsRefused> {
+        let clients = clients.map_or(&ClientAuth::None, |roots| &roots.0);
+        let offering =
+            |protocols| tls::server_config(identity.clone(), clients, protocols).map(Arc::new);
+        let quic = |tls: Arc<rustls::ServerConfig>| {
+            QuicServerConfig::try_from(tls).map_err(TlsRefused::unusable)
+        };
+        let tcp = offering(&[CLIENT_PROTOCOL])?;
         let crypto = Arc::new(EitherAlpn {
-            without: Arc::new(quic_crypto(identity, clients, &[])?),
-            with: Arc::new(quic_crypto(identity, clients, &[CLIENT_PROTOCOL])?),
+            without: Arc::new(quic(offering(&[])?)?),
+            with: Arc::new(quic(Arc::clone(&tcp))?),
         });
         let build = |loopback: bool| {
             let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);
@@ -98,18 +111,9 @@ impl Pair {
         Ok(Self {
             loopback: build(true),
             network: build(false),
+            tcp,
         })
     }
-}
-
-fn quic_crypto(
-    identity: &Identity,
-    clients: Option<&ClientRoots>,
-    protocols: &[&[u8]],
-) -> Result<QuicServerConfig, TlsRefused> {
-    let clients = clients.map_or(&ClientAuth::None, |roots| &roots.0);
-    let config = tls::server_config(identity.clone(), clients, protocols)?;
-    QuicServerConfig::try_from(config).map_err(TlsRefused::unusable)
 }
 
 /// Largest datagram on loopback: ten of them fit the 64 KiB of one segmented send, which quinn fixes at ten.

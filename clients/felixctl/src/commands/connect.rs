@@ -9,7 +9,7 @@ use felix_client::{
     CacheFailed, Client, CommitFailed, ConnectFailed, Error, PublishFailed, ReconnectPolicy, Retry,
 };
 use parking_lot::Mutex;
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::{Instant, sleep};
 
 use super::App;
@@ -68,6 +68,8 @@ async fn diagnose(app: &App, brokers: &[String]) -> Option<Failure> {
                 .take_error()
                 .ok()?
                 .filter(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)?;
+            // A tunnel listens only on TCP.
+            TcpStream::connect(address).await.err()?;
         }
     }
     let message = format!("no broker answered (nothing listens at {list})");

@@ -113,7 +113,7 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
             "use a context with node.view on the cluster",
         );
     }
-    let advice = "check that the broker runs and that its UDP port is open";
+    let advice = "check that the broker runs and that its port is open for UDP or TCP";
     let connected = super::connect::connect(app, settings).await;
     if findings.expect("clients", connected, advice).is_some() {
         findings.add(Status::Ok, "clients", "a broker accepts this context", "");

@@ -15,12 +15,12 @@ use crate::keeper;
 use crate::link::{Carrier, Link, Place};
 use crate::session::Opened;
 use crate::token::{TokenSource, TokenUsed};
-use crate::transport::{Connection, Transport};
+use crate::transport::{Connection, Dialer};
 
 /// How a connection is come by.
 #[derive(Debug)]
 pub(super) enum Way {
-    Dial(Box<Transport>),
+    Dial(Box<Dialer>),
     /// On the connections of another client, each stream with a token of one's own.
     Over(Arc<Brokers>),
 }

@@ -263,7 +263,11 @@ impl Pipe {
             state.send.finish();
             state.send.stopped()
         };
-        arrived.await;
+        tokio::select! {
+            () = arrived => {}
+            // Fails when the broker has ended its side.
+            _ = self.shared.window.acquire() => {}
+        }
     }
 }
 

@@ -1,24 +1,38 @@
-//! The connection and streams that the rest of the client uses. Only this module and its parent know that they are QUIC's.
+//! The connection and streams that the rest of the client uses, over either transport.
 
+use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::VarInt;
 
+use super::{DialFailed, quic, tcp};
+use crate::error::CertificateRefused;
+
 /// A connection to a broker. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection(pub(super) quinn::Connection);
+pub(crate) enum Connection {
+    Quic(quinn::Connection),
+    Tcp(Arc<felix_tcp::Client>, SocketAddr),
+}
 
 /// The client's direction of a stream.
 #[derive(Debug)]
-pub(crate) struct SendStream(quinn::SendStream);
+pub(crate) enum SendStream {
+    Quic(quinn::SendStream),
+    Tcp(felix_tcp::SendStream),
+}
 
 /// The broker's direction of a stream.
 #[derive(Debug)]
-pub(crate) struct RecvStream(quinn::RecvStream);
+pub(crate) enum RecvStream {
+    Quic(quinn::RecvStream),
+    Tcp(felix_tcp::RecvStream),
+}
 
 /// Why a stream cannot be opened, read or written.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -43,61 +57,145 @@ impl StreamLost {
             ..Self::new(error)
         }
     }
+
+    fn of_tcp(error: felix_tcp::StreamLost) -> Self {
+        Self {
+            is_stopped: error.is_stopped,
+            ..Self::new(error)
+        }
+    }
 }
 
 /// Totals of one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
-    /// Frames that the peer's transport must acknowledge, including retransmissions and keep-alives.
+    /// Rises with everything that the peer's transport must acknowledge, including keep-alives.
     pub(crate) sent: u64,
-    /// Datagrams of any kind.
+    /// Rises with anything that arrives.
     pub(crate) received: u64,
 }
 
 impl Connection {
     pub(crate) async fn open_bi(&self) -> Result<(SendStream, RecvStream), StreamLost> {
-        let (send, recv) = self.0.open_bi().await.map_err(StreamLost::new)?;
-        Ok((SendStream(send), RecvStream(recv)))
+        Ok(match self {
+            Self::Quic(quic) => {
+                let (send, recv) = quic.open_bi().await.map_err(StreamLost::new)?;
+                (SendStream::Quic(send), RecvStream::Quic(recv))
+            }
+            Self::Tcp(tcp, _) => {
+                let (send, recv) = tcp.open().map_err(StreamLost::of_tcp)?;
+                (SendStream::Tcp(send), RecvStream::Tcp(recv))
+            }
+        })
     }
 
     /// The next stream that the broker opens; `None` when the connection is gone.
     pub(crate) async fn accept_uni(&self) -> Option<RecvStream> {
-        self.0.accept_uni().await.ok().map(RecvStream)
+        match self {
+            Self::Quic(quic) => quic.accept_uni().await.ok().map(RecvStream::Quic),
+            Self::Tcp(tcp, _) => tcp.accept().await.map(RecvStream::Tcp),
+        }
     }
 
     pub(crate) fn close(&self, reason: &str) {
-        self.0.close(VarInt::from_u32(0), reason.as_bytes());
+        match self {
+            Self::Quic(quic) => quic.close(VarInt::from_u32(0), reason.as_bytes()),
+            Self::Tcp(tcp, _) => tcp.connection.close(),
+        }
     }
 
     pub(crate) async fn closed(&self) {
-        self.0.closed().await;
+        match self {
+            Self::Quic(quic) => drop(quic.closed().await),
+            Self::Tcp(tcp, _) => tcp.connection.closed().await,
+        }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.0.close_reason().is_some()
+        match self {
+            Self::Quic(quic) => quic.close_reason().is_some(),
+            Self::Tcp(tcp, _) => tcp.connection.is_closed(),
+        }
+    }
+
+    /// Returns the reason, if the broker closed the connection because of this client's certificate.
+    pub(crate) fn certificate_refused(&self) -> Option<CertificateRefused> {
+        certificate_alert(match self {
+            Self::Quic(connection) => quic::alert(&connection.close_reason()?)?,
+            Self::Tcp(client, _) => tcp::alert(client)?,
+        })
     }
 
     /// Differs from that of every other open connection.
     pub(crate) fn id(&self) -> usize {
-        self.0.stable_id()
+        match self {
+            Self::Quic(quic) => quic.stable_id(),
+            Self::Tcp(tcp, _) => tcp.connection.id(),
+        }
     }
 
     pub(crate) fn remote_address(&self) -> SocketAddr {
-        self.0.remote_address()
+        match self {
+            Self::Quic(quic) => quic.remote_address(),
+            Self::Tcp(_, remote) => *remote,
+        }
     }
 
     pub(crate) fn rtt(&self) -> Duration {
-        self.0.rtt()
-    }
-
-    pub(crate) fn traffic(&self) -> Traffic {
-        let stats = self.0.stats();
-        Traffic {
-            // A probe after a loss carries IMMEDIATE_ACK instead of PING when the peer supports it.
-            sent: stats.frame_tx.stream + stats.frame_tx.ping + stats.frame_tx.immediate_ack,
-            received: stats.udp_rx.datagrams,
+        match self {
+            Self::Quic(quic) => quic.rtt(),
+            Self::Tcp(tcp, _) => tcp.connection.rtt(),
         }
     }
+
+    /// If something is unacknowledged, `received` rises within a round trip as long as the broker is alive.
+    pub(crate) fn traffic(&self) -> Traffic {
+        match self {
+            Self::Quic(quic) => {
+                let stats = quic.stats();
+                Traffic {
+                    // A probe after a loss carries IMMEDIATE_ACK instead of PING when the peer supports it.
+                    sent: stats.frame_tx.stream
+                        + stats.frame_tx.ping
+                        + stats.frame_tx.immediate_ack,
+                    received: stats.udp_rx.datagrams,
+                }
+            }
+            Self::Tcp(tcp, _) => {
+                let felix_tcp::Traffic { sent, received } = tcp.connection.traffic();
+                tcp.connection.probe();
+                Traffic { sent, received }
+            }
+        }
+    }
+}
+
+impl DialFailed {
+    /// What the broker says of this client's certificate, if that is what it is about.
+    pub(crate) fn certificate(&self) -> Option<CertificateRefused> {
+        let Self::Handshake(closed) = self else {
+            return None;
+        };
+        certificate_alert(quic::alert(closed)?)
+    }
+}
+
+/// The alerts of RFC 8446, 6.2, that judge a certificate.
+fn certificate_alert(number: u64) -> Option<CertificateRefused> {
+    let unfit = match number {
+        116 => return Some(CertificateRefused::Missing),
+        42 => "it is malformed, or its signature is wrong",
+        43 => "it is of an unsupported kind",
+        44 => "it was revoked",
+        45 => "it has expired, or is not valid yet",
+        46 => "it is not acceptable",
+        48 => "no authority that the broker trusts has signed it",
+        49 => "it may not be used here",
+        // An authority of the same name signed it, or the key beside it is another one.
+        51 => "its signature does not fit",
+        _ => return None,
+    };
+    Some(CertificateRefused::Unfit(unfit))
 }
 
 impl SendStream {
@@ -108,26 +206,44 @@ impl SendStream {
         cx: &mut Context<'_>,
         chunks: &mut [Bytes],
     ) -> Poll<Result<(usize, usize), StreamLost>> {
-        let written = pin!(self.0.write_chunks(chunks)).poll(cx);
-        written
-            .map_ok(|written| (written.chunks, written.bytes))
-            .map_err(StreamLost::of_write)
+        match self {
+            Self::Quic(quic) => pin!(quic.write_chunks(chunks))
+                .poll(cx)
+                .map_ok(|written| (written.chunks, written.bytes))
+                .map_err(StreamLost::of_write),
+            Self::Tcp(tcp) => tcp.poll_write(cx, chunks).map_err(StreamLost::of_tcp),
+        }
     }
 
-    pub(crate) async fn write_all(&mut self, chunks: &mut [Bytes]) -> Result<(), StreamLost> {
-        let written = self.0.write_all_chunks(chunks).await;
-        written.map_err(StreamLost::of_write)
+    pub(crate) async fn write_all(&mut self, mut chunks: &mut [Bytes]) -> Result<(), StreamLost> {
+        while !chunks.is_empty() {
+            let (whole, _) = poll_fn(|cx| self.poll_write(cx, chunks)).await?;
+            chunks = chunks.get_mut(whole..).unwrap_or_default();
+        }
+        Ok(())
     }
 
     /// Ends the stream after what was written, unless it has ended already.
     pub(crate) fn finish(&mut self) {
-        let _ = self.0.finish();
+        match self {
+            Self::Quic(quic) => drop(quic.finish()),
+            Self::Tcp(tcp) => tcp.finish(),
+        }
     }
 
-    /// Resolves when the broker's machine has everything, the broker wants no more, or the connection is gone.
+    /// Resolves when the broker's machine has everything, the broker wants no more, or the connection is gone. TCP does
+    /// not tell, so there it never resolves.
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
-        let stopped = self.0.stopped();
-        async { drop(stopped.await) }
+        let stopped = match self {
+            Self::Quic(quic) => Some(quic.stopped()),
+            Self::Tcp(_) => None,
+        };
+        async {
+            match stopped {
+                Some(stopped) => drop(stopped.await),
+                None => pending().await,
+            }
+        }
     }
 }
 
@@ -138,7 +254,11 @@ impl RecvStream {
         cx: &mut Context<'_>,
         chunks: &mut [Bytes],
     ) -> Poll<Result<Option<usize>, StreamLost>> {
-        let read = pin!(self.0.read_chunks(chunks)).poll(cx);
-        read.map_err(StreamLost::new)
+        match self {
+            Self::Quic(quic) => pin!(quic.read_chunks(chunks))
+                .poll(cx)
+                .map_err(StreamLost::new),
+            Self::Tcp(tcp) => tcp.poll_read(cx, chunks).map_err(StreamLost::of_tcp),
+        }
     }
 }

@@ -1,0 +1,134 @@
+//! Lists the open connections of clients, to close them and to measure their datagram sizes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+
+/// A client's connection.
+#[derive(Clone, Debug)]
+pub(crate) enum Connection {
+    Quic(quinn::Connection),
+    Tcp(felix_tcp::Connection),
+}
+
+impl Connection {
+    /// Only QUIC tells the client the code and the reason.
+    pub(crate) fn close(&self, code: u32, reason: &[u8]) {
+        match self {
+            Self::Quic(quic) => quic.close(code.into(), reason),
+            Self::Tcp(tcp) => tcp.close(),
+        }
+    }
+
+    /// Rises whenever a stream carries data.
+    pub(crate) fn activity(&self) -> u64 {
+        match self {
+            Self::Quic(quic) => {
+                let stats = quic.stats();
+                stats.frame_rx.stream + stats.frame_tx.stream
+            }
+            Self::Tcp(tcp) => {
+                let traffic = tcp.traffic();
+                traffic.sent + traffic.received
+            }
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Quic(quic) => quic.close_reason().is_some(),
+            Self::Tcp(tcp) => tcp.is_closed(),
+        }
+    }
+
+    fn path(&self) -> Option<quinn::PathStats> {
+        match self {
+            Self::Quic(quic) => Some(quic.stats().path),
+            Self::Tcp(_) => None,
+        }
+    }
+}
+
+/// The connections that are open now: as many as the limit on connections allows.
+#[derive(Debug, Default)]
+pub(crate) struct OpenConnections {
+    open: Mutex<Open>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    connections: BTreeMap<u64, Connection>,
+    /// Black holes of connections that are gone.
+    black_holes: u64,
+}
+
+/// An open connection's entry; dropped with it.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    list: Arc<OpenConnections>,
+    id: u64,
+}
+
+/// What the paths look like together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Measured {
+    /// The smallest current datagram size over open connections; 0 without one.
+    pub(crate) mtu_bytes: u64,
+    /// Times that a path was taken for a black hole for large datagrams, since the broker started.
+    pub(crate) black_holes: u64,
+}
+
+impl OpenConnections {
+    /// Counts a connection in until the answer is dropped.
+    pub(crate) fn enter(self: &Arc<Self>, id: u64, connection: Connection) -> Entry {
+        self.lock().connections.insert(id, connection);
+        Entry {
+            list: Arc::clone(self),
+            id,
+        }
+    }
+
+    /// Those that are not closed yet, with their ids.
+    pub(crate) fn list(&self) -> Vec<(u64, Connection)> {
+        let open = self.lock();
+        let connections = open.connections.iter().filter(|(_, it)| !it.is_closed());
+        connections.map(|(id, it)| (*id, it.clone())).collect()
+    }
+
+    pub(crate) fn close_all(&self, reason: &[u8]) {
+        for connection in self.lock().connections.values() {
+            connection.close(0, reason);
+        }
+    }
+
+    /// Looks at every open connection.
+    pub(crate) fn measure(&self) -> Measured {
+        let open = self.lock();
+        let mut measured = Measured {
+            mtu_bytes: 0,
+            black_holes: open.black_holes,
+        };
+        let mut smallest = None;
+        for path in open.connections.values().filter_map(Connection::path) {
+            smallest =
+                Some(smallest.map_or(path.current_mtu, |least: u16| least.min(path.current_mtu)));
+            measured.black_holes += path.black_holes_detected;
+        }
+        measured.mtu_bytes = smallest.map_or(0, u64::from);
+        measured
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        self.open.lock()
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let mut open = self.list.lock();
+        if let Some(path) = open.connections.remove(&self.id).and_then(|it| it.path()) {
+            open.black_holes += path.black_holes_detected;
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Connects a client to another broker, for clients that reach only this one.
+//!
+//! The client does TLS with that broker and logs in there, so this one sees and decides nothing.
+
+use std::sync::Arc;
+
+use felix_tcp::Relay;
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::limits::AUTHENTICATION_TIMEOUT;
+use crate::protocol::connection::Conn;
+
+/// Serves only a client that has logged in, and connects only to the client address of a live broker.
+pub(super) async fn serve(
+    conn: Arc<Conn>,
+    address: String,
+    mut client: Relay,
+    relays: Arc<Semaphore>,
+) {
+    let is_allowed = conn.is_authenticated() && {
+        let catalogue = conn.shared.names.catalogue();
+        let mut brokers = catalogue.cluster().brokers();
+        brokers.any(|broker| broker.is_live() && broker.spec.client_addr == address)
+    };
+    if !is_allowed {
+        return tracing::debug!(address, "a relay was refused");
+    }
+    let Ok(_permit) = relays.try_acquire_owned() else {
+        return conn.shared.metrics.connections_refused.increment(1);
+    };
+    let relayed = async {
+        let mut broker = timeout(AUTHENTICATION_TIMEOUT, TcpStream::connect(&address)).await??;
+        broker.set_nodelay(true)?;
+        copy_bidirectional(&mut client, &mut broker).await
+    };
+    tokio::select! {
+        outcome = relayed => tracing::debug!(address, ?outcome, "a relay ended"),
+        // A frozen broker never closes its end.
+        () = conn.closed() => {}
+    }
+}

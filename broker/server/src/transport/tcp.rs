@@ -1,0 +1,209 @@
+//! Serves clients over TLS on TCP, at the same port number as QUIC.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use felix_auth::CertificateNames;
+use felix_tcp::{Accepted, Liveness, Server, ServerLimits};
+use socket2::{Domain, Socket, Type};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::connection::serve_until_closed;
+use super::frames::RecvStream;
+use super::listen::Admission;
+use super::{relay, stream};
+use crate::limits::{
+    AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_MAX, IDLE_TIMEOUT, KEEP_ALIVE, RECEIVE_WINDOW_BYTES,
+};
+use crate::open_connections::Connection;
+use crate::protocol::connection::{Conn, Transport};
+use crate::protocol::link::{BoxFuture, ClientGone, Link, SendStream};
+
+const BACKLOG: i32 = 1024;
+/// Accepting fails while the process has no file descriptor left.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// What a client may send before it reads that its handshake failed.
+const DRAINED_BYTES_MAX: u64 = 64 * 1024;
+
+const LIMITS: ServerLimits = ServerLimits {
+    streams: CLIENT_STREAMS_MAX,
+    // Smaller than over QUIC, so that a window full of the smallest publishes fits the budget for small frames.
+    stream_window: RECEIVE_WINDOW_BYTES / 4,
+    connection_window: RECEIVE_WINDOW_BYTES * 2,
+};
+
+const LIVENESS: Liveness = Liveness {
+    keep_alive: KEEP_ALIVE,
+    idle_timeout: IDLE_TIMEOUT,
+};
+
+pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(listen), Type::STREAM, None)?;
+    if listen.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&listen.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Takes connections for ever. Each needs a file descriptor, so at most `sockets` are open.
+pub(crate) async fn accept(listener: TcpListener, admission: Arc<Admission>, sockets: usize) {
+    // Other brokers count relays as connections from this machine, and its adapters need some of those too.
+    let relays = admission.service.shared.config.connections_per_ip / 2;
+    let relays = Arc::new(Semaphore::new(relays.min(sockets / 4)));
+    let sockets = Arc::new(Semaphore::new(sockets));
+    loop {
+        let (socket, remote) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a TCP connection");
+                sleep(ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+        let permit = Arc::clone(&sockets).try_acquire_owned();
+        let metrics = &admission.service.shared.metrics;
+        let permit = permit.inspect_err(|_| metrics.connections_refused.increment(1));
+        if let Ok(permit) = permit
+            && let Some((id, slot)) = admission.admit(remote)
+        {
+            let serving = serve(
+                socket,
+                remote,
+                id,
+                Arc::clone(&admission),
+                Arc::clone(&relays),
+            );
+            admission.tasks.spawn(async move {
+                Box::pin(serving).await;
+                drop((permit, slot));
+            });
+        }
+    }
+}
+
+async fn serve(
+    socket: TcpStream,
+    remote: SocketAddr,
+    id: u64,
+    admission: Arc<Admission>,
+    relays: Arc<Semaphore>,
+) {
+    let (service, shared) = (&admission.service, &admission.service.shared);
+    let handshake = Box::pin(shake_hands(socket, admission.configs.for_tcp()));
+    let handshake = timeout(AUTHENTICATION_TIMEOUT, handshake);
+    let (link, certificate) = match shared.leaving.run_until_cancelled(handshake).await {
+        Some(Ok(Ok(accepted))) => accepted,
+        Some(Ok(Err(error))) => {
+            tracing::debug!(%error, "a handshake failed");
+            return shared.metrics.handshake_failures.increment(1);
+        }
+        Some(Err(_)) => return shared.metrics.handshake_failures.increment(1),
+        None => return,
+    };
+    shared.metrics.tcp_connections_total.increment(1);
+    let certificate = certificate.filter(|_| shared.config.tls_client_cert_bind_subject);
+    let link = Arc::new(link);
+    let transport = Transport::Direct(Arc::clone(&link) as _);
+    let conn = Conn::new(id, remote, transport, certificate, Arc::clone(service));
+    let accept_streams = async {
+        while let Some(accepted) = link.server.accept().await {
+            let (tasks, conn) = (&conn.tasks, Arc::clone(&conn));
+            match accepted {
+                Accepted::Stream(send, recv) => tasks.spawn(stream::serve(
+                    conn,
+                    Some(Box::new(send)),
+                    RecvStream::Tcp(recv),
+                )),
+                Accepted::Relay(address, client) => {
+                    tasks.spawn(relay::serve(conn, address, client, Arc::clone(&relays)))
+                }
+            };
+        }
+    };
+    let connection = Connection::Tcp(link.server.connection.clone());
+    serve_until_closed(id, &conn, connection, accept_streams).await;
+}
+
+async fn shake_hands(
+    socket: TcpStream,
+    config: Arc<rustls::ServerConfig>,
+) -> io::Result<(TcpLink, Option<CertificateNames>)> {
+    socket.set_nodelay(true)?;
+    let local_ip = socket.local_addr()?.ip();
+    let tls = match TlsAcceptor::from(config)
+        .accept(socket)
+        .into_fallible()
+        .await
+    {
+        Ok(tls) => tls,
+        Err((error, mut socket)) => {
+            // Closing a socket with unread bytes resets it, and the client would lose the alert that says why.
+            socket.shutdown().await?;
+            tokio::io::copy(&mut socket.take(DRAINED_BYTES_MAX), &mut tokio::io::sink()).await?;
+            return Err(error);
+        }
+    };
+    let session = tls.get_ref().1;
+    if session.protocol_version() != Some(rustls::ProtocolVersion::TLSv1_3) {
+        return Err(io::Error::other("the client does not speak TLS 1.3"));
+    }
+    let leaf = session.peer_certificates().and_then(<[_]>::first);
+    let certificate = leaf.map(|leaf| CertificateNames::read(leaf));
+    let server = Server::start(tls, LIMITS, LIVENESS).await;
+    let server = server.map_err(io::Error::other)?;
+    Ok((TcpLink { server, local_ip }, certificate))
+}
+
+struct TcpLink {
+    server: Server,
+    local_ip: IpAddr,
+}
+
+impl Link for TcpLink {
+    fn local_ip(&self) -> Option<IpAddr> {
+        Some(self.local_ip)
+    }
+
+    fn open_uni(&self) -> BoxFuture<'_, Option<Box<dyn SendStream>>> {
+        Box::pin(async { Some(Box::new(self.server.open()?) as _) })
+    }
+
+    fn closed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.server.connection.closed())
+    }
+}
+
+impl SendStream for felix_tcp::SendStream {
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        chunks: &mut [Bytes],
+    ) -> Poll<Result<usize, ClientGone>> {
+        let written = Self::poll_write(self, cx, chunks);
+        written.map_ok(|(whole, _)| whole).map_err(|_| ClientGone)
+    }
+
+    fn finish(&mut self) {
+        Self::finish(self);
+    }
+
+    fn cut(&mut self) {
+        self.reset();
+    }
+
+    fn stopped(&self) -> BoxFuture<'static, ()> {
+        Box::pin(Self::stopped(self))
+    }
+}

@@ -1,0 +1,98 @@
+//! The client's end of a connection.
+
+use bytes::Bytes;
+use h2::client::{PushPromises, SendRequest};
+use http::uri::Authority;
+use http::{Method, Request};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Mutex;
+
+use crate::connection::{Connection, Liveness};
+use crate::relay::Relay;
+use crate::socket::Socket;
+use crate::stream::{RecvStream, SendStream, StreamLost};
+use crate::{HEADER_BYTES_MAX, PUSHES_URI, SEND_BUFFER_BYTES, STREAM_URI, request};
+
+/// The largest window of HTTP/2. A smaller one would let unread subscriptions take the room of answers.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
+/// A connection to a broker.
+#[derive(Debug)]
+pub struct Client {
+    /// Closes and watches it.
+    pub connection: Connection,
+    requests: SendRequest<Bytes>,
+    pushes: Mutex<PushPromises>,
+}
+
+impl Client {
+    /// Starts on a socket whose TLS handshake is done. The broker may have `streams` of its own open, and each stream
+    /// holds up to `window` unread bytes.
+    pub async fn start(
+        socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        streams: u32,
+        window: u32,
+        liveness: Liveness,
+    ) -> Result<Self, StreamLost> {
+        let (socket, activity) = Socket::wrap(socket);
+        let handshake = h2::client::Builder::new()
+            .initial_window_size(window.min(CONNECTION_WINDOW_BYTES))
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_concurrent_streams(streams)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            // The defaults close a connection that has many small unread events, or has left many subscriptions.
+            .data_frame_budget(usize::MAX / 2)
+            .max_local_error_reset_streams(None)
+            .handshake(socket);
+        let (mut requests, mut driver) = handshake.await.map_err(StreamLost::new)?;
+        let first = requests.send_request(request(Method::GET, PUSHES_URI), true);
+        let pushes = first.map_err(StreamLost::new)?.0.push_promises();
+        let pings = driver.ping_pong();
+        let driver = async { drop(driver.await) };
+        Ok(Self {
+            connection: Connection::spawn(driver, pings, activity, liveness),
+            requests,
+            pushes: Mutex::new(pushes),
+        })
+    }
+
+    /// Opens a stream. If the broker allows no more, writing to it waits until another has ended.
+    pub fn open(&self) -> Result<(SendStream, RecvStream), StreamLost> {
+        self.send(request(Method::POST, STREAM_URI))
+    }
+
+    /// Asks the broker for a socket to the broker at `address`, `HOST:PORT`. If it refuses, the socket ends at once.
+    pub fn relay(&self, address: &str) -> Result<Relay, StreamLost> {
+        let authority: Authority = address.parse().map_err(StreamLost::new)?;
+        let request = Request::connect(authority)
+            .body(())
+            .map_err(StreamLost::new)?;
+        self.send(request)
+            .map(|(send, recv)| Relay::new(send, recv))
+    }
+
+    fn send(&self, request: Request<()>) -> Result<(SendStream, RecvStream), StreamLost> {
+        match self.requests.clone().send_request(request, false) {
+            Ok((response, send)) => Ok((SendStream::new(send), RecvStream::of_response(response))),
+            Err(error) => {
+                // Stream ids run out after a billion requests, and only a new connection has more.
+                self.connection.close();
+                Err(StreamLost::new(error))
+            }
+        }
+    }
+
+    /// The next stream that the broker opens; `None` when the connection is gone.
+    pub async fn accept(&self) -> Option<RecvStream> {
+        let mut pushes = self.pushes.lock().await;
+        while let Some(Ok(promise)) = pushes.push_promise().await {
+            // The broker may reset a stream before it has begun.
+            if let Ok(response) = promise.into_parts().1.await {
+                return Some(RecvStream::of_body(response.into_body(), None));
+            }
+        }
+        self.connection.close();
+        None
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs a connection, pings its peer, and closes it when the peer stays silent.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use h2::{Ping, PingPong};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::socket::Activity;
+
+/// How a dead peer is noticed.
+#[derive(Clone, Copy, Debug)]
+pub struct Liveness {
+    /// The pause between pings.
+    pub keep_alive: Duration,
+    /// The connection is closed after this much silence.
+    pub idle_timeout: Duration,
+}
+
+/// Counts that only rise.
+#[derive(Clone, Copy, Debug)]
+pub struct Traffic {
+    /// Writes to the socket.
+    pub sent: u64,
+    /// Signs that the peer is alive.
+    pub received: u64,
+}
+
+/// What both ends of a connection can do. It is closed when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    state: Arc<State>,
+    _close_on_drop: Arc<DropGuard>,
+}
+
+#[derive(Debug)]
+struct State {
+    activity: Arc<Activity>,
+    closing: CancellationToken,
+    /// Cancelled once nothing more can be sent, so that a stream dropped in response does not look finished.
+    closed: CancellationToken,
+    ping_now: Notify,
+    rtt: Mutex<Duration>,
+}
+
+impl Connection {
+    /// Spawns the task that polls `driver`, which owns the socket.
+    pub(crate) fn spawn(
+        driver: impl Future<Output = ()> + Send + 'static,
+        pings: Option<PingPong>,
+        activity: Arc<Activity>,
+        liveness: Liveness,
+    ) -> Self {
+        let state = Arc::new(State {
+            activity,
+            closing: CancellationToken::new(),
+            closed: CancellationToken::new(),
+            ping_now: Notify::new(),
+            rtt: Mutex::default(),
+        });
+        let connection = Self {
+            _close_on_drop: Arc::new(state.closing.clone().drop_guard()),
+            state: Arc::clone(&state),
+        };
+        tokio::spawn(async move {
+            let _closed = state.closed.clone().drop_guard();
+            // The driver comes first, so that it sends what was written before a close.
+            tokio::select! {
+                biased;
+                () = driver => {}
+                () = state.closing.cancelled() => {}
+                () = state.keep_alive(pings, liveness.keep_alive) => {}
+                () = state.silence(liveness.idle_timeout) => {}
+            }
+        });
+        connection
+    }
+
+    /// Closes the connection. What the socket has not taken yet is lost.
+    pub fn close(&self) {
+        self.state.closing.cancel();
+    }
+
+    /// Resolves when either end has closed it.
+    pub async fn closed(&self) {
+        self.state.closed.cancelled().await;
+    }
+
+    /// Whether either end has closed it.
+    pub fn is_closed(&self) -> bool {
+        self.state.closing.is_cancelled() || self.state.closed.is_cancelled()
+    }
+
+    /// Why reading failed, such as a TLS alert.
+    pub fn read_error(&self) -> Option<&io::Error> {
+        self.state.activity.read_error.get()
+    }
+
+    /// Differs from that of every other open connection.
+    pub fn id(&self) -> usize {
+        Arc::as_ptr(&self.state).addr()
+    }
+
+    /// How long the last ping took.
+    pub fn rtt(&self) -> Duration {
+        *self.state.rtt.lock()
+    }
+
+    /// What has passed so far.
+    pub fn traffic(&self) -> Traffic {
+        let totals = *self.state.activity.totals.lock();
+        Traffic {
+            sent: totals.writes,
+            received: totals.signs_of_life,
+        }
+    }
+
+    /// Pings the peer if it has been silent since the last write. TCP's own acknowledgements prove nothing, because the
+    /// kernel also sends them for a frozen process.
+    pub fn probe(&self) {
+        if self.state.activity.totals.lock().is_unanswered {
+            self.state.ping_now.notify_one();
+        }
+    }
+}
+
+impl State {
+    /// Never returns. If a ping fails, so does the driver.
+    async fn keep_alive(&self, mut pings: Option<PingPong>, interval: Duration) {
+        while let Some(sender) = &mut pings {
+            tokio::select! {
+                () = sleep(interval) => {}
+                () = self.ping_now.notified() => {}
+            }
+            let sent = Instant::now();
+            match sender.ping(Ping::opaque()).await {
+                Ok(_) => *self.rtt.lock() = sent.elapsed(),
+                Err(_) => pings = None,
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Returns once the peer has been silent for `limit`.
+    async fn silence(&self, limit: Duration) {
+        let deadline = || self.activity.totals.lock().last_sign + limit;
+        while deadline() > Instant::now() {
+            sleep_until(deadline()).await;
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Carries the streams of the native protocol over one TLS connection on TCP, for networks without UDP.
+//!
+//! The framing is HTTP/2. A stream that the client opens is a request, and one that the broker opens is a push. Each has
+//! its own flow control, so an unread stream holds up no other. The callers do TLS. A `CONNECT` request carries a whole
+//! connection to another broker.
+//!
+//! Begin with [`Client`] and [`Server`].
+
+mod client;
+mod connection;
+mod relay;
+mod server;
+mod socket;
+mod stream;
+
+pub use self::client::Client;
+pub use self::connection::{Connection, Liveness, Traffic};
+pub use self::relay::Relay;
+pub use self::server::{Accepted, Server, ServerLimits};
+pub use self::stream::{RecvStream, SendStream, StreamLost};
+
+/// The first request of a connection. It is never answered, and the broker's streams are pushed on it.
+const PUSHES_URI: &str = "https://felix/pushes";
+/// Every other request, and every push.
+const STREAM_URI: &str = "https://felix/stream";
+
+/// The bytes of one stream that may wait for the socket.
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// The headers carry nothing but the method and the URI.
+const HEADER_BYTES_MAX: u32 = 1024;
+
+fn request(method: http::Method, uri: &'static str) -> http::Request<()> {
+    let mut request = http::Request::new(());
+    *request.method_mut() = method;
+    *request.uri_mut() = http::Uri::from_static(uri);
+    request
+}

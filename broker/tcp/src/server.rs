@@ -1,0 +1,120 @@
+//! The broker's end of a connection.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use http::{Method, Response};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::connection::{Connection, Liveness};
+use crate::relay::Relay;
+use crate::socket::Socket;
+use crate::stream::{RecvStream, SendStream, StreamLost};
+use crate::{HEADER_BYTES_MAX, PUSHES_URI, SEND_BUFFER_BYTES, STREAM_URI, request};
+
+/// What one client may have open and unread.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerLimits {
+    /// Open streams.
+    pub streams: u32,
+    /// Unread bytes of one stream.
+    pub stream_window: u32,
+    /// Unread bytes of all streams. The bookkeeping for small frames may take as much again.
+    pub connection_window: u32,
+}
+
+/// What a client opens.
+#[derive(Debug)]
+pub enum Accepted {
+    /// A stream of the protocol.
+    Stream(SendStream, RecvStream),
+    /// A connection to the broker at this address.
+    Relay(String, Relay),
+}
+
+/// A connection from a client.
+#[derive(Debug)]
+pub struct Server {
+    /// Closes and watches it.
+    pub connection: Connection,
+    accepted: tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>,
+    pushes: parking_lot::Mutex<SendResponse<Bytes>>,
+}
+
+impl Server {
+    /// Starts on a socket whose TLS handshake is done. It waits for the client's first request, without a timeout.
+    pub async fn start(
+        socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        limits: ServerLimits,
+        liveness: Liveness,
+    ) -> Result<Self, StreamLost> {
+        let (socket, activity) = Socket::wrap(socket);
+        let handshake = h2::server::Builder::new()
+            .initial_window_size(limits.stream_window)
+            .initial_connection_window_size(limits.connection_window)
+            .data_frame_budget(limits.connection_window as usize)
+            .max_concurrent_streams(limits.streams + 1)
+            .max_pending_accept_reset_streams(limits.streams as usize)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            .handshake(socket);
+        let mut driver = handshake.await.map_err(StreamLost::new)?;
+        let pushes = match driver.accept().await.transpose().map_err(StreamLost::new)? {
+            Some((first, pushes)) if first.uri() == PUSHES_URI => pushes,
+            Some(_) | None => return Err(StreamLost::new("the peer is no Felix client")),
+        };
+        let (sender, accepted) = mpsc::unbounded_channel();
+        let pings = driver.ping_pong();
+        // A stream that the client resets frees its place at once, while the broker may still serve it.
+        let served = Arc::new(Semaphore::new(2 * limits.streams as usize));
+        let driver = async move {
+            while let Some(Ok((request, mut respond))) = driver.accept().await {
+                let Ok(permit) = Arc::clone(&served).try_acquire_owned() else {
+                    return;
+                };
+                if let Ok(send) = respond.send_response(Response::new(()), false) {
+                    let (head, body) = request.into_parts();
+                    let (send, recv) = (
+                        SendStream::new(send),
+                        RecvStream::of_body(body, Some(permit)),
+                    );
+                    drop(sender.send(match head.method {
+                        Method::CONNECT => {
+                            Accepted::Relay(head.uri.to_string(), Relay::new(send, recv))
+                        }
+                        _ => Accepted::Stream(send, recv),
+                    }));
+                }
+            }
+        };
+        Ok(Self {
+            connection: Connection::spawn(driver, pings, activity, liveness),
+            accepted: tokio::sync::Mutex::new(accepted),
+            pushes: parking_lot::Mutex::new(pushes),
+        })
+    }
+
+    /// The next stream that the client opens; `None` when the connection is gone. Cancel-safe.
+    pub async fn accept(&self) -> Option<Accepted> {
+        self.accepted.lock().await.recv().await
+    }
+
+    /// Opens a stream to the client; `None` when it takes no more.
+    pub fn open(&self) -> Option<SendStream> {
+        let mut pushes = self.pushes.lock();
+        let reset = pushes.poll_reset(&mut Context::from_waker(Waker::noop()));
+        if reset.is_ready() {
+            return None;
+        }
+        let Ok(mut push) = pushes.push_request(request(Method::GET, STREAM_URI)) else {
+            // Stream ids run out after a billion pushes, and only a new connection has more.
+            self.connection.close();
+            return None;
+        };
+        let send = push.send_response(Response::new(()), false);
+        send.ok().map(SendStream::new)
+    }
+}

@@ -1,0 +1,194 @@
+//! The two directions of a stream. The peer hears that a stream is given up once both are dropped.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::Bytes;
+use h2::Reason;
+use h2::client::ResponseFuture;
+use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::SEND_BUFFER_BYTES;
+
+/// Why a stream cannot be opened, read or written.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct StreamLost {
+    why: String,
+    /// The peer stopped reading. What it sent before can still be read.
+    pub is_stopped: bool,
+}
+
+impl StreamLost {
+    pub(crate) fn new(why: impl std::fmt::Display) -> Self {
+        Self {
+            why: why.to_string(),
+            is_stopped: false,
+        }
+    }
+}
+
+/// The direction away from this end. Dropping it ends the stream after what was written.
+#[derive(Debug)]
+pub struct SendStream {
+    inner: Arc<Mutex<h2::SendStream<Bytes>>>,
+    has_ended: bool,
+}
+
+impl SendStream {
+    pub(crate) fn new(inner: h2::SendStream<Bytes>) -> Self {
+        Self {
+            inner: Arc::new(Mutex::new(inner)),
+            has_ended: false,
+        }
+    }
+
+    /// Takes some of the bytes, and cuts what it took off a chunk that it did not take whole. Returns how many whole
+    /// chunks and how many bytes it took.
+    pub fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        chunks: &mut [Bytes],
+    ) -> Poll<Result<(usize, usize), StreamLost>> {
+        let mut inner = self.inner.lock();
+        let wanted: usize = chunks.iter().map(Bytes::len).sum();
+        inner.reserve_capacity(wanted.min(SEND_BUFFER_BYTES));
+        let mut room = inner.capacity();
+        if room == 0 && wanted > 0 {
+            match ready!(inner.poll_capacity(cx)) {
+                Some(Ok(capacity)) => room = capacity,
+                Some(Err(_)) | None => return Poll::Ready(Err(why_closed(&mut inner))),
+            }
+        }
+        let (mut whole, mut bytes) = (0, 0);
+        for chunk in chunks {
+            let part = chunk.split_to(chunk.len().min(room - bytes));
+            bytes += part.len();
+            if !part.is_empty() && inner.send_data(part, false).is_err() {
+                return Poll::Ready(Err(why_closed(&mut inner)));
+            }
+            if !chunk.is_empty() {
+                break;
+            }
+            whole += 1;
+        }
+        Poll::Ready(Ok((whole, bytes)))
+    }
+
+    /// Ends the stream after what was written, unless it has ended already.
+    pub fn finish(&mut self) {
+        if !std::mem::replace(&mut self.has_ended, true) {
+            // It fails only if the peer has given the stream up.
+            let _ = self.inner.lock().send_data(Bytes::new(), true);
+        }
+    }
+
+    /// Ends both directions, and drops what has not been sent.
+    pub fn reset(&mut self) {
+        self.has_ended = true;
+        self.inner.lock().send_reset(Reason::CANCEL);
+    }
+
+    /// Resolves when the peer gives the stream up or the connection is lost, and at once if the stream has ended. Poll it
+    /// in the task that writes, because `h2` wakes only one.
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (inner, has_ended) = (Arc::downgrade(&self.inner), self.has_ended);
+        poll_fn(move |cx| match inner.upgrade().filter(|_| !has_ended) {
+            Some(inner) => inner.lock().poll_reset(cx).map(drop),
+            None => Poll::Ready(()),
+        })
+    }
+}
+
+impl Drop for SendStream {
+    fn drop(&mut self) {
+        self.finish();
+    }
+}
+
+fn why_closed(stream: &mut h2::SendStream<Bytes>) -> StreamLost {
+    match stream.poll_reset(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Ok(_)) => StreamLost {
+            is_stopped: true,
+            ..StreamLost::new("the peer stopped reading")
+        },
+        Poll::Ready(Err(error)) => StreamLost::new(error),
+        Poll::Pending => StreamLost::new("the stream has ended"),
+    }
+}
+
+/// The direction towards this end.
+#[derive(Debug)]
+pub struct RecvStream {
+    state: Receiving,
+    /// Counts a client's stream on the broker until it is no longer served.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Debug)]
+enum Receiving {
+    Headers(ResponseFuture),
+    Body(h2::RecvStream),
+    Failed(StreamLost),
+}
+
+impl RecvStream {
+    pub(crate) fn of_response(response: ResponseFuture) -> Self {
+        Self {
+            state: Receiving::Headers(response),
+            _permit: None,
+        }
+    }
+
+    pub(crate) fn of_body(body: h2::RecvStream, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self {
+            state: Receiving::Body(body),
+            _permit: permit,
+        }
+    }
+
+    /// Fills some of `chunks` and returns how many; `None` at the end of the stream.
+    pub fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        chunks: &mut [Bytes],
+    ) -> Poll<Result<Option<usize>, StreamLost>> {
+        loop {
+            self.state = match &mut self.state {
+                Receiving::Headers(response) => match ready!(Pin::new(response).poll(cx)) {
+                    Ok(response) => Receiving::Body(response.into_body()),
+                    Err(error) => Receiving::Failed(StreamLost::new(error)),
+                },
+                Receiving::Body(body) => return poll_body(body, cx, chunks),
+                Receiving::Failed(lost) => return Poll::Ready(Err(lost.clone())),
+            };
+        }
+    }
+}
+
+fn poll_body(
+    body: &mut h2::RecvStream,
+    cx: &mut Context<'_>,
+    chunks: &mut [Bytes],
+) -> Poll<Result<Option<usize>, StreamLost>> {
+    let (mut count, mut bytes) = (0, 0);
+    for chunk in chunks {
+        match body.poll_data(cx) {
+            Poll::Ready(Some(Ok(data))) => {
+                (count, bytes) = (count + 1, bytes + data.len());
+                *chunk = data;
+            }
+            // The next call meets it again.
+            _ if count > 0 => break,
+            Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(StreamLost::new(error))),
+            Poll::Ready(None) => return Poll::Ready(Ok(None)),
+            Poll::Pending => return Poll::Pending,
+        }
+    }
+    // It fails only if more is released than was received.
+    let _ = body.flow_control().release_capacity(bytes);
+    Poll::Ready(Ok(Some(count)))
+}
