@@ -12,7 +12,8 @@ kafka_python=$cache/kafka-venv/bin/python
 step format             quick first     5 rustfmt with_pinned_rust cargo fmt --all --check
 step tidy               quick first     5 programs "$bin/xtask" tidy
 step rust               quick first    40 'programs postgresql pgbouncer nextest' rust_tests
-step over-tcp           full  first    10 'programs nextest' rust_tests_over_tcp '/^(certificates|drain|reconnect|slow_reader)::|^failover::a_producer/'
+step over-tcp           full  first    10 'programs nextest' rust_tests_over_tcp \
+  'test(/^(certificates|drain|reconnect|slow_reader)::/) | test(failover::a_producer)'
 # Rewrites the compiled files that other steps read.
 step typescript-build   full  first    10 typescript typescript_is_compiled
 
@@ -95,7 +96,7 @@ step long-model         long  first    60 'cc spin' tests/model/run --long
 step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
-step long-over-tcp      long  first    30 'programs nextest' rust_tests_over_tcp '/./'
+step long-over-tcp      long  first    30 'programs nextest' rust_tests_over_tcp 'not test(/^tcp::/)'
 step long-clients-tcp   long  first    30 'programs python bindings faketime' env FELIX_TRANSPORT=tcp "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step long-tcp-fuzz      long  first    30 programs env PROPTEST_CASES=200000 cargo test --workspace --test streams damaged_frames
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
@@ -145,9 +146,9 @@ rust_tests() {
     awk '/^successes:/ { hide = 1 } /^(failures|test result):/ { hide = 0 } !hide || /^SKIPPED/'
 }
 
-# Runs the end-to-end tests whose names match, with every client of ours on TCP.
+# Runs the end-to-end tests that match a filter of nextest, with every client of ours on TCP.
 rust_tests_over_tcp() {
-  FELIX_TRANSPORT=tcp cargo nextest run --workspace --locked --test-threads $(($(nproc) * 2)) -E "package(felix-e2e) & test($1)"
+  FELIX_TRANSPORT=tcp cargo nextest run --workspace --locked --test-threads $(($(nproc) * 2)) -E "package(felix-e2e) & ($1)"
 }
 
 # Formatting, warnings, rustdoc's JSON and instruction counts all change with the compiler.

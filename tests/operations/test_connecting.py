@@ -173,7 +173,9 @@ def test_a_key_and_one_ca_file_are_enough_and_blocked_udp_falls_back_to_tcp_or_i
 def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(network: Network) -> None:
     (one, two, three), laptop = set_up(network, "one", "two", "three")
     one.run("felixctl cache create config --shards 3")
-    one.run("felixctl rbac grouping add sa:laptop role:tenant-admin")
+    laptop.refused("felixctl shard ls", 4, "node.view")
+    admin = network.scratch / "admin.felix"
+    one.run(f"felixctl --tenant felix-system service-account create ada --role role:cluster-admin --credentials {admin}")
     for host in (one, two, three):
         laptop.run(f"ip route add blackhole {host.address}")
     laptop.run("ip rule add ipproto udp blackhole")
@@ -190,7 +192,8 @@ def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(netwo
         assert laptop.run("felixctl sub orders --from earliest --count 2").split() == ["for-two", "for-three"]
         for key in "abcdef":
             laptop.run(f"felixctl cache put config {key} dark --ttl 1h")
-        assert laptop.run("felixctl cache ls-keys config").split() == list("abcdef")
+        assert [row.split()[0] for row in laptop.run("felixctl cache ls-keys config").splitlines()[1:]] == list("abcdef")
+        laptop.environment |= {"FELIX_CREDENTIALS": str(admin), "FELIX_AUTH_TENANT": "default"}
         laptop.run("felixctl stream create payments")
         laptop.run("felixctl pub payments hello")
         assert laptop.items("felixctl shard ls payments")

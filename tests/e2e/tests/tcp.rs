@@ -82,12 +82,13 @@ async fn tcp_and_quic_share_the_limit_on_connections() -> Outcome {
     let home = home()?.variable("FELIX_MAX_CONNECTIONS_PER_IP", "12");
     let node = home.start().await?;
     let mut clients = Vec::new();
-    while let Ok(client) = node.builder().transport(Transport::Quic).connect().await {
-        clients.push(client);
-        assert!(clients.len() <= 12);
+    for transport in [Transport::Quic, Transport::Tcp] {
+        while let Ok(client) = node.builder().transport(transport).connect().await {
+            clients.push(client);
+            assert!(clients.len() <= 12);
+        }
     }
-    let over_tcp = node.builder().transport(Transport::Tcp).connect().await;
-    assert!(over_tcp.is_err());
+    assert!(!clients.is_empty());
     Ok(())
 }
 

@@ -61,7 +61,10 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             let assigned = if local {
                 Vec::new()
             } else {
-                assignments(app, &settings).await.unwrap_or_default()
+                match assignments(app, &settings).await {
+                    Err(failure) if settings.broker_admin_url().is_err() => return Err(failure),
+                    assigned => assigned.unwrap_or_default(),
+                }
             };
             let (schema, fields, mut rows) = match (assigned.is_empty(), app.output.is_json()) {
                 (true, _) => (

@@ -66,9 +66,10 @@ fn creating_an_account_again_says_that_it_keeps_its_rights() {
 #[test]
 fn kafka_settings_need_a_lasting_file_and_name_its_namespace() {
     let node = with_account(Node::ephemeral(), "role:worker");
-    node.feed("credentials kafka /dev/stdin", credentials(&node))
+    let text = credentials(&node).replace("kafka = []", "kafka = [\"kafka.example:9092\"]");
+    node.feed("credentials kafka /dev/stdin", &text)
         .says(2, &["save the credentials in a file"]);
-    let other = credentials(&node).replace("\"default\"", "\"shop\"");
+    let other = text.replace("\"default\"", "\"shop\"");
     std::fs::write(node.home.path().join("shop.felix"), other).unwrap();
     node.sh("credentials kafka shop.felix")
         .says(0, &["shop.NAME"]);
