@@ -98,6 +98,8 @@ step long-kills         long  first   240 programs "$bin/felix-e2e" kills --coun
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200
 step long-over-tcp      long  first    30 'programs nextest' rust_tests_over_tcp 'not test(/^tcp::/)'
 step long-clients-tcp   long  first    30 'programs python bindings faketime' env FELIX_TRANSPORT=tcp "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
+step long-faults-tcp    long  first    60 'programs cluster identity chromium' env FELIX_TRANSPORT=tcp \
+  "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 20
 step long-tcp-fuzz      long  first    30 programs env PROPTEST_CASES=200000 cargo test --workspace --test streams damaged_frames
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300

@@ -36,7 +36,8 @@ class Dev:
     def __init__(self, home, pid, ready):
         self.home, self.pid, self.ready = home, pid, ready
         self.brokers = [node["name"] for node in ready["nodes"]]
-        self.environment = {name: value for name, value in os.environ.items() if not re.match("FELIX_(?!TEST_)", name)}
+        ignored = re.compile("FELIX_(?!TEST_|TRANSPORT$)")
+        self.environment = {name: value for name, value in os.environ.items() if not ignored.match(name)}
         self.environment["XDG_CONFIG_HOME"] = str(home / "config")
 
     def felixctl(self, *arguments):

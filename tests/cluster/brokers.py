@@ -43,6 +43,7 @@ class Cluster:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         self.felixctl, self.home, self.cleanup = str(programs / "felixctl"), home, cleanup
         self.environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
+        self.environment |= {name: value for name, value in os.environ.items() if name == "FELIX_TRANSPORT"}
         ready = home / "ready.json"
         # Fixed ports lie below those of outgoing connections, which could take the port of a stopped broker.
         ports = "20000" if self.private_network else "0"
