@@ -25,6 +25,7 @@ pub use times::{Percentiles, Times};
 use std::time::Duration;
 
 use felix_client::Client;
+use tokio::task::JoinSet;
 
 use crate::cli::{self, BenchCommand, Common};
 use crate::commands::App;
@@ -145,9 +146,11 @@ impl Clients {
     }
 
     async fn close(self) {
-        for client in self.0 {
-            client.close().await;
-        }
+        let closing = self
+            .0
+            .into_iter()
+            .map(|client| async move { client.close().await });
+        closing.collect::<JoinSet<()>>().join_all().await;
     }
 }
 
