@@ -2,6 +2,8 @@
 //!
 //! The client does TLS with that broker and logs in there, so this one sees and decides nothing.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use felix_tcp::Relay;
@@ -33,6 +35,10 @@ pub(super) async fn serve(
     };
     let relayed = async {
         let mut broker = timeout(AUTHENTICATION_TIMEOUT, TcpStream::connect(&address)).await??;
+        // Some tokens count only on loopback, so a client elsewhere must not appear to be there.
+        if is_loopback(broker.local_addr()?) && !is_loopback(conn.remote) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         broker.set_nodelay(true)?;
         copy_bidirectional(&mut client, &mut broker).await
     };
@@ -41,4 +47,8 @@ pub(super) async fn serve(
         // A frozen broker never closes its end.
         () = conn.closed() => {}
     }
+}
+
+fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
 }
