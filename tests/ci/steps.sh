@@ -150,7 +150,10 @@ rust_tests() {
 
 # Runs the end-to-end tests that match a filter of nextest, with every client of ours on TCP.
 rust_tests_over_tcp() {
-  FELIX_TRANSPORT=tcp cargo nextest run --workspace --locked --test-threads $(($(nproc) * 2)) -E "package(felix-e2e) & ($1)"
+  set -o pipefail
+  # nextest calls the tests outside the filter skipped, but they have run in the step `rust`.
+  FELIX_TRANSPORT=tcp cargo nextest run --workspace --locked --test-threads $(($(nproc) * 2)) -E "package(felix-e2e) & ($1)" 2>&1 |
+    sed '/Summary/s/, [0-9]* skipped//'
 }
 
 # Formatting, warnings, rustdoc's JSON and instruction counts all change with the compiler.

@@ -96,7 +96,8 @@ def test_a_full_publish_queue_is_counted_by_tenant_and_action(start_broker: Star
     broker.run("stream", "create", "busy")
 
     def is_uncounted() -> bool:
-        broker.attempt("pub", "busy", "x" * 1000, "--count", "2000", *broker.options, timeout="1s")
+        # `pub` has one batch in flight, and one always fits.
+        broker.attempt("bench", "ingest", "--stream", "busy", "--publishers", "8", "--duration", "200ms", *broker.options)
         return 'felix_tenant_publish_queue_full_total{tenant="dev",action="refused"}' not in broker.metrics()
 
     until(is_uncounted, "a publish to be refused")
