@@ -416,6 +416,9 @@ impl CacheShard {
     pub fn handle(&mut self, now: TimeMs, input: CacheInput, effects: &mut Vec<CacheEffect>) {
         match input {
             CacheInput::Ops(ops) => {
+                if ops.len() > 1 {
+                    self.prefetch(&ops);
+                }
                 for (ticket, op) in ops {
                     self.op(now, ticket, op, effects);
                 }
@@ -487,8 +490,7 @@ impl CacheShard {
             && !self.values.holds(offset)
             && let Some(key) = self.index.key(key)
         {
-            self.values
-                .insert(offset, key, Bytes::copy_from_slice(value));
+            self.values.insert(offset, key, value.clone());
         }
     }
 
@@ -497,6 +499,23 @@ impl CacheShard {
         if self.is_durable() {
             self.values.set_budget(bytes);
         }
+    }
+
+    /// In a large cache, an operation mostly waits for memory. This lets the operations of one turn wait together.
+    fn prefetch(&self, ops: &[(CacheTicket, CacheOp)]) {
+        let (mut read, mut written, mut counters) = (Vec::new(), Vec::new(), Vec::new());
+        for (_, op) in ops {
+            if let CacheOp::Get { key } = op {
+                read.push(&**key);
+            } else if let CacheOp::Put { key, .. } = op {
+                written.push(&**key);
+            } else if let CacheOp::Add { key, .. } | CacheOp::Sum { key } = op {
+                counters.push(&**key);
+            }
+        }
+        self.values.prefetch(self.index.prefetch(read.into_iter()));
+        drop(self.index.prefetch(written.into_iter()));
+        self.sums.prefetch(counters.into_iter());
     }
 
     fn is_durable(&self) -> bool {

@@ -5,6 +5,7 @@
 //! [`snapshot`] writes the first three down so that a restart need not read the log.
 
 mod index;
+mod map;
 mod once;
 pub mod snapshot;
 mod sums;

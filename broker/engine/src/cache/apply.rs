@@ -1,6 +1,5 @@
 //! What happens when a batch is committed, or is not.
 
-use bytes::Bytes;
 use felix_model::Offset;
 
 use super::{CacheEffect, CacheShard, Flight, Staged, live_bytes};
@@ -33,6 +32,9 @@ impl CacheShard {
     }
 
     fn committed(&mut self, flight: Flight, effects: &mut Vec<CacheEffect>) {
+        if flight.records.len() > 1 {
+            self.prefetch_records(&flight.records);
+        }
         for (offset, record) in (flight.base.0..).map(Offset).zip(flight.records) {
             self.overlay.settle(offset, &record);
             self.apply(offset, record);
@@ -40,6 +42,21 @@ impl CacheShard {
         for (ticket, outcome) in flight.answers {
             effects.push(CacheEffect::Answer { ticket, outcome });
         }
+    }
+
+    /// A batch is often applied on another core than the one that decided it.
+    fn prefetch_records(&self, records: &[Staged]) {
+        let (mut entries, mut counters) = (Vec::new(), Vec::new());
+        for record in records {
+            if let Staged::Put { key, .. } = record {
+                entries.push(&**key);
+            } else if let Staged::Add { key, .. } = record {
+                counters.push(&**key);
+            }
+        }
+        self.values
+            .prefetch(self.index.prefetch(entries.into_iter()));
+        self.sums.prefetch(counters.into_iter());
     }
 
     fn apply(&mut self, offset: Offset, record: Staged) {
@@ -59,7 +76,10 @@ impl CacheShard {
                     self.live_bytes -= live_bytes(&key, before.length);
                     self.values.remove(before.offset);
                 }
-                self.hold(offset, key, &value);
+                match self.is_durable() {
+                    true => self.values.insert(offset, key, value),
+                    false => self.values.hold(offset, key, value),
+                }
             }
             Staged::Delete { key } => {
                 if let Some((key, before)) = self.index.remove(&key) {
@@ -80,16 +100,6 @@ impl CacheShard {
                     self.live_bytes -= live_bytes(&key, 0);
                 }
             }
-        }
-    }
-
-    /// A copy is held: the value shares its memory with the request it came in.
-    fn hold(&mut self, offset: Offset, key: Key, value: &Bytes) {
-        if !self.is_durable() {
-            self.values.hold(offset, key, Bytes::copy_from_slice(value));
-        } else if self.values.admits(&key, value.len()) {
-            self.values
-                .insert(offset, key, Bytes::copy_from_slice(value));
         }
     }
 

@@ -1,11 +1,11 @@
 //! Keys in order, with where their newest values stand.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use felix_model::{Offset, TimeMs};
 
 use super::Key;
+use super::map::KeyMap;
 
 /// Where the newest value of a key is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Packed {
 /// that expires takes a third more (`tests/keyed_memory.rs` measures both).
 #[derive(Debug, Default)]
 pub struct Index {
-    entries: BTreeMap<Key, Packed>,
+    entries: KeyMap<Packed>,
     /// Those that expire, by when. The keys are shared with `entries`.
     due: BTreeSet<(TimeMs, Key)>,
 }
@@ -91,8 +91,8 @@ impl Index {
             .collect();
         let entries = entries
             .into_iter()
-            .map(|(key, entry)| (key, Packed::new(&entry)))
-            .collect();
+            .map(|(key, entry)| (key, Packed::new(&entry)));
+        let entries = KeyMap::from_sorted(entries);
         Self { entries, due }
     }
 
@@ -105,19 +105,28 @@ impl Index {
     /// Whether there is no key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 
     /// The entry of a key, whether it expired or not.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Entry> {
-        self.entries.get(key).map(|packed| packed.entry())
+        self.entries.get(key).map(|(_, packed)| packed.entry())
+    }
+
+    /// Speeds up the next lookups of these keys. Returns the likely offsets of their values.
+    pub(crate) fn prefetch<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> impl Iterator<Item = Offset> {
+        let entries = self.entries.prefetch(keys).into_iter();
+        entries.map(|packed| packed.entry().offset)
     }
 
     /// A key as it is held here, so that whoever names it again need not copy it.
     #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<Key> {
-        let (held, _) = self.entries.get_key_value(key)?;
+        let (held, _) = self.entries.get(key)?;
         Some(Key::clone(held))
     }
 
@@ -146,14 +155,14 @@ impl Index {
             self.due.insert((at, Key::clone(&held)));
         }
         if before.is_none() {
-            self.entries.insert(held, packed);
+            self.entries.insert_new(held, packed);
         }
         before
     }
 
     /// Removes a key and gives back what it was.
     pub fn remove(&mut self, key: &[u8]) -> Option<(Key, Entry)> {
-        let (key, packed) = self.entries.remove_entry(key)?;
+        let (key, packed) = self.entries.remove(key)?;
         let entry = packed.entry();
         let Some(at) = entry.expires else {
             return Some((key, entry));
@@ -185,13 +194,8 @@ impl Index {
         prefix: &'a [u8],
         after: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Key, Entry)> {
-        let from = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            Some(_) | None => Bound::Included(prefix),
-        };
         self.entries
-            .range::<[u8], _>((from, Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(prefix))
+            .walk(prefix, after)
             .map(|(key, packed)| (key, packed.entry()))
     }
 }

@@ -1,11 +1,9 @@
 //! Counters in order of their keys.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
-
 use felix_model::Offset;
 
 use super::Key;
+use super::map::KeyMap;
 
 /// What a counter has come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +27,7 @@ impl Sum {
 
 /// An ordered map from counters to their sums.
 #[derive(Debug, Default)]
-pub struct Sums(BTreeMap<Key, Sum>);
+pub struct Sums(KeyMap<Sum>);
 
 impl Sums {
     /// No counters.
@@ -41,7 +39,7 @@ impl Sums {
     /// Counters that are in order of their keys and have each key once, built at once.
     #[must_use]
     pub fn from_sorted(sums: Vec<(Key, Sum)>) -> Self {
-        Self(sums.into_iter().collect())
+        Self(KeyMap::from_sorted(sums.into_iter()))
     }
 
     /// How many counters there are.
@@ -53,40 +51,43 @@ impl Sums {
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.len() == 0
     }
 
     /// A counter's sum; `None` when it was never added to.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Sum> {
-        self.0.get(key).copied()
+        self.0.get(key).map(|(_, sum)| *sum)
+    }
+
+    /// Speeds up the next lookups of these keys.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.0.prefetch(keys);
     }
 
     /// Sets a counter to the sum after an add at `offset`.
     pub fn add(&mut self, key: Key, sum: i64, offset: Offset) {
-        self.0
-            .entry(key)
-            .and_modify(|held| {
-                held.sum = sum;
-                held.offset = offset;
-            })
-            .or_insert(Sum {
-                sum,
-                offset,
-                checkpoint: None,
-            });
+        self.set(key, sum, offset, None);
     }
 
-    /// Takes note of a checkpoint.
+    /// Records a checkpoint at `offset`.
     pub fn checkpoint(&mut self, key: Key, sum: i64, offset: Offset) {
-        self.0.insert(
-            key,
-            Sum {
-                sum,
-                offset,
-                checkpoint: Some(offset),
-            },
-        );
+        self.set(key, sum, offset, Some(offset));
+    }
+
+    fn set(&mut self, key: Key, sum: i64, offset: Offset, checkpoint: Option<Offset>) {
+        let new = Sum {
+            sum,
+            offset,
+            checkpoint,
+        };
+        match self.0.get_mut(&key) {
+            Some(old) => {
+                let checkpoint = checkpoint.or(old.checkpoint);
+                *old = Sum { checkpoint, ..new };
+            }
+            None => self.0.insert_new(key, new),
+        }
     }
 
     /// Removes a counter. Returns whether it existed.
@@ -105,12 +106,7 @@ impl Sums {
         prefix: &'a [u8],
         after: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Key, Sum)> {
-        let after = after.filter(|after| *after >= prefix);
-        let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
-        self.0
-            .range::<[u8], _>((from, Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .map(|(key, sum)| (key, *sum))
+        self.0.walk(prefix, after).map(|(key, sum)| (key, *sum))
     }
 }
 

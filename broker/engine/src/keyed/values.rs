@@ -1,14 +1,20 @@
 //! Some of the values, in memory.
 
-use std::collections::HashMap;
+use std::hint::black_box;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_model::Offset;
+use hashbrown::HashTable;
 
 use super::Key;
 
 /// Counted for every value beside its bytes: its slot, its place in the map and the allocation.
 const VALUE_OVERHEAD_BYTES: u64 = 128;
+
+const CACHE_LINE_BYTES: usize = 64;
+/// The processor fetches the rest of a longer value by itself.
+const PREFETCHED_LINES: usize = 5;
 
 /// Values by the offsets of their records, within a budget of bytes.
 ///
@@ -21,7 +27,8 @@ pub struct Values {
     used: u64,
     slots: Vec<Option<Slot>>,
     free: Vec<usize>,
-    by_offset: HashMap<Offset, usize>,
+    /// Slot numbers alone, so that the table stays in the processor's cache.
+    by_offset: HashTable<u32>,
     hand: usize,
 }
 
@@ -29,7 +36,8 @@ pub struct Values {
 struct Slot {
     offset: Offset,
     key: Key,
-    value: Bytes,
+    /// Unlike `Bytes`, it has its reference count next to its data, which saves a read one cache miss.
+    value: Arc<[u8]>,
     asked_for: bool,
 }
 
@@ -42,7 +50,7 @@ impl Values {
             used: 0,
             slots: Vec::new(),
             free: Vec::new(),
-            by_offset: HashMap::new(),
+            by_offset: HashTable::new(),
             hand: 0,
         }
     }
@@ -79,19 +87,38 @@ impl Values {
 
     /// The value set by the record at `offset`, if it is held.
     pub fn get(&mut self, offset: Offset) -> Option<Bytes> {
-        let slot = *self.by_offset.get(&offset)?;
+        let slot = self.find(offset)?;
         let held = self.slots.get_mut(slot)?.as_mut()?;
         held.asked_for = true;
-        Some(held.value.clone())
+        Some(Bytes::from_owner(Arc::clone(&held.value)))
+    }
+
+    /// Loads the starts of several values into the processor's cache, in short loops whose waits for memory overlap.
+    pub(crate) fn prefetch(&self, offsets: impl Iterator<Item = Offset>) {
+        let candidates = offsets.filter_map(|offset| self.by_offset.iter_hash(hash(offset)).next());
+        let slots: Vec<u32> = candidates.copied().collect();
+        let held = slots
+            .iter()
+            .filter_map(|&slot| self.slots.get(slot as usize)?.as_ref());
+        let values: Vec<&[u8]> = held.map(|held| &*held.value).collect();
+        for value in values {
+            for byte in value
+                .iter()
+                .step_by(CACHE_LINE_BYTES)
+                .take(PREFETCHED_LINES)
+            {
+                black_box(*byte);
+            }
+        }
     }
 
     /// Whether the value set by the record at `offset` is held.
     #[must_use]
     pub fn holds(&self, offset: Offset) -> bool {
-        self.by_offset.contains_key(&offset)
+        self.find(offset).is_some()
     }
 
-    /// Holds a value, and forgets others for it. It must not share memory with anything larger.
+    /// Stores a copy of a value, and evicts others to stay within the budget.
     pub fn insert(&mut self, offset: Offset, key: Key, value: Bytes) {
         if self.admits(&key, value.len()) {
             self.place(offset, key, value, false);
@@ -111,7 +138,7 @@ impl Values {
         let held = Some(Slot {
             offset,
             key,
-            value,
+            value: Arc::from(&*value),
             asked_for,
         });
         let slot = match self.free.pop() {
@@ -123,13 +150,15 @@ impl Values {
         };
         if let Some(place) = self.slots.get_mut(slot) {
             *place = held;
-            self.by_offset.insert(offset, slot);
         }
+        let rehash = |&slot: &u32| offset_in(&self.slots, slot).map_or(0, hash);
+        self.by_offset
+            .insert_unique(hash(offset), slot as u32, rehash);
     }
 
     /// Forgets a value.
     pub fn remove(&mut self, offset: Offset) {
-        if let Some(slot) = self.by_offset.remove(&offset) {
+        if let Some(slot) = self.find(offset) {
             self.take(slot);
         }
     }
@@ -147,14 +176,22 @@ impl Values {
                 continue;
             }
             let held = self.take(slot)?;
-            self.by_offset.remove(&held.offset);
             return Some((held.key, held.offset));
         }
         None
     }
 
+    fn find(&self, offset: Offset) -> Option<usize> {
+        let has_offset = |&slot: &u32| offset_in(&self.slots, slot) == Some(offset);
+        Some(*self.by_offset.find(hash(offset), has_offset)? as usize)
+    }
+
     fn take(&mut self, slot: usize) -> Option<Slot> {
         let held = self.slots.get_mut(slot)?.take()?;
+        let is_slot = |&other: &u32| other as usize == slot;
+        if let Ok(entry) = self.by_offset.find_entry(hash(held.offset), is_slot) {
+            entry.remove();
+        }
         self.free.push(slot);
         self.used -= Self::cost(&held.key, held.value.len());
         Some(held)
@@ -163,6 +200,16 @@ impl Values {
     fn shrink(&mut self) {
         while self.is_over() && self.pop().is_some() {}
     }
+}
+
+fn offset_in(slots: &[Option<Slot>], slot: u32) -> Option<Offset> {
+    Some(slots.get(slot as usize)?.as_ref()?.offset)
+}
+
+/// The log assigns the offsets, so the hash needs no secret. It spreads offsets at any regular distance.
+fn hash(offset: Offset) -> u64 {
+    let product = offset.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    product ^ (product >> 32)
 }
 
 #[cfg(test)]

@@ -1,0 +1,286 @@
+//! A map that finds keys by hash and walks them in order.
+//!
+//! Entries are stored once, in numbered slots without gaps. A hash table and a sorted list hold only the numbers, so both
+//! together take less memory than one tree of keys.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::hint::black_box;
+
+use hashbrown::HashTable;
+
+use super::Key;
+
+/// Slots in one allocation. A growing map never copies more entries than this.
+const CHUNK_SLOTS: usize = 4096;
+
+/// Slot numbers in one page of the sorted list. An insert moves half of them on average.
+const PAGE_SLOTS: usize = 1024;
+
+/// Maps keys to values. It holds fewer than 2^32 keys, which would take over 300 GB.
+#[derive(Debug)]
+pub(super) struct KeyMap<V> {
+    slots: Slots<V>,
+    /// Slot numbers with the hashes of their keys, so that the table can grow without reading the keys.
+    by_hash: HashTable<(u32, u32)>,
+    /// Slot numbers in the order of their keys. No page is empty.
+    pages: Vec<Vec<u32>>,
+    /// Clients choose the keys, so they must not be able to predict the hashes. No result depends on the seed.
+    hasher: RandomState,
+}
+
+#[derive(Debug)]
+struct Slots<V>(Vec<Vec<(Key, V)>>);
+
+impl<V> Default for KeyMap<V> {
+    fn default() -> Self {
+        Self {
+            slots: Slots(Vec::new()),
+            by_hash: HashTable::new(),
+            pages: Vec::new(),
+            hasher: RandomState::new(),
+        }
+    }
+}
+
+impl<V> KeyMap<V> {
+    /// Builds a map from distinct keys in ascending order, without comparing them.
+    pub(super) fn from_sorted(entries: impl ExactSizeIterator<Item = (Key, V)>) -> Self {
+        let mut map = Self {
+            by_hash: HashTable::with_capacity(entries.len()),
+            ..Self::default()
+        };
+        let slots: Vec<u32> = entries.map(|(key, value)| map.store(key, value)).collect();
+        map.pages = slots.chunks(PAGE_SLOTS).map(<[u32]>::to_vec).collect();
+        map
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_hash.len()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&(Key, V)> {
+        self.slots.get(self.find(key)?)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
+        let (_, value) = self.slots.get_mut(self.find(key)?)?;
+        Some(value)
+    }
+
+    /// Loads the entries of several keys into the processor's cache, and returns their values. A lookup waits for memory
+    /// three times in a row. Here each step is a short loop over all keys, so their waits overlap.
+    ///
+    /// Keys are compared by hash alone, so the result is only a hint.
+    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&V> {
+        let hashes: Vec<u32> = keys.map(|key| self.hash(key)).collect();
+        let find = |&hash: &u32| self.by_hash.find(spread(hash), |it| it.1 == hash);
+        let slots: Vec<_> = hashes.iter().filter_map(find).collect();
+        let entries = slots.iter().filter_map(|(slot, _)| self.slots.get(*slot));
+        let values = entries.map(|(key, value)| {
+            black_box(key.first().copied());
+            value
+        });
+        values.collect()
+    }
+
+    /// Adds a key that is not in the map.
+    pub(super) fn insert_new(&mut self, key: Key, value: V) {
+        debug_assert!(self.find(&key).is_none(), "the key is new");
+        let (page, position) = self.locate(|other| other < &*key);
+        let slot = self.store(key, value);
+        let Some(slots) = self.pages.get_mut(page) else {
+            return self.pages.push(vec![slot]);
+        };
+        slots.insert(position, slot);
+        if slots.len() >= PAGE_SLOTS {
+            let upper = slots.split_off(PAGE_SLOTS / 2);
+            slots.shrink_to_fit();
+            self.pages.insert(page + 1, upper);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<(Key, V)> {
+        let hash = self.hash(key);
+        let is_key = |&(slot, other): &(u32, u32)| other == hash && self.slots.key(slot) == key;
+        let ((slot, _), _) = self.by_hash.find_entry(spread(hash), is_key).ok()?.remove();
+        let (page, position) = self.locate(|other| other < key);
+        let slots = self.pages.get_mut(page)?;
+        slots.remove(position);
+        if slots.is_empty() {
+            self.pages.remove(page);
+        } else if slots.len() < slots.capacity() / 4 {
+            slots.shrink_to_fit();
+        }
+        if self.by_hash.len() < self.by_hash.capacity() / 8 {
+            let rehash = |&(_, hash): &(u32, u32)| spread(hash);
+            self.by_hash.shrink_to(self.by_hash.len() * 2, rehash);
+        }
+        let last = self.len() as u32;
+        if slot == last {
+            return self.slots.pop();
+        }
+        self.renumber(last, slot);
+        let moved = self.slots.pop()?;
+        Some(std::mem::replace(self.slots.get_mut(slot)?, moved))
+    }
+
+    /// The entries whose keys start with `prefix` and are greater than `after`, in order.
+    pub(super) fn walk<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        after: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = &'a (Key, V)> {
+        let (page, position) =
+            self.locate(|key| key < prefix || after.is_some_and(|after| key <= after));
+        let slots = self.pages.iter().skip(page).flatten().skip(position);
+        slots
+            .filter_map(|&slot| self.slots.get(slot))
+            .take_while(move |(key, _)| key.starts_with(prefix))
+    }
+
+    fn hash(&self, key: &[u8]) -> u32 {
+        self.hasher.hash_one(key) as u32
+    }
+
+    fn find(&self, key: &[u8]) -> Option<u32> {
+        let hash = self.hash(key);
+        let is_key = |&(slot, other): &(u32, u32)| other == hash && self.slots.key(slot) == key;
+        let &(slot, _) = self.by_hash.find(spread(hash), is_key)?;
+        Some(slot)
+    }
+
+    /// The page and position of the first key that is not `is_before`, or the end of the last page.
+    fn locate(&self, is_before: impl Fn(&[u8]) -> bool) -> (usize, usize) {
+        let is_before = |slot: &u32| is_before(self.slots.key(*slot));
+        let page = self
+            .pages
+            .partition_point(|slots| slots.last().is_some_and(is_before));
+        let page = page.min(self.pages.len().saturating_sub(1));
+        let slots = self.pages.get(page);
+        (page, slots.map_or(0, |it| it.partition_point(is_before)))
+    }
+
+    /// Gives an entry the next slot, and enters it in the hash table.
+    fn store(&mut self, key: Key, value: V) -> u32 {
+        let (slot, hash) = (self.len() as u32, self.hash(&key));
+        self.by_hash
+            .insert_unique(spread(hash), (slot, hash), |&(_, hash)| spread(hash));
+        self.slots.push((key, value));
+        slot
+    }
+
+    /// Makes the hash table and the sorted list expect the entry of slot `from` in slot `to`.
+    fn renumber(&mut self, from: u32, to: u32) {
+        let key = self.slots.key(from);
+        let (hash, (page, position)) = (self.hash(key), self.locate(|other| other < key));
+        if let Some((slot, _)) = self.by_hash.find_mut(spread(hash), |it| it.0 == from) {
+            *slot = to;
+        }
+        if let Some(slot) = self.pages.get_mut(page).and_then(|it| it.get_mut(position)) {
+            *slot = to;
+        }
+    }
+}
+
+/// The table takes its position from the low bits of a hash, and a tag from the high bits.
+fn spread(hash: u32) -> u64 {
+    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+impl<V> Slots<V> {
+    fn get(&self, slot: u32) -> Option<&(Key, V)> {
+        let slot = slot as usize;
+        self.0.get(slot / CHUNK_SLOTS)?.get(slot % CHUNK_SLOTS)
+    }
+
+    fn get_mut(&mut self, slot: u32) -> Option<&mut (Key, V)> {
+        let slot = slot as usize;
+        let chunk = self.0.get_mut(slot / CHUNK_SLOTS)?;
+        chunk.get_mut(slot % CHUNK_SLOTS)
+    }
+
+    fn key(&self, slot: u32) -> &[u8] {
+        self.get(slot).map_or(&[], |(key, _)| key)
+    }
+
+    fn push(&mut self, entry: (Key, V)) {
+        match self.0.last_mut().filter(|it| it.len() < CHUNK_SLOTS) {
+            Some(chunk) => chunk.push(entry),
+            None => self.0.push(vec![entry]),
+        }
+    }
+
+    fn pop(&mut self) -> Option<(Key, V)> {
+        let entry = self.0.last_mut()?.pop();
+        self.0.pop_if(|chunk| chunk.is_empty());
+        entry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn key(number: u64) -> Key {
+        Key::from(number.to_string().as_bytes())
+    }
+
+    fn assert_same(map: &KeyMap<u64>, model: &BTreeMap<Key, u64>) {
+        assert_eq!(map.len(), model.len());
+        for (prefix, after) in [
+            ("", None),
+            ("12", None),
+            ("3", Some("35")),
+            ("7", Some("1")),
+        ] {
+            let (prefix, after) = (prefix.as_bytes(), after.map(str::as_bytes));
+            let expected = model
+                .iter()
+                .filter(|(key, _)| key.starts_with(prefix) && after.is_none_or(|it| &***key > it));
+            let walked = map.walk(prefix, after).map(|(key, value)| (key, value));
+            assert!(walked.eq(expected), "{prefix:?} after {after:?}");
+        }
+        for (key, value) in model {
+            assert_eq!(map.get(key), Some(&(Key::clone(key), *value)));
+        }
+    }
+
+    #[test]
+    fn it_agrees_with_a_tree_while_it_grows_and_shrinks() {
+        let mut model: BTreeMap<Key, u64> = (0..3_000).map(|it| (key(it * 7), it)).collect();
+        let mut map = KeyMap::from_sorted(model.clone().into_iter());
+        let mut random = 1_u64;
+        // Inserts out of every eight steps. The map passes several chunks and pages in both directions.
+        for inserts in [8, 4, 1, 7, 0, 0, 0, 3] {
+            assert_same(&map, &model);
+            for step in 0..30_000 {
+                random = random
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1);
+                let key = key((random >> 33) % 15_000);
+                if (random >> 20) % 8 >= inserts {
+                    assert_eq!(map.remove(&key), model.remove_entry(&key));
+                } else if model.insert(Key::clone(&key), step).is_some() {
+                    *map.get_mut(&key).unwrap() = step;
+                } else {
+                    map.insert_new(key, step);
+                }
+            }
+        }
+        assert_same(&map, &model);
+    }
+
+    #[test]
+    fn removing_every_key_frees_the_memory() {
+        let mut map = KeyMap::default();
+        (0..10_000).for_each(|it| map.insert_new(key(it), it));
+        for number in 0..10_000 {
+            assert_eq!(map.remove(&key(number)), Some((key(number), number)));
+        }
+        assert!(map.slots.0.is_empty() && map.pages.is_empty());
+        assert!(map.by_hash.capacity() < 16);
+        assert_eq!(map.walk(b"", None).count(), 0);
+    }
+}
