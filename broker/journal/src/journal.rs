@@ -29,6 +29,7 @@ mod ballast;
 mod follow;
 mod metered;
 mod open;
+mod pending_sync;
 mod pool;
 mod queue;
 mod queued_log;
@@ -36,6 +37,7 @@ mod retain;
 mod room;
 
 pub use metered::disk_with_ballast;
+pub use pending_sync::PendingSync;
 use pool::Pool;
 use queued_log::QueuedLog;
 pub use room::Room;
@@ -73,11 +75,11 @@ pub enum WriteFailure {
     Poisoned,
 }
 
-/// Who is told how far a log has come. Called on journal threads, one call at a time for a log: it must not block,
+/// Who is told how far a log has come. Called on journal threads and by [`PendingSync::run`], one call at a time for a log: it must not block,
 /// and of the log's handle it may call only [`LogHandle::write`].
 pub trait Completions: Send + Sync + 'static {
-    /// Everything below `end` (exclusive) survives the end of this process. In `OnCommit` mode it is called before the
-    /// sync, and `flushed` follows.
+    /// Everything below `end` (exclusive) survives the end of this process. In `OnCommit` mode, `flushed`
+    /// follows. A journal thread syncs between the two calls.
     fn written(&self, end: Offset);
 
     /// Everything below `end` (exclusive) survives power loss.

@@ -11,8 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use super::JournalOptions;
 use super::metered::MeteredDisk;
 use super::open::OpenDirs;
-use super::queue::{Agenda, Queue};
-use super::queued_log::QueuedLog;
+use super::queue::{Agenda, Queue, Worker};
+use super::queued_log::{QueuedLog, Thread};
 use super::room::Room;
 use crate::disk::{Disk, DiskError};
 use crate::limits;
@@ -125,9 +125,14 @@ impl Pool {
     }
 
     fn write_until_stopped(self: &Arc<Self>) {
-        while let Some(queued_log) = self.writes.pop() {
-            if queued_log.turn(self) {
-                self.writes.push(queued_log);
+        let mut worker = Worker::default();
+        while let Some(queued_log) = self.writes.pop(&mut worker) {
+            while queued_log.turn(self, Thread::Journal) {
+                // The log gives way only if another is waiting.
+                if !self.writes.is_empty() {
+                    self.writes.push(queued_log);
+                    break;
+                }
             }
         }
     }

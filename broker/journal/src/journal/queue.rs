@@ -1,107 +1,100 @@
 //! The two queues of the pool: logs that have something to write, and chores that have a time.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// First come, first served, for several threads.
+/// A first-in, first-out queue for several threads.
 ///
-/// One idle thread at a time looks a little longer before it sleeps: a write that comes right after another then costs
-/// no wakeup, which on a loaded machine is most of its latency.
+/// The thread that went to sleep last is woken first, because its caches are warm. While items follow each other closely,
+/// one idle thread spins briefly before it sleeps, which saves the next item a wake-up.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     state: Mutex<State<T>>,
-    ready: Condvar,
-    /// How many items there are, to look without the lock.
+    /// The number of items, for reading without the lock.
     waiting: AtomicUsize,
-    looking: AtomicBool,
-    stopped: AtomicBool,
+    spinning: AtomicBool,
 }
 
 #[derive(Debug)]
 struct State<T> {
     items: VecDeque<T>,
-    sleeping: usize,
+    sleeping: Vec<Arc<Condvar>>,
+    stopped: bool,
 }
 
-/// How long the one idle thread looks before it sleeps. About what a wakeup costs.
-const LOOK: Duration = Duration::from_micros(20);
+/// The state of one thread that takes from a [`Queue`].
+#[derive(Debug, Default)]
+pub(super) struct Worker {
+    wake: Arc<Condvar>,
+    /// Whether its last item came so soon that spinning would have caught it.
+    should_spin: bool,
+}
+
+/// How long an idle thread spins. A wake-up takes about as long.
+const SPIN: Duration = Duration::from_micros(20);
 
 impl<T> Queue<T> {
     pub(super) fn new() -> Self {
         Self {
             state: Mutex::new(State {
                 items: VecDeque::new(),
-                sleeping: 0,
+                sleeping: Vec::new(),
+                stopped: false,
             }),
-            ready: Condvar::new(),
             waiting: AtomicUsize::new(0),
-            looking: AtomicBool::new(false),
-            stopped: AtomicBool::new(false),
+            spinning: AtomicBool::new(false),
         }
     }
 
     pub(super) fn push(&self, item: T) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.items.push_back(item);
         self.waiting.store(state.items.len(), Ordering::Release);
-        // A thread that is looking takes it sooner than one that would have to wake up.
-        let wake =
-            state.sleeping > 0 && (state.items.len() > 1 || !self.looking.load(Ordering::Acquire));
-        drop(state);
-        if wake {
-            self.ready.notify_one();
+        // A spinning thread takes the first item.
+        if (state.items.len() > 1 || !self.spinning.load(Ordering::Acquire))
+            && let Some(sleeper) = state.sleeping.pop()
+        {
+            drop(state);
+            sleeper.notify_one();
         }
     }
 
-    /// The next item; waits for one. None once the queue is stopped and empty.
-    pub(super) fn pop(&self) -> Option<T> {
-        loop {
-            if let Some(item) = self.try_pop() {
-                return Some(item);
-            }
-            self.look();
-            let mut state = self.lock();
-            while state.items.is_empty() {
-                if self.stopped.load(Ordering::Acquire) {
-                    return None;
-                }
-                state.sleeping += 1;
-                self.ready.wait(&mut state);
-                state.sleeping -= 1;
-            }
-        }
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.load(Ordering::Acquire) == 0
     }
 
-    fn try_pop(&self) -> Option<T> {
-        let mut state = self.lock();
+    /// Waits for the next item. Returns `None` once the queue is stopped and empty.
+    pub(super) fn pop(&self, worker: &mut Worker) -> Option<T> {
+        let idle_since = Instant::now();
+        if worker.should_spin && self.is_empty() && !self.spinning.swap(true, Ordering::AcqRel) {
+            while self.is_empty() && idle_since.elapsed() < SPIN {
+                std::hint::spin_loop();
+            }
+            self.spinning.store(false, Ordering::Release);
+        }
+        let mut state = self.state.lock();
+        while state.items.is_empty() && !state.stopped {
+            state.sleeping.push(Arc::clone(&worker.wake));
+            // `parking_lot` has no spurious wake-ups, so the thread that woke this one has removed it from the list.
+            worker.wake.wait(&mut state);
+        }
+        worker.should_spin = idle_since.elapsed() < 2 * SPIN;
         let item = state.items.pop_front();
         self.waiting.store(state.items.len(), Ordering::Release);
         item
     }
 
-    fn look(&self) {
-        if self.looking.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let until = Instant::now() + LOOK;
-        while self.waiting.load(Ordering::Acquire) == 0 && Instant::now() < until {
-            std::hint::spin_loop();
-        }
-        self.looking.store(false, Ordering::Release);
-    }
-
-    /// Lets the threads go once the queue is empty.
+    /// Ends the threads once the queue is empty.
     pub(super) fn stop(&self) {
-        let _state = self.lock();
-        self.stopped.store(true, Ordering::Release);
-        self.ready.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock()
+        let mut state = self.state.lock();
+        state.stopped = true;
+        for sleeper in state.sleeping.drain(..) {
+            sleeper.notify_one();
+        }
     }
 }
 

@@ -27,11 +27,21 @@ pub(super) struct QueuedLog {
     pub(super) sync: SyncMode,
     flush_planned: AtomicBool,
     rest_planned: AtomicBool,
+    /// Whether the last write was a single batch that was synced quickly.
+    was_quick_sync: AtomicBool,
     /// Whether the log is closed. Held for reading by whoever works on its files without holding the log, so that a
     /// closed log is left alone: its directory may be opened again.
     closed: RwLock<bool>,
     /// Held until the log is closed.
     claim: Mutex<Option<Claim>>,
+}
+
+/// Whose thread writes a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Thread {
+    Journal,
+    /// A task that the completions wake may be bound to this thread, so they are not called before the sync.
+    Caller,
 }
 
 #[derive(Default)]
@@ -97,6 +107,7 @@ impl QueuedLog {
             sync,
             flush_planned: AtomicBool::new(false),
             rest_planned: AtomicBool::new(false),
+            was_quick_sync: AtomicBool::new(false),
             closed: RwLock::new(false),
             claim: Mutex::new(Some(claim)),
         }
@@ -117,12 +128,17 @@ impl QueuedLog {
         WriterGuard(self.writer())
     }
 
-    /// Writes one group; whether there is more.
-    pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>) -> bool {
+    /// Whether the next write will likely be one short sync of files that are open.
+    pub(super) fn suits_caller(&self) -> bool {
+        self.was_quick_sync.load(Ordering::Relaxed) && self.rest_planned.load(Ordering::Relaxed)
+    }
+
+    /// Writes one group, and returns whether more is queued.
+    pub(super) fn turn(self: &Arc<Self>, pool: &Arc<Pool>, thread: Thread) -> bool {
         let mut writer = self.writer();
         let group = self.take();
         if !group.is_empty() {
-            self.write(&mut writer, group, pool);
+            self.write(&mut writer, group, pool, thread);
         }
         drop(writer);
         let mut inbox = self.inbox();
@@ -146,7 +162,13 @@ impl QueuedLog {
         inbox.batches.drain(..fitting).collect()
     }
 
-    fn write(self: &Arc<Self>, writer: &mut Writer, group: Vec<Bytes>, pool: &Arc<Pool>) {
+    fn write(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        group: Vec<Bytes>,
+        pool: &Arc<Pool>,
+        thread: Thread,
+    ) {
         let mut group = writer.without_stale(group);
         if group.is_empty() {
             return;
@@ -165,14 +187,18 @@ impl QueuedLog {
         drop(space);
         let end = writer.log.end();
         writer.last_write = Instant::now();
-        if end > before && !writer.log.is_poisoned() {
+        let has_written = end > before && !writer.log.is_poisoned();
+        let synced = (thread == Thread::Caller && has_written).then(|| writer.log.sync_records());
+        if has_written {
             writer.completions.written(end);
         }
         if let Err(failed) = result {
             writer.append_failed(&failed);
         }
         if self.sync == SyncMode::OnCommit && end > before {
-            let result = writer.log.sync_records();
+            let result = synced.unwrap_or_else(|| writer.log.sync_records());
+            let is_quick = group.len() == 1 && writer.last_write.elapsed() < QUICK_SYNC;
+            self.was_quick_sync.store(is_quick, Ordering::Relaxed);
             writer.report_flush(&result);
         }
         self.plan_chores(writer, pool);
@@ -368,7 +394,7 @@ impl QueuedLog {
             if group.is_empty() {
                 return;
             }
-            self.write(writer, group, pool);
+            self.write(writer, group, pool, Thread::Journal);
         }
     }
 
@@ -399,6 +425,9 @@ impl QueuedLog {
         self.writer.lock()
     }
 }
+
+/// After a longer sync, two wake-ups no longer matter, and the journal's threads do the next one.
+const QUICK_SYNC: Duration = Duration::from_millis(1);
 
 const IDLE: Duration = Duration::from_millis(limits::IDLE_CLOSE_MS);
 

@@ -28,6 +28,7 @@ use super::losses::Losses;
 pub(crate) use super::open_failed::RecoveryError;
 use super::single_copies::SingleCopies;
 use super::space::SpaceGate;
+use super::spare_worker::SpareWorker;
 use crate::metrics::Metrics;
 
 /// Bytes read at a time while a log is replayed.
@@ -47,6 +48,7 @@ pub(crate) struct Store {
     pub(super) losses: Losses,
     pub(super) single_copies: SingleCopies,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
+    spare_worker: SpareWorker,
     metrics: Arc<Metrics>,
 }
 
@@ -142,11 +144,12 @@ impl Store {
             root: root.to_owned(),
             cluster: OnceLock::new(),
             corrupt: Mutex::default(),
+            spare_worker: SpareWorker::default(),
             metrics,
         })
     }
 
-    /// Opens and recovers a log. Blocking. `on_failure` runs on a journal thread when the log needs reopening.
+    /// Opens and recovers a log. Blocking. `on_failure` is called when the log needs reopening, and must not block.
     pub(crate) fn open(
         &self,
         spec: &LogSpec,
@@ -159,6 +162,7 @@ impl Store {
             confirmations: super::tracker(),
             failed: AtomicBool::new(false),
             on_failure: Box::new(on_failure),
+            spare_worker: self.spare_worker.clone(),
             metrics: Arc::clone(&self.metrics),
         });
 
@@ -291,7 +295,11 @@ impl Log {
                 quorum.wrote(end);
                 leader.write(batch, end);
             }
-            _ => self.handle.write(batch, end),
+            _ => {
+                if let Some(pending) = self.handle.offer_write(batch, end) {
+                    self.progress.spare_worker.try_run(|| pending.run());
+                }
+            }
         }
     }
 
@@ -421,6 +429,7 @@ struct Progress {
     confirmations: TaskTracker,
     core: OnceLock<Weak<dyn Core>>,
     failed: AtomicBool,
+    spare_worker: SpareWorker,
     on_failure: Box<dyn Fn() + Send + Sync>,
     metrics: Arc<Metrics>,
 }
