@@ -10,7 +10,7 @@ use felix_wire::extension::raw::RawError;
 use felix_wire::message::RefusedReason;
 
 /// Why a publish did not happen.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum NotPublished {
     /// Anything that has a code.
     Failed(Failure),

@@ -61,6 +61,12 @@ pub(crate) const PULL_BYTES: u32 = 256 * 1024;
 /// chunks for every datagram.
 pub(crate) const SMALL_FRAME_BYTES: usize = 2 * 1024;
 
+/// Payloads and keys of the small publishes that are stored as one batch. Readers get whole batches, so it stays small.
+pub(crate) const JOINED_BYTES_MAX: usize = 32 * 1024;
+
+/// Shards for which one stream gathers publishes at a time. Each publish searches them.
+pub(crate) const JOINED_SHARDS_MAX: usize = 64;
+
 /// Records of one `stream_read` answer, unless the caller asks for fewer.
 pub(crate) const READ_RECORDS_MAX: usize = 10_000;
 

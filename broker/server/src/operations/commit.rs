@@ -272,7 +272,7 @@ async fn prepare(
 ) -> Result<Grant, Failure> {
     let (shared, spec) = (&to.client.shared, to.handle.spec());
     to.client.charge(spec.id.namespace.as_str(), bytes, 1)?;
-    let grant = reserve(shared, &spec.id.tenant, bytes, Ack::Committed).await?;
+    let grant = reserve(shared, &spec.id.tenant, (bytes, 1), Ack::Committed).await?;
     shared
         .shards
         .mark(to.handle, to.shard, Marker::Commits)

@@ -1,5 +1,7 @@
 //! Admits a publish of either protocol, and appends it to its shard or forwards it.
 
+mod joined;
+
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,10 +11,11 @@ use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
 use felix_wire::message::PublishWidth;
 
+pub(crate) use self::joined::{Gathered, Respond};
 use super::client::{Client, StreamName};
 use super::fair_queue::Grant;
 use super::forward::{self, Leader};
-use super::records::{Publish, Size, draft, measure, produced};
+use super::records::{Publish, Size, draft, draft_joined, measure, produced};
 use super::shared::Shared;
 use super::submit::{Request, Target, submit};
 use crate::errors::{NotPublished, check_generation, closed};
@@ -23,6 +26,7 @@ use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
 use crate::metrics::Metrics;
 
 /// How a publish ended.
+#[derive(Clone)]
 pub(crate) enum Outcome {
     Appended {
         appended: Appended,
@@ -39,7 +43,7 @@ pub(crate) enum Outcome {
 }
 
 /// What the client's protocol allows.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) ack: Ack,
     pub(crate) may_forward: bool,
@@ -65,6 +69,7 @@ pub(crate) struct KafkaBatch {
 
 enum Body {
     Native(Publish, Size),
+    Joined(Vec<Publish>, Size),
     Kafka(KafkaBatch),
 }
 
@@ -74,38 +79,6 @@ struct Append<R> {
     /// When the request was read.
     started: Instant,
     reply: R,
-}
-
-/// Carries out a native publish. `width` is what the client computed its shards with.
-pub(crate) async fn publish(
-    client: &Arc<Client>,
-    (name, width): (StreamName<'_>, Option<&PublishWidth>),
-    (publish, options): (Publish, Options),
-    reply: impl FnOnce(Outcome) + Send + 'static,
-) {
-    let started = Instant::now();
-    let handle = stream(client, name).await;
-    let admitted = handle.and_then(|handle| Ok((admit(client, &handle, &publish, width)?, handle)));
-    let ((shard, size), handle) = match admitted {
-        Ok(admitted) => admitted,
-        Err(failure) => return reply(failed(client, failure)),
-    };
-    let request = Append {
-        body: Body::Native(publish, size),
-        options,
-        started,
-        reply,
-    };
-    let handle = &handle;
-    submit(
-        Target {
-            client,
-            handle,
-            shard,
-        },
-        request,
-    )
-    .await;
 }
 
 /// Carries out a Kafka produce, which is never forwarded.
@@ -144,19 +117,19 @@ pub(crate) fn failed(client: &Client, failure: Failure) -> Outcome {
 
 fn admit(
     client: &Client,
-    handle: &StreamHandle,
+    (handle, spec): (&StreamHandle, &StreamSpec),
     publish: &Publish,
     width: Option<&PublishWidth>,
 ) -> Result<(ShardIndex, Size), Failure> {
-    let (spec, key) = (handle.spec(), publish.key.as_deref());
+    let key = publish.key.as_deref();
     if let Some(width) = width.filter(|_| key.is_some()) {
-        check_width(&spec, width)?;
+        check_width(spec, width)?;
     }
     let shard = match publish.shard {
         Some(shard) => handle.index(shard)?,
         None => spec.routing.shard(key, spec.shards),
     };
-    let size = measure(&publish.content, &spec)?;
+    let size = measure(&publish.content, spec)?;
     client.charge(
         spec.id.namespace.as_str(),
         size.payload_bytes,
@@ -195,7 +168,17 @@ struct Prepared {
 impl Body {
     fn size(&self) -> Size {
         match self {
-            Self::Native(_, size) | Self::Kafka(KafkaBatch { size, .. }) => *size,
+            Self::Native(_, size)
+            | Self::Joined(_, size)
+            | Self::Kafka(KafkaBatch { size, .. }) => *size,
+        }
+    }
+
+    /// How many requests it stands for.
+    fn requests(&self) -> usize {
+        match self {
+            Self::Joined(publishes, _) => publishes.len(),
+            Self::Native(..) | Self::Kafka(_) => 1,
         }
     }
 
@@ -207,7 +190,9 @@ impl Body {
         ack: Ack,
     ) -> Result<Prepared, Failure> {
         let (shared, spec, bytes) = (&to.client.shared, to.handle.spec(), self.size().bytes);
+        let requests = self.requests();
         let (draft, expected, producer, is_idempotent) = match self {
+            Self::Joined(publishes, _) => (draft_joined(&publishes)?, None, None, false),
             Self::Native(publish, _) => {
                 let (key, content) = (publish.key.as_deref(), &publish.content);
                 let producer = publish.producer.map(|it| produced(it, key, content));
@@ -233,7 +218,7 @@ impl Body {
         };
         let mut grant = None;
         if matches!(spec.kind, Kind::Durable { .. }) {
-            grant = Some(reserve(shared, &spec.id.tenant, bytes, ack).await?);
+            grant = Some(reserve(shared, &spec.id.tenant, (bytes, requests), ack).await?);
             if is_idempotent {
                 shared
                     .shards
@@ -260,7 +245,7 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
     fn bytes(&self) -> usize {
         let key = match &self.body {
             Body::Native(publish, _) => publish.key.as_deref().unwrap_or_default(),
-            Body::Kafka(_) => &[],
+            Body::Joined(..) | Body::Kafka(_) => &[],
         };
         self.body.size().bytes as usize + key.len()
     }
@@ -271,13 +256,17 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
 
     async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
         let (ack, started, reply) = (self.options.ack, self.started, self.reply);
-        let (size, leadership) = (self.body.size(), actor.leadership());
+        let (size, leadership) = ((self.body.size(), self.body.requests()), actor.leadership());
         let is_early = ack == Ack::Queued
             && (matches!(self.body, Body::Kafka(_))
                 || actor.log().is_some_and(|log| !log.is_replicated()));
         let mut batch = match self.body.prepare(to, actor, ack).await {
             Ok(batch) => batch,
-            Err(failure) => return reply(failed(to.client, failure)),
+            Err(failure) => {
+                let refused = &to.client.shared.metrics.publish_refused;
+                refused.increment(size.1 as u64);
+                return reply(Outcome::Failed(failure));
+            }
         };
         let (metrics, is_durable) = (Arc::clone(&to.client.shared.metrics), batch.grant.is_some());
         let written = is_early.then(|| {
@@ -318,14 +307,10 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
     }
 
     async fn forward(self, to: Target<'_, StreamSpec>, leader: Leader) {
-        let (reply, owner, spec) = (self.reply, leader.owner.clone(), to.handle.spec());
-        let Body::Native(publish, _) = self.body else {
-            return reply(failed(to.client, Failure::not_leader(owner)));
-        };
-        let encode = move |id, into: &mut _| forward::publish::encode(publish, &spec.id, id, into);
-        let on_answer =
-            move |frame| reply(Outcome::Forwarded(forward::publish::decode(frame), owner));
-        leader.send(Box::new(encode), on_answer).await;
+        match self.body {
+            Body::Native(publish, _) => send_to(&leader, to, publish, self.reply).await,
+            Body::Joined(..) | Body::Kafka(_) => self.refuse(to, Failure::not_leader(leader.owner)),
+        }
     }
 
     fn refuse(self, to: Target<'_, StreamSpec>, failure: Failure) {
@@ -333,16 +318,36 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
     }
 }
 
+/// Forwards a publish to the leader of its shard.
+async fn send_to(
+    leader: &Leader,
+    to: Target<'_, StreamSpec>,
+    publish: Publish,
+    reply: impl FnOnce(Outcome) + Send + 'static,
+) {
+    let (owner, spec) = (leader.owner.clone(), to.handle.spec());
+    let encode = move |id, into: &mut _| forward::publish::encode(publish, &spec.id, id, into);
+    let on_answer = move |frame| reply(Outcome::Forwarded(forward::publish::decode(frame), owner));
+    leader.send(Box::new(encode), on_answer).await;
+}
+
 /// Counts the outcome of an append. `waiting_since` is set if the client waits for it.
-fn count(metrics: &Metrics, size: Size, is_stored: bool, waiting_since: Option<Instant>) {
+fn count(
+    metrics: &Metrics,
+    (size, requests): (Size, usize),
+    is_stored: bool,
+    waiting_since: Option<Instant>,
+) {
     if is_stored {
         metrics.published_messages.increment(size.records.into());
         metrics.published_bytes.increment(size.payload_bytes);
     } else {
-        metrics.publish_refused.increment(1);
+        metrics.publish_refused.increment(requests as u64);
     }
     if let Some(started) = waiting_since {
-        metrics.publish_seconds.record(started.elapsed());
+        metrics
+            .publish_seconds
+            .record_many(started.elapsed(), requests);
     } else if !is_stored {
         metrics.acked_dropped.increment(size.records.into());
     }
@@ -352,7 +357,7 @@ fn count(metrics: &Metrics, size: Size, is_stored: bool, waiting_since: Option<I
 pub(super) async fn reserve(
     shared: &Shared,
     tenant: &TenantId,
-    bytes: u64,
+    (bytes, requests): (u64, usize),
     ack: Ack,
 ) -> Result<Grant, Failure> {
     shared.queue.acquire(tenant, bytes).await.map_err(|full| {
@@ -361,7 +366,9 @@ pub(super) async fn reserve(
         } else {
             "refused"
         };
-        shared.metrics.queue_full(tenant.as_str(), action);
+        for _ in 0..requests {
+            shared.metrics.queue_full(tenant.as_str(), action);
+        }
         Failure::new(Code::Overloaded, full.to_string())
             .with_reason("publish_queue_full")
             .with_retry_after_ms(full.retry_after_ms)

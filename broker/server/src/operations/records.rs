@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use felix_engine::{Draft, Produced};
+use felix_model::batch::{BatchBuilder, BatchOptions};
 use felix_model::native::{NativeProducer, payload_digest};
 use felix_model::{InternalHeaders, Payloads, ProducerId};
 use felix_wire::error::{Code, Failure};
@@ -31,7 +32,7 @@ pub(crate) enum Content {
 }
 
 /// What a publish weighs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Size {
     pub(crate) records: u32,
     pub(crate) payload_bytes: u64,
@@ -135,8 +136,6 @@ pub(crate) fn draft(
     spec: &StreamSpec,
     producer: Option<Producer>,
 ) -> Result<Draft, Failure> {
-    let invalid =
-        |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
     let time = now();
     match (content, spec.kind) {
         (Content::Payloads(payloads), Kind::Memory { .. }) => {
@@ -165,6 +164,27 @@ pub(crate) fn draft(
             Draft::from_log(BytesMut::from(batch.as_ref())).map_err(|error| invalid(&error))
         }
     }
+}
+
+/// Builds one batch from the payloads of several publishes, each with the key of its publish.
+pub(crate) fn draft_joined(publishes: &[Publish]) -> Result<Draft, Failure> {
+    let time = i64::try_from(now().0).unwrap_or(i64::MAX);
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    for publish in publishes {
+        let Content::Payloads(payloads) = &publish.content else {
+            return Err(invalid(&"record batches cannot be joined"));
+        };
+        for payload in payloads {
+            let pushed = batch.push(time, publish.key.as_deref(), Some(payload), &[]);
+            pushed.map_err(|error| invalid(&error))?;
+        }
+    }
+    let log = batch.finish().map_err(|error| invalid(&error))?;
+    Draft::from_log(log).map_err(|error| invalid(&error))
+}
+
+fn invalid(error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(Code::InvalidRequest, error.to_string())
 }
 
 /// A producer id: random, so that brokers need not agree on a counter, and 63 bits wide.

@@ -17,7 +17,12 @@ pub(crate) async fn handle_frame(
     session: &Session,
     frame: Incoming,
 ) -> ControlFlow<()> {
-    match session.hear(frame) {
+    let heard = session.hear(frame);
+    if !matches!(heard, Heard::Publish(_)) {
+        // The request may depend on the publishes before it, or change the token.
+        submit_publishes(state).await;
+    }
+    match heard {
         Heard::Publish(binary) => publish::binary(state, binary).await,
         // Boxed, so that a stream that waits for its next frame does not hold room for the largest request.
         Heard::Request(message) => Box::pin(published::answer(state, message)).await,
@@ -46,6 +51,21 @@ pub(crate) async fn handle_frame(
         Heard::Auth(..) => return ControlFlow::Break(()),
     }
     ControlFlow::Continue(())
+}
+
+/// Submits the requests that [`handle_frame`] has gathered. Call it when no further frame is buffered.
+pub(crate) async fn end_turn(state: &mut StreamState) {
+    submit_publishes(state).await;
+    if !state.calls.is_empty() {
+        let calls = std::mem::take(&mut state.calls);
+        Box::pin(submit_calls(state, calls)).await;
+    }
+}
+
+async fn submit_publishes(state: &mut StreamState) {
+    if !state.publishes.is_empty() {
+        Box::pin(state.publishes.submit(&state.client)).await;
+    }
 }
 
 /// Submits the calls of one turn. Returns when they are on their way, not when they are answered.

@@ -1,5 +1,6 @@
 //! Turns requests into operations and outcomes into answers.
 
+mod acks;
 pub(crate) mod answers;
 pub(crate) mod authenticate;
 pub(crate) mod client_certificate;

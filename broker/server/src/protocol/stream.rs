@@ -8,12 +8,14 @@ use felix_wire::negotiate::Peer;
 use felix_wire::session::Refusal;
 use tokio_util::sync::CancellationToken;
 
+use super::acks::Responder;
 use super::answers::Answers;
 use super::connection::{Conn, Transport};
 use super::extensions::calls::Gathered;
 use super::login::{Login, LoginState, Over};
 use super::tunnels::ClientTunnels;
 use crate::operations::client::Client;
+use crate::operations::publish;
 use crate::operations::quotas::TenantUse;
 use crate::operations::submit::Router;
 
@@ -35,6 +37,8 @@ pub(crate) struct StreamState {
     pub(crate) gone: CancellationToken,
     /// Calls that were read in this turn and are not submitted yet.
     pub(crate) calls: Gathered,
+    /// The same for publishes.
+    pub(super) publishes: publish::Gathered<Responder>,
 }
 
 impl Drop for StreamState {
@@ -67,6 +71,7 @@ impl StreamState {
             width: None,
             gone: CancellationToken::new(),
             calls: Gathered::default(),
+            publishes: publish::Gathered::new(),
         }
     }
 

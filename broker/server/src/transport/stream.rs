@@ -10,7 +10,7 @@ use super::frames::{Frames, FramesEnded, RecvStream};
 use crate::limits::ENDING_WAIT;
 use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
-use crate::protocol::dispatch::{handle_frame, submit_calls};
+use crate::protocol::dispatch::{end_turn, handle_frame};
 use crate::protocol::link::SendStream;
 use crate::protocol::login::Over;
 use crate::protocol::stream::StreamState;
@@ -131,10 +131,7 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
                 }
             }
         }
-        if !state.calls.is_empty() {
-            let calls = std::mem::take(&mut state.calls);
-            Box::pin(submit_calls(state, calls)).await;
-        }
+        end_turn(state).await;
         let taken = state.answers.take(&mut out);
         if !out.is_empty() && !wire.write_while(&login, &mut out).await {
             return Ran::Out;

@@ -28,7 +28,7 @@ use crate::logs::cluster::Cluster;
 use crate::operations::forward::{Forwarded, OnAnswer, Opening, Tunnel, unreachable};
 use crate::protocol::authenticate::authenticate;
 use crate::protocol::connection::{Conn, Transport};
-use crate::protocol::dispatch::{handle_frame, submit_calls};
+use crate::protocol::dispatch::{end_turn, handle_frame};
 use crate::protocol::event_stream::gather_small;
 use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
@@ -249,8 +249,7 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
         {
             finished |= handle_frame(&mut state, &session, frame).await.is_break();
         }
-        let calls = std::mem::take(&mut state.calls);
-        Box::pin(submit_calls(&state, calls)).await;
+        end_turn(&mut state).await;
         state.answers.take(&mut answers).ok()?;
         if !answers.is_empty() {
             gather_small(&mut answers);

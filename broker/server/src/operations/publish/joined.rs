@@ -1,0 +1,206 @@
+//! Stores small publishes that arrive together as one batch for each shard.
+//!
+//! Each publish is still authorised, measured, charged and answered by itself. Nothing waits for company: a stream submits
+//! what it has gathered as soon as it has no further frame to read.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use felix_engine::Appended;
+use felix_model::ShardIndex;
+use felix_wire::error::Failure;
+use felix_wire::message::PublishWidth;
+
+use super::{Append, Body, Options, Outcome, admit, failed, stream};
+use crate::limits::{JOINED_BYTES_MAX, JOINED_SHARDS_MAX, SMALL_FRAME_BYTES};
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::operations::client::{Client, StreamName};
+use crate::operations::forward::Leader;
+use crate::operations::records::{Content, Publish, Size};
+use crate::operations::shared::Shared;
+use crate::operations::submit::{Request, Target, submit};
+
+/// Answers one publish.
+pub(crate) trait Respond: Send + 'static {
+    fn respond(self, outcome: Outcome);
+}
+
+/// The publishes of one client stream that are admitted and not submitted yet.
+pub(crate) struct Gathered<R>(Vec<(Arc<StreamHandle>, ShardIndex, Joined<R>)>);
+
+/// Publishes to one shard, in the order in which they arrived.
+struct Joined<R> {
+    parts: Vec<(Publish, Size, R)>,
+    /// Of their payloads and keys.
+    bytes: usize,
+    options: Options,
+    /// When the first was read.
+    started: Instant,
+}
+
+impl<R: Respond> Gathered<R> {
+    pub(crate) const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Admits a publish, and gathers or submits it. `width` is what the client computed its shards with.
+    pub(crate) async fn publish(
+        &mut self,
+        client: &Arc<Client>,
+        (name, width): (StreamName<'_>, Option<&PublishWidth>),
+        (publish, options): (Publish, Options),
+        reply: R,
+    ) {
+        let handle = match stream(client, name).await {
+            Ok(handle) => handle,
+            Err(failure) => return reply.respond(failed(client, failure)),
+        };
+        let spec = handle.spec();
+        let (shard, size) = match admit(client, (&handle, &spec), &publish, width) {
+            Ok(admitted) => admitted,
+            Err(failure) => return reply.respond(failed(client, failure)),
+        };
+        let bytes = size.bytes as usize + publish.key.as_ref().map_or(0, |key| key.len());
+        let may_join = bytes <= SMALL_FRAME_BYTES && is_plain(&publish, &spec);
+        let is_same_shard = |it: &&mut (_, _, _)| it.1 == shard && Arc::ptr_eq(&it.0, &handle);
+        let is_full = self.0.len() >= JOINED_SHARDS_MAX;
+        match self.0.iter_mut().find(is_same_shard) {
+            Some((_, _, joined))
+                if may_join
+                    && joined.options == options
+                    && joined.bytes + bytes <= JOINED_BYTES_MAX =>
+            {
+                joined.bytes += bytes;
+                return joined.parts.push((publish, size, reply));
+            }
+            None if !is_full => {}
+            Some(_) | None => Box::pin(self.submit(client)).await,
+        }
+        let started = Instant::now();
+        if may_join {
+            let parts = vec![(publish, size, reply)];
+            let joined = Joined {
+                parts,
+                bytes,
+                options,
+                started,
+            };
+            return self.0.push((handle, shard, joined));
+        }
+        let handle = &handle;
+        let to = Target {
+            client,
+            handle,
+            shard,
+        };
+        submit(to, alone((publish, size, reply), options, started)).await;
+    }
+
+    /// Returns when the publishes are on their way, not when they are answered.
+    pub(crate) async fn submit(&mut self, client: &Arc<Client>) {
+        for (handle, shard, joined) in std::mem::take(&mut self.0) {
+            let handle = &handle;
+            let to = Target {
+                client,
+                handle,
+                shard,
+            };
+            submit(to, joined).await;
+        }
+    }
+}
+
+/// Sequences and conditions belong to one batch. An in-memory stream drops and blocks by whole batches.
+fn is_plain(publish: &Publish, spec: &StreamSpec) -> bool {
+    publish.producer.is_none()
+        && publish.expected.is_none()
+        && matches!(publish.content, Content::Payloads(_))
+        && matches!(spec.kind, Kind::Durable { .. })
+}
+
+fn alone<R: Respond>(
+    (publish, size, reply): (Publish, Size, R),
+    options: Options,
+    started: Instant,
+) -> Append<impl FnOnce(Outcome) + Send + 'static> {
+    Append {
+        body: Body::Native(publish, size),
+        options,
+        started,
+        reply: move |outcome| reply.respond(outcome),
+    }
+}
+
+impl<R: Respond> Request for Joined<R> {
+    type Spec = StreamSpec;
+
+    fn registry(shared: &Shared) -> &Arc<Streams> {
+        &shared.shards
+    }
+
+    fn bytes(&self) -> usize {
+        self.bytes + size_of_val(self.parts.as_slice())
+    }
+
+    fn may_forward(&self) -> bool {
+        self.options.may_forward
+    }
+
+    async fn serve(mut self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let (options, started) = (self.options, self.started);
+        if self.parts.len() == 1
+            && let Some(part) = self.parts.pop()
+        {
+            return alone(part, options, started).serve(to, actor).await;
+        }
+        let mut total = Size::default();
+        let parts = self.parts.into_iter().map(|(publish, size, reply)| {
+            total.records += size.records;
+            total.payload_bytes += size.payload_bytes;
+            total.bytes += size.bytes;
+            (publish, (size.records, reply))
+        });
+        let (publishes, replies): (Vec<_>, Vec<_>) = parts.unzip();
+        let append = Append {
+            body: Body::Joined(publishes, total),
+            options,
+            started,
+            reply: move |outcome| respond_to_each(replies, &outcome),
+        };
+        append.serve(to, actor).await;
+    }
+
+    /// The leader joins them again.
+    async fn forward(self, to: Target<'_, StreamSpec>, leader: Leader) {
+        for (publish, _, reply) in self.parts {
+            super::send_to(&leader, to, publish, move |it| reply.respond(it)).await;
+        }
+    }
+
+    fn refuse(self, to: Target<'_, StreamSpec>, failure: Failure) {
+        for (_, _, reply) in self.parts {
+            reply.respond(failed(to.client, failure.clone()));
+        }
+    }
+}
+
+/// Gives each publish the outcome of the batch, with the offsets of its own records.
+fn respond_to_each(replies: Vec<(u32, impl Respond)>, outcome: &Outcome) {
+    let mut before = 0;
+    for (records, reply) in replies {
+        let mut own = outcome.clone();
+        if let Outcome::Appended { appended, .. } = &mut own
+            && let Appended::Committed { base, end } = appended
+        {
+            *base = base.plus(before);
+            *end = base.plus(records.into());
+        }
+        before += u64::from(records);
+        reply.respond(own);
+    }
+}
