@@ -1,5 +1,7 @@
 //! The client's end of a connection.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use h2::client::{PushPromises, SendRequest};
 use http::uri::Authority;
@@ -34,24 +36,27 @@ impl Client {
         window: u32,
         liveness: Liveness,
     ) -> Result<Self, StreamLost> {
-        let (socket, activity) = Socket::wrap(socket);
+        let socket = Socket::new(socket);
+        let activity = Arc::clone(&socket.activity);
         let handshake = h2::client::Builder::new()
             .initial_window_size(window.min(CONNECTION_WINDOW_BYTES))
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(SEND_BUFFER_BYTES as u32)
             .max_concurrent_streams(streams)
             .max_header_list_size(HEADER_BYTES_MAX)
             .max_send_buffer_size(SEND_BUFFER_BYTES)
             // The defaults close a connection that has many small unread events, or has left many subscriptions.
             .data_frame_budget(usize::MAX / 2)
             .max_local_error_reset_streams(None)
-            .handshake(socket);
+            .handshake(socket.clone());
         let (mut requests, mut driver) = handshake.await.map_err(StreamLost::new)?;
         let first = requests.send_request(request(Method::GET, PUSHES_URI), true);
         let pushes = first.map_err(StreamLost::new)?.0.push_promises();
         let pings = driver.ping_pong();
-        let driver = async { drop(driver.await) };
+        let driver = socket.drive(async { drop(driver.await) });
+        let spawn = |driver| drop(tokio::spawn(driver));
         Ok(Self {
-            connection: Connection::spawn(driver, pings, activity, liveness),
+            connection: Connection::start(driver, spawn, pings, activity, liveness),
             requests,
             pushes: Mutex::new(pushes),
         })

@@ -1,6 +1,7 @@
 //! Runs a connection, pings its peer, and closes it when the peer stays silent.
 
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::socket::Activity;
+
+/// Reads and writes the socket of a connection. It must be polled until it ends.
+pub type Driver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// How a dead peer is noticed.
 #[derive(Clone, Copy, Debug)]
@@ -48,9 +52,10 @@ struct State {
 }
 
 impl Connection {
-    /// Spawns the task that polls `driver`, which owns the socket.
-    pub(crate) fn spawn(
+    /// Starts to watch the peer, and passes the driver, which owns the socket, to `spawn`.
+    pub(crate) fn start(
         driver: impl Future<Output = ()> + Send + 'static,
+        spawn: fn(Driver),
         pings: Option<PingPong>,
         activity: Arc<Activity>,
         liveness: Liveness,
@@ -66,15 +71,21 @@ impl Connection {
             _close_on_drop: Arc::new(state.closing.clone().drop_guard()),
             state: Arc::clone(&state),
         };
-        tokio::spawn(async move {
-            let _closed = state.closed.clone().drop_guard();
+        let (closing, closed) = (state.closing.clone(), state.closed.clone());
+        spawn(Box::pin(async move {
+            let _closed = closed.drop_guard();
             // The driver comes first, so that it sends what was written before a close.
             tokio::select! {
                 biased;
                 () = driver => {}
-                () = state.closing.cancelled() => {}
+                () = closing.cancelled() => {}
+            }
+        }));
+        tokio::spawn(async move {
+            tokio::select! {
+                () = state.closed.cancelled() => {}
                 () = state.keep_alive(pings, liveness.keep_alive) => {}
-                () = state.silence(liveness.idle_timeout) => {}
+                () = state.silence(liveness.idle_timeout) => state.closing.cancel(),
             }
         });
         connection
@@ -150,6 +161,8 @@ impl State {
         let deadline = || self.activity.totals.lock().last_sign + limit;
         while deadline() > Instant::now() {
             sleep_until(deadline()).await;
+            // After a pause of this process, the driver must first read what arrived meanwhile.
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -8,13 +8,15 @@
 
 mod client;
 mod connection;
+mod read_ahead;
 mod relay;
 mod server;
 mod socket;
 mod stream;
 
 pub use self::client::Client;
-pub use self::connection::{Connection, Liveness, Traffic};
+pub use self::connection::{Connection, Driver, Liveness, Traffic};
+pub use self::read_ahead::ReadAhead;
 pub use self::relay::Relay;
 pub use self::server::{Accepted, Server, ServerLimits};
 pub use self::stream::{RecvStream, SendStream, StreamLost};

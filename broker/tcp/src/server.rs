@@ -9,7 +9,7 @@ use http::{Method, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::connection::{Connection, Liveness};
+use crate::connection::{Connection, Driver, Liveness};
 use crate::relay::Relay;
 use crate::socket::Socket;
 use crate::stream::{RecvStream, SendStream, StreamLost};
@@ -45,13 +45,16 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts on a socket whose TLS handshake is done. It waits for the client's first request, without a timeout.
+    /// Starts on a socket whose TLS handshake is done. It waits for the client's first request, without a timeout. Then it passes the
+    /// connection's driver to `spawn`.
     pub async fn start(
         socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         limits: ServerLimits,
         liveness: Liveness,
+        spawn: fn(Driver),
     ) -> Result<Self, StreamLost> {
-        let (socket, activity) = Socket::wrap(socket);
+        let socket = Socket::new(socket);
+        let activity = Arc::clone(&socket.activity);
         let handshake = h2::server::Builder::new()
             .initial_window_size(limits.stream_window)
             .initial_connection_window_size(limits.connection_window)
@@ -60,7 +63,7 @@ impl Server {
             .max_pending_accept_reset_streams(limits.streams as usize)
             .max_header_list_size(HEADER_BYTES_MAX)
             .max_send_buffer_size(SEND_BUFFER_BYTES)
-            .handshake(socket);
+            .handshake(socket.clone());
         let mut driver = handshake.await.map_err(StreamLost::new)?;
         let pushes = match driver.accept().await.transpose().map_err(StreamLost::new)? {
             Some((first, pushes)) if first.uri() == PUSHES_URI => pushes,
@@ -91,7 +94,7 @@ impl Server {
             }
         };
         Ok(Self {
-            connection: Connection::spawn(driver, pings, activity, liveness),
+            connection: Connection::start(socket.drive(driver), spawn, pings, activity, liveness),
             accepted: tokio::sync::Mutex::new(accepted),
             pushes: parking_lot::Mutex::new(pushes),
         })

@@ -1,18 +1,22 @@
-//! Records what passes through a socket, so that a connection can tell a silent peer from a busy one.
+//! Collects the frames that `h2` writes, and records the traffic that tells a silent peer from a busy one.
 
+use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
+use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// The largest TLS record. Frames of several streams leave in one system call.
-const WRITE_BUFFER_BYTES: usize = 16 * 1024;
+/// As much as `rustls` encrypts for one system call.
+const WRITE_BYTES_MAX: usize = 64 * 1024;
+/// A larger write buffer is freed once it is empty, so that an idle connection stays small.
+const KEPT_BYTES_MAX: usize = 8 * 1024;
 
-/// What a socket has seen.
+/// The traffic of a socket so far.
 #[derive(Debug)]
 pub(crate) struct Activity {
     pub(crate) totals: Mutex<Totals>,
@@ -38,15 +42,31 @@ impl Activity {
     }
 }
 
+/// A socket for `h2`. It ignores flushes, because `h2` asks for one after every frame. [`Socket::drive`] flushes instead.
 #[derive(Debug)]
 pub(crate) struct Socket<T> {
+    writer: Arc<Mutex<Writer<T>>>,
+    pub(crate) activity: Arc<Activity>,
+}
+
+#[derive(Debug)]
+struct Writer<T> {
     inner: T,
-    activity: Arc<Activity>,
+    unsent: BytesMut,
     was_full: bool,
 }
 
+impl<T> Clone for Socket<T> {
+    fn clone(&self) -> Self {
+        Self {
+            writer: Arc::clone(&self.writer),
+            activity: Arc::clone(&self.activity),
+        }
+    }
+}
+
 impl<T: AsyncWrite + Unpin> Socket<T> {
-    pub(crate) fn wrap(inner: T) -> (BufWriter<Self>, Arc<Activity>) {
+    pub(crate) fn new(inner: T) -> Self {
         let totals = Totals {
             writes: 0,
             signs_of_life: 0,
@@ -57,22 +77,59 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
             totals: Mutex::new(totals),
             read_error: OnceLock::new(),
         });
-        let socket = Self {
+        let writer = Arc::new(Mutex::new(Writer {
             inner,
-            activity: Arc::clone(&activity),
+            unsent: BytesMut::new(),
             was_full: false,
-        };
-        (
-            BufWriter::with_capacity(WRITE_BUFFER_BYTES, socket),
-            activity,
-        )
+        }));
+        Self { writer, activity }
     }
 
-    fn note_room<R>(&mut self, poll: &Poll<io::Result<R>>) {
+    /// Runs the `h2` connection on this socket, and flushes whenever it has nothing more to write.
+    pub(crate) async fn drive(self, connection: impl Future<Output = ()>) {
+        let mut connection = pin!(connection);
+        poll_fn(|cx| {
+            let has_ended = connection.as_mut().poll(cx).is_ready();
+            let flushed = self.writer.lock().poll_flush(cx, &self.activity);
+            match has_ended || matches!(flushed, Poll::Ready(Err(_))) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
+        })
+        .await;
+    }
+}
+
+impl<T: AsyncWrite + Unpin> Writer<T> {
+    fn poll_send(&mut self, cx: &mut Context<'_>, activity: &Activity) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            let poll = Pin::new(&mut self.inner).poll_write(cx, &self.unsent);
+            self.note_room(&poll, activity);
+            let mut totals = activity.totals.lock();
+            (totals.writes, totals.is_unanswered) = (totals.writes + 1, true);
+            match ready!(poll)? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.unsent.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_flush(&mut self, cx: &mut Context<'_>, activity: &Activity) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(cx, activity))?;
+        if self.unsent.try_reclaim(KEPT_BYTES_MAX + 1) {
+            self.unsent = BytesMut::new();
+        }
+        let poll = Pin::new(&mut self.inner).poll_flush(cx);
+        self.note_room(&poll, activity);
+        poll
+    }
+
+    fn note_room<R>(&mut self, poll: &Poll<io::Result<R>>, activity: &Activity) {
         match poll {
             Poll::Pending => self.was_full = true,
             Poll::Ready(Ok(_)) if std::mem::take(&mut self.was_full) => {
-                self.activity.note_sign_of_life();
+                activity.note_sign_of_life();
             }
             Poll::Ready(_) => {}
         }
@@ -81,11 +138,11 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
 
 impl<T: AsyncRead + Unpin> AsyncRead for Socket<T> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Err(error) = ready!(Pin::new(&mut self.inner).poll_read(cx, buffer)) {
+        if let Err(error) = ready!(Pin::new(&mut self.writer.lock().inner).poll_read(cx, buffer)) {
             let copy = match error.kind() == io::ErrorKind::UnexpectedEof {
                 true => io::Error::other("the connection was closed"),
                 false => io::Error::new(error.kind(), error.to_string()),
@@ -100,24 +157,30 @@ impl<T: AsyncRead + Unpin> AsyncRead for Socket<T> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Socket<T> {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.inner).poll_write(cx, bytes);
-        self.note_room(&poll);
-        let mut totals = self.activity.totals.lock();
-        (totals.writes, totals.is_unanswered) = (totals.writes + 1, true);
-        poll
+        let mut writer = self.writer.lock();
+        if writer.unsent.len() >= WRITE_BYTES_MAX {
+            ready!(writer.poll_send(cx, &self.activity))?;
+        }
+        let room = WRITE_BYTES_MAX - writer.unsent.len();
+        if writer.unsent.len() + bytes.len() > KEPT_BYTES_MAX {
+            writer.unsent.reserve(room);
+        }
+        let taken = bytes.get(..room).unwrap_or(bytes);
+        writer.unsent.extend_from_slice(taken);
+        Poll::Ready(Ok(taken.len()))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let poll = Pin::new(&mut self.inner).poll_flush(cx);
-        self.note_room(&poll);
-        poll
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut writer = self.writer.lock();
+        ready!(writer.poll_flush(cx, &self.activity))?;
+        Pin::new(&mut writer.inner).poll_shutdown(cx)
     }
 }

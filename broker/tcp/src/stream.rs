@@ -55,6 +55,11 @@ impl SendStream {
     ) -> Poll<Result<(usize, usize), StreamLost>> {
         let mut inner = self.inner.lock();
         let wanted: usize = chunks.iter().map(Bytes::len).sum();
+        // Granting room wakes the task that waits in `stopped`, which is this one. Tokio would wake another thread for it.
+        let is_watched = Arc::weak_count(&self.inner) > 0;
+        if is_watched {
+            let _ = inner.poll_reset(&mut Context::from_waker(Waker::noop()));
+        }
         inner.reserve_capacity(wanted.min(SEND_BUFFER_BYTES));
         let mut room = inner.capacity();
         if room == 0 && wanted > 0 {
@@ -74,6 +79,9 @@ impl SendStream {
                 break;
             }
             whole += 1;
+        }
+        if is_watched && inner.poll_reset(cx).is_ready() {
+            cx.waker().wake_by_ref();
         }
         Poll::Ready(Ok((whole, bytes)))
     }

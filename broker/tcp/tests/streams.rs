@@ -22,6 +22,7 @@ const LIMITS: ServerLimits = ServerLimits {
     stream_window: WINDOW,
     connection_window: 2 * WINDOW,
 };
+const SPAWN: fn(felix_tcp::Driver) = |driver| drop(tokio::spawn(driver));
 const LIVENESS: Liveness = Liveness {
     keep_alive: Duration::from_secs(2),
     idle_timeout: Duration::from_secs(6),
@@ -36,7 +37,10 @@ async fn client(socket: DuplexStream) -> Client {
 async fn pair() -> (Client, Server) {
     let (near, far) = duplex(8192);
     let client = client(near).await;
-    (client, Server::start(far, LIMITS, LIVENESS).await.unwrap())
+    (
+        client,
+        Server::start(far, LIMITS, LIVENESS, SPAWN).await.unwrap(),
+    )
 }
 
 async fn accept(server: &Server) -> Option<(SendStream, RecvStream)> {
@@ -93,7 +97,7 @@ async fn a_relay_carries_a_whole_connection() {
         panic!("no relay was asked for");
     };
     assert_eq!(address, "[::1]:5000");
-    let server = Server::start(relay, LIMITS, LIVENESS).await.unwrap();
+    let server = Server::start(relay, LIMITS, LIVENESS, SPAWN).await.unwrap();
     echo(&client, &server, &vec![5; 3 * WINDOW as usize]).await;
     entry.connection.close();
     assert!(client.accept().await.is_none());
@@ -235,7 +239,8 @@ async fn recorded_session() -> Vec<u8> {
 async fn serve(bytes: &[u8]) {
     let (mut near, far) = duplex(1 << 20);
     near.write_all(bytes).await.unwrap();
-    let Ok(Ok(server)) = timeout(FOR_EVER, Server::start(far, LIMITS, LIVENESS)).await else {
+    let Ok(Ok(server)) = timeout(FOR_EVER, Server::start(far, LIMITS, LIVENESS, SPAWN)).await
+    else {
         return;
     };
     while let Some((mut send, mut recv)) = accept(&server).await {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::frames::Frames;
+use super::inline;
 use crate::protocol::event_stream::{gather_small, write_until_revoked};
 use crate::protocol::link::SendStream;
 use crate::protocol::login::Login;
@@ -37,7 +38,7 @@ impl FramedStream {
             return true;
         };
         let written = write_until_revoked(send.as_mut(), login, frames);
-        written.await.is_ok()
+        inline::run_woken(written).await.is_ok()
     }
 
     /// Says no more, also not what is on its way.

@@ -102,7 +102,7 @@ fn open_quic(listen: SocketAddr, configs: &ServerConfigs) -> io::Result<Endpoint
         tls::endpoint_config(),
         Some(configs.default_config()),
         socket.into(),
-        Arc::new(quinn::TokioRuntime),
+        Arc::new(super::inline::Runtime),
     )
 }
 

@@ -5,6 +5,7 @@ mod connection;
 mod framed_stream;
 mod frames;
 pub(crate) mod in_process;
+mod inline;
 pub(crate) mod listen;
 mod quic;
 mod relay;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_auth::CertificateNames;
-use felix_tcp::{Accepted, Liveness, Server, ServerLimits};
+use felix_tcp::{Accepted, Liveness, ReadAhead, Server, ServerLimits};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use super::connection::serve_until_closed;
 use super::frames::RecvStream;
 use super::listen::Admission;
-use super::{relay, stream};
+use super::{inline, relay, stream};
 use crate::limits::{
     AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_MAX, IDLE_TIMEOUT, KEEP_ALIVE, RECEIVE_WINDOW_BYTES,
 };
@@ -143,7 +143,7 @@ async fn shake_hands(
     socket.set_nodelay(true)?;
     let local_ip = socket.local_addr()?.ip();
     let tls = match TlsAcceptor::from(config)
-        .accept(socket)
+        .accept(ReadAhead::new(socket))
         .into_fallible()
         .await
     {
@@ -161,7 +161,7 @@ async fn shake_hands(
     }
     let leaf = session.peer_certificates().and_then(<[_]>::first);
     let certificate = leaf.map(|leaf| CertificateNames::read(leaf));
-    let server = Server::start(tls, LIMITS, LIVENESS).await;
+    let server = Server::start(tls, LIMITS, LIVENESS, inline::spawn).await;
     let server = server.map_err(io::Error::other)?;
     Ok((TcpLink { server, local_ip }, certificate))
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use felix_tcp::{Client, Liveness};
+use felix_tcp::{Client, Liveness, ReadAhead};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -19,10 +19,10 @@ const LIVENESS: Liveness = Liveness {
     idle_timeout: IDLE_TIMEOUT,
 };
 
-pub(super) async fn open(remote: SocketAddr) -> io::Result<TcpStream> {
+pub(super) async fn open(remote: SocketAddr) -> io::Result<ReadAhead<TcpStream>> {
     let socket = TcpStream::connect(remote).await?;
     socket.set_nodelay(true)?;
-    Ok(socket)
+    Ok(ReadAhead::new(socket))
 }
 
 pub(super) async fn dial<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(

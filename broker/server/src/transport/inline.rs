@@ -1,0 +1,145 @@
+//! Lets the task that wakes a connection's driver run that driver itself.
+//!
+//! A publish wakes two tasks: a subscriber, and the driver that sends the acknowledgement. With two tasks ready, tokio
+//! wakes a second thread, which takes longer than either task. So the publisher's task runs the driver in place.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
+
+use felix_tcp::Driver;
+use parking_lot::Mutex;
+use quinn::TokioRuntime;
+
+/// A driver that has a tokio task, and may also be run by [`run_woken`].
+struct Task {
+    /// `None` once it has ended.
+    driver: Mutex<Option<Driver>>,
+    /// Wakes the tokio task.
+    owner: Waker,
+}
+
+/// Whether this thread keeps a driver that it wakes, to run it.
+#[derive(Default)]
+enum Catch {
+    #[default]
+    Off,
+    On,
+    Caught(Arc<Task>),
+}
+
+thread_local! {
+    static CATCH: RefCell<Catch> = const { RefCell::new(Catch::Off) };
+}
+
+/// Runs a driver on a task of its own.
+pub(super) fn spawn(driver: Driver) {
+    tokio::spawn(async {
+        let task = Owned(Arc::new(Task {
+            owner: poll_fn(|cx| Poll::Ready(cx.waker().clone())).await,
+            driver: Mutex::new(Some(driver)),
+        }));
+        poll_fn(|_| task.0.poll(&mut task.0.driver.lock())).await;
+    });
+}
+
+/// Awaits `future`. If one of its polls wakes exactly one driver, this task then runs that driver. Several drivers are
+/// left to their own tasks, so that they run in parallel.
+pub(super) async fn run_woken<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    poll_fn(|cx| {
+        let scope = Scope(CATCH.replace(Catch::On));
+        let poll = future.as_mut().poll(cx);
+        let caught = CATCH.take();
+        if let Catch::Caught(task) = caught {
+            task.run_here();
+        }
+        drop(scope);
+        poll
+    })
+    .await
+}
+
+impl Task {
+    fn poll(self: &Arc<Self>, driver: &mut Option<Driver>) -> Poll<()> {
+        if let Some(running) = driver {
+            let waker = Waker::from(Arc::clone(self));
+            std::task::ready!(running.as_mut().poll(&mut Context::from_waker(&waker)));
+        }
+        *driver = None;
+        Poll::Ready(())
+    }
+
+    /// The tokio task is woken if the driver is running elsewhere, and when it has ended.
+    fn run_here(self: &Arc<Self>) {
+        let poll = self.driver.try_lock().map(|mut it| self.poll(&mut it));
+        if poll != Some(Poll::Pending) {
+            self.owner.wake_by_ref();
+        }
+    }
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        // A thread that is exiting has lost its local variables.
+        match CATCH.try_with(RefCell::take).unwrap_or_default() {
+            Catch::Off => self.owner.wake_by_ref(),
+            Catch::On => CATCH.set(Catch::Caught(self)),
+            Catch::Caught(first) if Arc::ptr_eq(&first, &self) => CATCH.set(Catch::Caught(first)),
+            Catch::Caught(first) => {
+                first.owner.wake_by_ref();
+                self.owner.wake_by_ref();
+            }
+        }
+    }
+}
+
+/// Restores the thread's earlier state, also after a panic.
+struct Scope(Catch);
+
+impl Drop for Scope {
+    fn drop(&mut self) {
+        if let Catch::Caught(task) = CATCH.replace(std::mem::take(&mut self.0)) {
+            task.owner.wake_by_ref();
+        }
+    }
+}
+
+/// Drops the driver with its tokio task. The driver holds wakers that would otherwise keep it alive.
+struct Owned(Arc<Task>);
+
+impl Drop for Owned {
+    fn drop(&mut self) {
+        let driver = self.0.driver.lock().take();
+        drop(driver);
+    }
+}
+
+/// Tokio for `quinn`, with its drivers spawned here. The endpoint's driver runs that of the connection it has read for.
+#[derive(Debug)]
+pub(super) struct Runtime;
+
+impl quinn::Runtime for Runtime {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn quinn::AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, driver: Driver) {
+        spawn(Box::pin(run_woken(driver)));
+    }
+
+    fn wrap_udp_socket(
+        &self,
+        socket: std::net::UdpSocket,
+    ) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
