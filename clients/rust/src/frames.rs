@@ -77,6 +77,11 @@ impl Frames {
         }
     }
 
+    /// Whether bytes of a further frame have already been read.
+    pub(crate) fn is_buffered(&self) -> bool {
+        self.assembler.chunks.iter().any(|chunk| !chunk.is_empty())
+    }
+
     /// As [`Self::poll_frame`]. Cancel-safe.
     pub(crate) async fn frame(&mut self) -> Result<Option<Incoming>, FramesEnded> {
         poll_fn(|cx| self.poll_frame(cx)).await

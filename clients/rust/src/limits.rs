@@ -85,6 +85,9 @@ pub(crate) const METADATA_TTL: Duration = Duration::from_secs(5);
 /// Calls that may be unanswered on one connection. Below what a broker allows, so that it is this client that waits.
 pub(crate) const CALLS_UNANSWERED: usize = 2_048;
 
+/// Answers that are handed over before their callers get to run. Fewer would not pay for a further write.
+pub(crate) const ANSWERS_PER_TURN_MIN: usize = 16;
+
 /// Bytes of calls that may be unanswered on one connection.
 pub(crate) const CALL_BYTES: u32 = 16 * 1024 * 1024;
 

@@ -1,6 +1,7 @@
-//! What carries calls of the extensions `requests` and `raw`: many unanswered, answered in any order.
+//! Carries calls of the `requests` and `raw` extensions. Many may be unanswered, and answers come in any order.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,10 +13,11 @@ use felix_wire::message::Message;
 use felix_wire::publish::PublishTooLong;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::frames::Frames;
 use crate::in_process::NearCall;
-use crate::limits::{CALL_BYTES, CALLS_UNANSWERED};
+use crate::limits::{ANSWERS_PER_TURN_MIN, CALL_BYTES, CALLS_UNANSWERED};
 use crate::publish::Outbox;
 use crate::session::{NotAsked, Opened, ran_out};
 use crate::token::TokenUsed;
@@ -44,6 +46,8 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// There is something to write, or the stream is lost.
     wake: Notify,
+    /// `next_deadline` moved forward, or the stream is lost.
+    wake_timer: Notify,
     /// Calls that may be unanswered, and the bytes of their frames.
     window: Arc<Semaphore>,
     room: Arc<Semaphore>,
@@ -52,15 +56,36 @@ pub(crate) struct Shared {
 #[derive(Debug, Default)]
 struct State {
     outbox: Outbox,
-    pending: HashMap<u64, Pending>,
+    pending: HashMap<u64, Pending, BuildHasherDefault<CorrelationHasher>>,
+    /// No pending call times out before this. One timer serves all calls, because a timer for each costs more than the call.
+    next_deadline: Option<Instant>,
     correlation: u64,
     lost: Option<String>,
+}
+
+/// This client chooses the numbers, so the hash needs no secret.
+#[derive(Default)]
+struct CorrelationHasher(u64);
+
+impl Hasher for CorrelationHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|&byte| self.write_u64(byte.into()));
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 /// A call that is not answered yet. Its room is free as soon as it is, whether or not anybody has looked at the answer.
 #[derive(Debug)]
 struct Pending {
     answer: oneshot::Sender<Result<Reply, Refused>>,
+    deadline: Instant,
     _window: OwnedSemaphorePermit,
     _room: OwnedSemaphorePermit,
 }
@@ -78,27 +103,29 @@ enum Over {
         shared: Arc<Shared>,
         correlation: u64,
     },
-    Near(Arc<InProcessLine>),
+    Near(Arc<InProcessLine>, Instant),
 }
 
 impl Sent {
-    /// Waits for the answer.
-    pub(crate) async fn answer(mut self) -> Result<Result<Reply, Refused>, NotAsked> {
-        let answered = (&mut self.answered).await;
-        match (answered, &self.over) {
-            (Ok(answer), Over::Near(line)) => {
-                line.look(&answer);
-                Ok(answer)
+    /// Waits for the answer. Returns `None` at the call's deadline.
+    pub(crate) async fn answer(&mut self) -> Result<Option<Result<Reply, Refused>>, NotAsked> {
+        let why = match &self.over {
+            Over::Stream { shared, .. } => match (&mut self.answered).await {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(_) => shared.lock().lost.clone(),
+            },
+            Over::Near(line, deadline) => {
+                match Box::pin(timeout_at(*deadline, &mut self.answered)).await {
+                    Ok(Ok(answer)) => {
+                        line.look(&answer);
+                        return Ok(Some(answer));
+                    }
+                    Ok(Err(_)) => Some("the broker ended the line".to_owned()),
+                    Err(_) => None,
+                }
             }
-            (Ok(answer), Over::Stream { .. }) => Ok(answer),
-            (Err(_), over) => Err(NotAsked::Lost {
-                sent: true,
-                why: match over {
-                    Over::Stream { shared, .. } => shared.lock().lost.clone().unwrap_or_default(),
-                    Over::Near(_) => "the broker ended the line".to_owned(),
-                },
-            }),
-        }
+        };
+        why.map_or(Ok(None), |why| Err(NotAsked::Lost { sent: true, why }))
     }
 }
 
@@ -108,6 +135,7 @@ impl Drop for Sent {
             shared,
             correlation,
         } = &self.over
+            && !self.answered.is_terminated()
         {
             shared.lock().pending.remove(correlation);
         }
@@ -115,7 +143,7 @@ impl Drop for Sent {
 }
 
 impl InProcessLine {
-    async fn send(self: &Arc<Self>, call: &Call) -> Result<Sent, NotAsked> {
+    async fn send(self: &Arc<Self>, call: &Call, deadline: Instant) -> Result<Sent, NotAsked> {
         let (answer, answered) = oneshot::channel();
         let sent = self.calls.send((call.clone(), answer)).await;
         sent.map_err(|closed| NotAsked::Lost {
@@ -123,7 +151,7 @@ impl InProcessLine {
             why: closed.to_string(),
         })?;
         Ok(Sent {
-            over: Over::Near(Arc::clone(self)),
+            over: Over::Near(Arc::clone(self), deadline),
             answered,
         })
     }
@@ -140,15 +168,17 @@ impl InProcessLine {
 }
 
 impl Line {
-    /// Starts the two tasks of an opened stream.
+    /// Starts the tasks of an opened stream.
     pub(crate) fn start(opened: Opened, key: TokenUsed) -> Self {
         let shared = Arc::new(Shared {
             state: Mutex::default(),
             wake: Notify::new(),
+            wake_timer: Notify::new(),
             window: Arc::new(Semaphore::new(CALLS_UNANSWERED)),
             room: Arc::new(Semaphore::new(CALL_BYTES as usize)),
         });
         tokio::spawn(write(Arc::clone(&shared), opened.send));
+        tokio::spawn(time_out(Arc::clone(&shared)));
         let granted = opened.granted.extensions;
         tokio::spawn(read(Arc::clone(&shared), opened.frames, granted, key));
         Self::Stream(shared)
@@ -179,17 +209,17 @@ impl Line {
         }
     }
 
-    /// Sends a call as soon as there is room, behind those that were sent before.
-    pub(crate) async fn send(&self, call: &Call) -> Result<Sent, NotAsked> {
+    /// Sends a call as soon as there is room, behind those that were sent before. `deadline` is for its answer.
+    pub(crate) async fn send(&self, call: &Call, deadline: Instant) -> Result<Sent, NotAsked> {
         match self {
-            Self::Stream(shared) => Shared::send(shared, call).await,
-            Self::Near(line) => Box::pin(line.send(call)).await,
+            Self::Stream(shared) => Shared::send(shared, call, deadline).await,
+            Self::Near(line) => Box::pin(line.send(call, deadline)).await,
         }
     }
 }
 
 impl Shared {
-    async fn send(shared: &Arc<Self>, call: &Call) -> Result<Sent, NotAsked> {
+    async fn send(shared: &Arc<Self>, call: &Call, deadline: Instant) -> Result<Sent, NotAsked> {
         let unsent = |why: String| NotAsked::Lost { sent: false, why };
         let (mut frame, behind) = encode(call).map_err(|error| NotAsked::Protocol {
             what: error.to_string(),
@@ -211,17 +241,24 @@ impl Shared {
             if let Some(place) = frame.get_mut(8..16) {
                 place.copy_from_slice(&correlation.to_be_bytes());
             }
-            state.outbox.put_shared(&frame.freeze());
+            if state.outbox.is_empty() {
+                shared.wake.notify_one();
+            }
+            if state.next_deadline.is_none_or(|next| deadline < next) {
+                state.next_deadline = Some(deadline);
+                shared.wake_timer.notify_one();
+            }
+            state.outbox.put_owned(frame);
             state.outbox.put_shared(&behind);
             let pending = Pending {
                 answer,
+                deadline,
                 _window: window,
                 _room: room,
             };
             state.pending.insert(correlation, pending);
             correlation
         };
-        shared.wake.notify_one();
         Ok(Sent {
             over: Over::Stream {
                 shared: Arc::clone(shared),
@@ -238,8 +275,8 @@ fn encode(call: &Call) -> Result<(BytesMut, Bytes), PublishTooLong> {
         let head = append.head(&call.names, 0)?;
         return Ok((head, append.batch.clone()));
     }
-    // Enough for most calls without a value.
-    let mut frame = BytesMut::with_capacity(128);
+    // Enough for most calls.
+    let mut frame = BytesMut::with_capacity(512);
     call.encode_into(0, &mut frame)?;
     Ok((frame, Bytes::new()))
 }
@@ -253,6 +290,7 @@ impl Shared {
         state.pending.clear();
         drop(state);
         self.wake.notify_one();
+        self.wake_timer.notify_one();
     }
 
     /// The token of the stream ran out: calls go elsewhere from here on, and those sent behind the one that was refused
@@ -276,31 +314,50 @@ impl Shared {
 }
 
 async fn write(shared: Arc<Shared>, mut send: SendStream) {
+    let mut outbox = Outbox::default();
     loop {
         shared.wake.notified().await;
-        loop {
-            let mut outbox = {
-                let mut state = shared.lock();
-                if state.lost.is_some() {
-                    return;
-                }
-                std::mem::take(&mut state.outbox)
-            };
-            if outbox.is_empty() {
-                break;
-            }
-            if let Err(error) = send.write_all(outbox.chunks()).await {
-                // A broker that refuses to go on says why, and the other task reads it.
-                if !error.is_stopped {
-                    shared.lose(error.to_string());
-                }
+        {
+            let mut state = shared.lock();
+            if state.lost.is_some() {
                 return;
             }
+            std::mem::swap(&mut outbox, &mut state.outbox);
+        }
+        if let Err(error) = send.write_all(outbox.chunks()).await {
+            // A broker that refuses to go on says why, and the other task reads it.
+            if !error.is_stopped {
+                shared.lose(error.to_string());
+            }
+            return;
+        }
+        outbox.took(usize::MAX, usize::MAX);
+    }
+}
+
+/// Drops the calls that pass their deadline, until the stream is lost and no call is pending.
+async fn time_out(shared: Arc<Shared>) {
+    loop {
+        let next = {
+            let (mut state, now) = (shared.lock(), Instant::now());
+            if state.next_deadline.is_some_and(|next| next <= now) {
+                state.pending.retain(|_, call| call.deadline > now);
+                state.next_deadline = state.pending.values().map(|call| call.deadline).min();
+            }
+            if state.lost.is_some() && state.pending.is_empty() {
+                return;
+            }
+            state.next_deadline
+        };
+        match next {
+            Some(next) => drop(timeout_at(next, shared.wake_timer.notified()).await),
+            None => shared.wake_timer.notified().await,
         }
     }
 }
 
 async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key: TokenUsed) {
+    let mut answered = 0;
     loop {
         let (correlation, outcome) = match frames.frame().await {
             Ok(Some(frame)) => match answer_in(frame, granted) {
@@ -318,9 +375,21 @@ async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key:
             shared.ran_out(correlation, refused);
         }
         // An answer nobody waits for any more is to a call that was given up.
-        let waiting = shared.lock().pending.remove(&correlation);
+        let (waiting, unanswered) = {
+            let mut state = shared.lock();
+            (state.pending.remove(&correlation), state.pending.len())
+        };
         if let Some(waiting) = waiting {
             let _ = waiting.answer.send(outcome);
+        }
+        // Callers often reply with their next call. If all were answered at once, the client and the broker would take
+        // turns to be idle. So half of them run first, and the broker has their calls while the others run.
+        answered += 1;
+        if !frames.is_buffered() {
+            answered = 0;
+        } else if answered >= ANSWERS_PER_TURN_MIN.max(unanswered) {
+            answered = 0;
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -2,13 +2,17 @@
 //!
 //! Rare paths are boxed. Every call moves its future several times, and they would make it many times larger.
 
+use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use felix_wire::error::Code;
 use felix_wire::extension::requests::{Ask, Asks, Call, List, Reply, Settled};
 use felix_wire::extension::{self as wire, Extension};
 use felix_wire::publish::Names;
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 use super::published;
@@ -42,8 +46,8 @@ impl Inner {
         ask: A,
         how: How,
     ) -> Result<A::Reply, CallFailed> {
-        let request = BinaryCall::new(self, names, ask.into());
-        reply_to::<A>(retry::send(&self.brokers.config, request, at, how).await?)
+        let mut request = BinaryCall::new(self, names, ask.into());
+        reply_to::<A>(retry::send(&self.brokers.config, &mut request, at, how).await?)
     }
 
     /// Puts a call behind those that were sent before it, and returns when it is on its way. It is neither sent again
@@ -65,7 +69,6 @@ impl Inner {
         }
         Ok(Dispatched {
             sent: request.send(&via, deadline).await?,
-            deadline,
             ask: PhantomData,
         })
     }
@@ -92,7 +95,7 @@ impl Request for BinaryCall<'_> {
         {
             Some(key) => {
                 let lease = routes.to_cache(&self.call.names, how.slot, key);
-                let lease = Box::pin(timeout_at(deadline, lease)).await;
+                let lease = within(deadline, Box::pin(lease)).await;
                 Some(lease.map_err(|_| not_sent("earlier calls to the shard are not answered"))?)
             }
             None => None,
@@ -108,7 +111,7 @@ impl Request for BinaryCall<'_> {
         let outcome = match self.send(&via, deadline).await {
             Ok(sent) => {
                 let is_renewed = !brokers.config.token.is_fixed();
-                receive(sent, deadline, how.repeat, is_renewed).await
+                receive(sent, how.repeat, is_renewed).await
             }
             Err(failed) => Err(failed),
         };
@@ -179,8 +182,8 @@ impl<'a> BinaryCall<'a> {
 
     /// Queues the call as soon as there is a stream for calls, and room on it.
     async fn send(&self, via: &Via, deadline: Instant) -> Result<Sent, CallFailed> {
-        let sent = async { self.line(via).await?.send(&self.call).await };
-        match timeout_at(deadline, sent).await {
+        let sent = async { self.line(via).await?.send(&self.call, deadline).await };
+        match within(deadline, pin!(sent)).await {
             Ok(Ok(sent)) => Ok(sent),
             Ok(Err(NotAsked::Lost { why, .. })) => Err(not_sent(why)),
             Ok(Err(NotAsked::NoToken(failed))) => Err(not_sent(failed.to_string())),
@@ -201,6 +204,14 @@ impl<'a> BinaryCall<'a> {
         let config = &self.inner.brokers.config;
         let opened = with_token(&config.token, |key| via.open(config.tenant.as_str(), key));
         Ok(place.insert(Box::pin(opened).await?).clone())
+    }
+}
+
+/// Like [`timeout_at`], but makes no timer for a future that is ready at once.
+async fn within<F: Future + Unpin>(deadline: Instant, mut future: F) -> Result<F::Output, Elapsed> {
+    match poll_fn(|cx| Poll::Ready(pin!(&mut future).poll(cx))).await {
+        Poll::Ready(output) => Ok(output),
+        Poll::Pending => Box::pin(timeout_at(deadline, future)).await,
     }
 }
 
@@ -255,14 +266,13 @@ impl Via {
 #[derive(Debug)]
 pub(crate) struct Dispatched<A> {
     sent: Sent,
-    deadline: Instant,
     ask: PhantomData<fn() -> A>,
 }
 
 impl<A: Asks> Dispatched<A> {
     /// Waits for the answer. With a refusal comes the broker that would take the call, if it was named: nothing was done.
     pub(crate) async fn answer(self) -> Result<A::Reply, (CallFailed, Option<Address>)> {
-        match receive(self.sent, self.deadline, Repeat::Never, false).await {
+        match receive(self.sent, Repeat::Never, false).await {
             Ok(Attempt::Answered(reply)) => reply_to::<A>(reply).map_err(|failed| (failed, None)),
             Ok(Attempt::Redirected(leader, refused)) => Err((refused.into(), leader)),
             Err(failed) => Err((failed, None)),
@@ -272,13 +282,12 @@ impl<A: Asks> Dispatched<A> {
 
 /// Waits for the answer to a call. If the token `is_renewed`, a call that was refused for its expiry counts as unsent.
 async fn receive(
-    sent: Sent,
-    deadline: Instant,
+    mut sent: Sent,
     repeat: Repeat,
     is_renewed: bool,
 ) -> Result<Attempt<Reply>, CallFailed> {
-    let answered = timeout_at(deadline, sent.answer()).await;
-    let answered = answered.unwrap_or_else(|_| Err(timed_out()));
+    let answered = sent.answer().await;
+    let answered = answered.and_then(|answer| answer.ok_or_else(timed_out));
     let refused: wire::Refused = match answered {
         Ok(Ok(reply)) => return Ok(Attempt::Answered(reply)),
         Ok(Err(refused)) => refused,

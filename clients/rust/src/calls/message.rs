@@ -56,7 +56,7 @@ impl<'a> MessageCall<'a> {
     /// An `error` from the broker is a failure. The caller reads any other answer.
     pub(crate) async fn send(mut self) -> Result<Answered, CallFailed> {
         let (brokers, at, how) = (self.brokers, self.at.take(), self.how);
-        retry::send(&brokers.config, self, at, how).await
+        retry::send(&brokers.config, &mut self, at, how).await
     }
 
     pub(crate) async fn answer(self) -> Result<Message, CallFailed> {

@@ -79,18 +79,40 @@ pub(super) trait Request {
 /// Sends a request until it is answered, repeating it would be unsafe or useless, or its time is up.
 pub(super) async fn send<R: Request>(
     config: &Config,
-    mut request: R,
-    mut at: Option<Address>,
-    mut how: How,
+    request: &mut R,
+    at: Option<Address>,
+    how: How,
 ) -> Result<R::Answer, CallFailed> {
     let started = Instant::now();
+    let deadline = started + how.patience + config.request_timeout;
+    let rest = match request.attempt(at, how, deadline).await {
+        Ok(Attempt::Answered(answer)) => return Ok(answer),
+        // Boxed, because every call would otherwise carry and copy the state of the loop.
+        first => Box::pin(repeat(config, request, first, how, started)),
+    };
+    rest.await
+}
+
+/// Continues [`send`] after the `first` attempt.
+async fn repeat<R: Request>(
+    config: &Config,
+    request: &mut R,
+    first: Result<Attempt<R::Answer>, CallFailed>,
+    mut how: How,
+    started: Instant,
+) -> Result<R::Answer, CallFailed> {
     let waits_until = started + how.patience;
     let deadline = waits_until + config.request_timeout;
+    let (mut first, mut at) = (Some(first), None);
     let mut backoff = Backoff::new(config.reconnect);
     let mut hops = 0;
     let (mut unanswered, mut unconfirmed) = (None, None);
     loop {
-        let mut failed = match request.attempt(at.take(), how, deadline).await {
+        let outcome = match first.take() {
+            Some(first) => first,
+            None => request.attempt(at.take(), how, deadline).await,
+        };
+        let mut failed = match outcome {
             Ok(Attempt::Answered(answer)) if unanswered.is_some() => {
                 return Ok(R::after_lost_answer(answer));
             }

@@ -251,13 +251,12 @@ impl Cache {
         Watch::prefix(self.clone(), prefix)
     }
 
-    pub(super) async fn ask<A: wire::Asks>(
+    pub(super) fn ask<A: wire::Asks>(
         &self,
         ask: A,
         repeat: Repeat,
-    ) -> Result<A::Reply, CallFailed> {
-        let inner = &self.client.inner;
-        inner.ask(&self.names, ask, How::new(repeat)).await
+    ) -> impl Future<Output = Result<A::Reply, CallFailed>> {
+        self.client.inner.ask(&self.names, ask, How::new(repeat))
     }
 }
 

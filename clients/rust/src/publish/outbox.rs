@@ -43,6 +43,14 @@ impl Outbox {
         self.chunks.push(bytes.clone());
     }
 
+    /// Like [`Self::put_shared`], without the cost of sharing short bytes.
+    pub(crate) fn put_owned(&mut self, bytes: BytesMut) {
+        match bytes.len() < COPY_BYTES_MAX {
+            true => self.put(&bytes),
+            false => self.put_shared(&bytes.freeze()),
+        }
+    }
+
     /// Everything, as the transport takes it. What it took is reported back with [`Self::took`].
     pub(crate) fn chunks(&mut self) -> &mut [Bytes] {
         self.seal();

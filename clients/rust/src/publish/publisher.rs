@@ -221,7 +221,7 @@ impl Publisher {
         if let Some(pipe) = self.pipe.lock().as_ref().filter(|pipe| !pipe.is_lost()) {
             return Ok(pipe.clone());
         }
-        let pipe = self.inner.brokers.pipe(self.slot).await?;
+        let pipe = Box::pin(self.inner.brokers.pipe(self.slot)).await?;
         *self.pipe.lock() = Some(pipe.clone());
         Ok(pipe)
     }
